@@ -12,11 +12,11 @@ fn programs_are_shown_as_they_are() {
         ("rust", include_str!("../../examples/worker.rs")),
         (
             "python",
-            include_str!("../../../../tests/clients/python/worker.py"),
+            include_str!("../../../../chaos-tests/clients/python/worker.py"),
         ),
         (
             "python",
-            include_str!("../../../../tests/clients/python/handoff.py"),
+            include_str!("../../../../chaos-tests/clients/python/handoff.py"),
         ),
     ];
     for (language, program) in shown {

@@ -49,7 +49,9 @@ pub(super) fn run(args: &FuzzArgs) -> Result<()> {
         ));
         return Ok(());
     }
-    let kept = repo::root().join("fuzz").join("corpus").join(args.target.text());
+    let kept = repo::root()
+        .join("crates/laneway-fuzz/corpus")
+        .join(args.target.text());
     let corpus = corpus(&kept, &target)?;
     std::thread::spawn(watch);
     let current = File::create(folder.join("current")).context("cannot write the current input")?;
@@ -146,7 +148,7 @@ fn check_repair(target: &Target, seed: &[u8]) -> Result<()> {
         repair(&mut repaired);
     }
     if repaired != seed {
-        bail!("xtask/src/fuzz/repair.rs changes a golden file: bring it up to the format");
+        bail!("crates/xtask/src/fuzz/repair.rs changes a golden file: bring it up to the format");
     }
     Ok(())
 }

@@ -21,8 +21,9 @@ const SKIPPED_FOLDERS: [&str; 6] = [
 pub(crate) fn root() -> PathBuf {
     let xtask = Path::new(env!("CARGO_MANIFEST_DIR"));
     xtask
-        .parent()
-        .expect("xtask lies in the repository's root")
+        .ancestors()
+        .nth(2)
+        .expect("xtask is in crates/")
         .to_path_buf()
 }
 

@@ -54,7 +54,7 @@ fn compare(present: &[String]) -> Vec<Breach> {
         .map(|name| breach(name, "a golden file is missing"))
         .collect();
     let unknown = present.iter().filter(|name| !FILES.contains(&name.as_str()));
-    found.extend(unknown.map(|name| breach(name, "add it to the list of xtask/src/tidy/golden.rs")));
+    found.extend(unknown.map(|name| breach(name, "add it to the list of crates/xtask/src/tidy/golden.rs")));
     found
 }
 

@@ -16,10 +16,10 @@ use crate::repo::{self, run, say};
 const PACKAGE: &str = "queen-mq==2.6.0";
 
 /// Scripts that want the address of one node.
-const SCRIPTS: &str = "tests/clients/python";
+const SCRIPTS: &str = "chaos-tests/clients/python";
 
 /// Scripts that want the addresses of all nodes, and have nodes killed.
-const SCRIPTS_OF_SEVERAL: &str = "tests/clients/python/several";
+const SCRIPTS_OF_SEVERAL: &str = "chaos-tests/clients/python/several";
 
 /// Nodes when nothing else is asked for.
 const NODES: u16 = 3;

@@ -10,7 +10,7 @@ const MACROS: [&str; 5] = ["error!(", "warn!(", "info!(", "debug!(", "trace!("];
 pub(super) fn check() -> Result<Vec<Breach>> {
     let mut found = Vec::new();
     for path in repo::files("rs")? {
-        if path.starts_with("xtask") {
+        if path.starts_with("crates/xtask") {
             continue;
         }
         let text = repo::read(&path)?;

@@ -36,7 +36,7 @@ enum Task {
     Tidy,
     /// Feeds mutated inputs to one parser until the time is up. Runs a release build of itself.
     ///
-    /// Starts from the corpus in `fuzz/corpus/TARGET/`. A panic, a hang or an abort ends the run with exit code 1; the input
+    /// Starts from the corpus in `crates/laneway-fuzz/corpus/TARGET/`. A panic, a hang or an abort ends the run with exit code 1; the input
     /// is then in `fuzz/failures/TARGET/`, and `--input FILE` runs it again.
     Fuzz(fuzz::FuzzArgs),
     /// Runs the published Python client (PyPI `queen-mq` 2.6.0) against a release build: one node, each node of three, one of them

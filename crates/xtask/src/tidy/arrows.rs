@@ -113,7 +113,7 @@ fn breaches(package: &Package) -> Vec<Breach> {
     };
     let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
         return vec![breach(format!(
-            "{} is not in the table of xtask/src/tidy/arrows.rs",
+            "{} is not in the table of crates/xtask/src/tidy/arrows.rs",
             package.name
         ))];
     };
@@ -207,7 +207,7 @@ mod tests {
         check(
             "laneway-utils",
             &[],
-            &["laneway-utils is not in the table of xtask/src/tidy/arrows.rs"],
+            &["laneway-utils is not in the table of crates/xtask/src/tidy/arrows.rs"],
         );
     }
 }
