@@ -5,7 +5,6 @@ mod cluster;
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use laneway_core::mutant::{self, Mutant};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 pub(crate) use cluster::ClusterClock;
@@ -192,11 +191,6 @@ impl TimeKeeper {
             .lease_anchor
             .saturating_add(mono.saturating_sub(office.mono_anchor))
             .max(office.last.lease.0);
-        let lease = if mutant::is_on(Mutant::LeaseByWallClock) {
-            clock.wall_us().max(office.last.lease.0)
-        } else {
-            lease
-        };
         Some(Stamps {
             lease: LeaseTime(lease),
             wall: office.wall(clock, mono),

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::stream::{self, Stream, StreamExt};
 use laneway_core::ids::PartitionId;
-use laneway_core::mutant::{self, Mutant};
 use laneway_storage::failpoint;
 use laneway_storage::wal::{Wal, WalEntry, WalError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -96,13 +95,11 @@ impl RaftLogStorage<Types> for LogStore {
             format::encode_vote(vote),
             Box::new(move |result| _ = done.send(result)),
         );
-        if !mutant::is_on(Mutant::VoteNotSynced) {
-            synced
-                .await
-                .map_err(|_| io::Error::other(WriterGone))?
-                .map_err(io::Error::other)?;
-            self.reader.unsynced.settled().await?;
-        }
+        synced
+            .await
+            .map_err(|_| io::Error::other(WriterGone))?
+            .map_err(io::Error::other)?;
+        self.reader.unsynced.settled().await?;
         failpoint::hit("vote-saved");
         *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         Ok(())

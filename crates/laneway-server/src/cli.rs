@@ -83,8 +83,6 @@ struct LogArgs {
 pub fn run(cli: Cli) -> Result<()> {
     #[cfg(feature = "failpoints")]
     crate::failpoint::arm_from_environment()?;
-    #[cfg(feature = "mutants")]
-    laneway_core::mutant::selected()?;
     match cli.command {
         Command::Dev(args) => dev(args),
         Command::Serve(args) => {

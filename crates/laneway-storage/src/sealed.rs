@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use laneway_core::mutant::{self, Mutant};
 
 use crate::failpoint;
 use crate::sealed::cursor::Malformed;
@@ -190,11 +189,9 @@ impl SealedWriter {
             .map_err(|error| FileError::io(&self.temporary, error))?;
         failpoint::hit(renamed);
         self.file = None;
-        if !mutant::is_on(Mutant::DirectoryNotSynced) {
-            self.vfs
-                .sync_dir(&self.dir)
-                .map_err(|error| FileError::io(&self.dir, error))?;
-        }
+        self.vfs
+            .sync_dir(&self.dir)
+            .map_err(|error| FileError::io(&self.dir, error))?;
         failpoint::hit(dir_synced);
         Ok(self.flushed)
     }

@@ -14,7 +14,6 @@ use super::dead_letter::Filing;
 use super::index::GroupNumber;
 use crate::command::{Ack, AckItem, AckStatus};
 use crate::ids::Offset;
-use crate::mutant::{self, Mutant};
 use crate::reply::{Acked, AckedItem, Effect, Outcome, Refusal, Reply, StoreChange};
 use crate::rows::Lease;
 
@@ -133,16 +132,11 @@ impl PartitionMachine {
             return Err(Unjudged::Held);
         }
         if let Some(id) = ack.lease_id
-            && lease.is_none_or(|lease| lease.id != id && !mutant::is_on(Mutant::LeaseIdNotCompared))
+            && lease.is_none_or(|lease| lease.id != id)
         {
             return Err(Unjudged::All(AckedItem::LeaseInvalid));
         }
         let end = lease.map_or(lane.tail, |lease| lease.batch_end);
-        let end = if mutant::is_on(Mutant::AckBeyondBatch) {
-            lane.tail
-        } else {
-            end
-        };
         let window = state.cursor.max(lane.head)..end;
         let deleted = lease.map(|lease| state.cursor..lane.head.min(lease.batch_end));
         let find = |item| find(item, &window, deleted.as_ref());
@@ -216,27 +210,19 @@ impl PartitionMachine {
         };
         let settings = &self.tables.queues[&self.tables.lanes[&ack.lane].queue].settings;
         let before = prefix(items, found, cursor, Some(signal.offset));
-        let passed = u64::from(!mutant::is_on(Mutant::DeadLetterLeavesCursor));
         let past = Verdict {
-            cursor: signal.offset.plus(passed),
+            cursor: signal.offset.plus(1),
             ends_lease: true,
             retries: Retries::Reset,
             files: Some(signal),
         };
-        let budget = settings.retry_limit
-            - u32::from(settings.retry_limit > 0 && mutant::is_on(Mutant::BudgetOneShort));
         match signal.status {
-            AckStatus::Completed | AckStatus::Retry if mutant::is_on(Mutant::RetryCharges) => Verdict {
-                ends_lease: true,
-                retries: Retries::Charge,
-                ..before
-            },
             AckStatus::Completed | AckStatus::Retry => Verdict {
                 ends_lease: true,
                 ..before
             },
             AckStatus::DeadLetter => past,
-            AckStatus::Failed if retries_used < budget => Verdict {
+            AckStatus::Failed if retries_used < settings.retry_limit => Verdict {
                 ends_lease: true,
                 retries: Retries::Charge,
                 ..before
@@ -271,9 +257,6 @@ impl PartitionMachine {
         let state = &mut self.lane_mut(ack.lane).groups[group.at()];
         state.cursor = verdict.cursor;
         state.consumed += retired;
-        if mutant::is_on(Mutant::PartialAckResetsBudget) && retired > 0 && !verdict.ends_lease {
-            state.retries_used = 0;
-        }
         match verdict.retries {
             Retries::Same => {}
             Retries::Charge => state.retries_used += 1,
@@ -285,11 +268,6 @@ impl PartitionMachine {
         }
         if verdict.ends_lease {
             self.end_lease(ack.lane, group);
-        }
-        if mutant::is_on(Mutant::AckMovesAllGroups) {
-            for other in &mut self.lane_mut(ack.lane).groups {
-                other.cursor = other.cursor.max(verdict.cursor);
-            }
         }
         self.refresh(ack.lane, group, &mut effects);
         (changes, effects)

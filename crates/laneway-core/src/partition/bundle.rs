@@ -13,7 +13,6 @@ use super::index::GroupNumber;
 use super::push::PlannedPush;
 use crate::command::{Bundle, FinishBundle, ForgetBundle, PrepareBundle, PushItem, RequestKey};
 use crate::ids::{BundleId, LaneId, LeaseId};
-use crate::mutant::{self, Mutant};
 use crate::reply::{Acked, AckedItem, BundleEnd, Bundled, Effect, Outcome, Refusal, Reply, StoreChange};
 use crate::rows::{BundleRow, BundleState, Held, Lease, Prepared, RowKey};
 use crate::time::LeaseTime;
@@ -199,9 +198,6 @@ impl PartitionMachine {
         group: GroupNumber,
         effects: &mut Vec<Effect>,
     ) -> Option<Held> {
-        if mutant::is_on(Mutant::PreparedIsNotHeld) {
-            return None;
-        }
         let row = &self.tables.lanes[&lane];
         let tail = row.tail;
         let name = self.index.queues[&row.queue].groups[group.at()].name.clone();

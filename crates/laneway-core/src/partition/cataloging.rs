@@ -13,7 +13,6 @@ use super::holds::Holds;
 use super::index::{GroupNumber, QueueIndex};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
-use crate::mutant::{self, Mutant};
 use crate::reply::{Effect, Outcome, Reply};
 use crate::rows::{GroupState, RowKey, TombstoneRow};
 use crate::settings::{GroupRow, GroupStart, QueueRow};
@@ -116,7 +115,6 @@ impl PartitionMachine {
         for lane_id in lanes {
             let lane = self.lane_mut(lane_id);
             let cursor = match register.group.start {
-                GroupStart::Registration if mutant::is_on(Mutant::NewGroupStartsAtBeginning) => Offset(0),
                 GroupStart::Beginning => Offset(0),
                 GroupStart::Registration => lane.tail,
                 // Pushed since the leader looked, and still too early.

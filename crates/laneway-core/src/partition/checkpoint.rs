@@ -6,7 +6,6 @@ use super::PartitionMachine;
 use super::index::{GroupNumber, Index, name_hash, request_hash};
 use crate::digest;
 use crate::ids::{DeadLetterId, LANE_SEQUENCE_BITS, LaneId, PartitionId, QueueId};
-use crate::mutant::{self, Mutant};
 use crate::rows::{LaneRow, Row, RowKey, Standing};
 use crate::tracker::CheckpointStep;
 
@@ -86,19 +85,7 @@ impl PartitionMachine {
     /// Takes a row of a checkpoint into a new machine: those of the base, then those of each delta in order.
     ///
     /// Nothing else may be called before [`Self::finish_load`].
-    pub fn load_row(&mut self, key: RowKey, mut row: Option<Row>) {
-        if mutant::is_on(Mutant::KeptAnswersNotInCheckpoint)
-            && matches!(key, RowKey::Request(_) | RowKey::Settled(_))
-        {
-            return;
-        }
-        if mutant::is_on(Mutant::LeasesNotInCheckpoint)
-            && let Some(Row::Lane(lane)) = &mut row
-        {
-            for group in &mut lane.groups {
-                group.lease = None;
-            }
-        }
+    pub fn load_row(&mut self, key: RowKey, row: Option<Row>) {
         if !self.loading {
             self.loading = true;
             self.tables.has_meta = false;

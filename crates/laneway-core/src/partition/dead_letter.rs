@@ -3,7 +3,6 @@
 use super::PartitionMachine;
 use crate::command::{DeleteDeadLetter, ReplayDeadLetter};
 use crate::ids::{DeadLetterId, LaneId, Offset};
-use crate::mutant::{self, Mutant};
 use crate::reply::{DeadLetter, Outcome, Refusal, Replayed, Reply, StoreChange};
 use crate::rows::RowKey;
 
@@ -66,9 +65,7 @@ impl PartitionMachine {
                 dedup: false,
             };
             let mut changes = vec![stored];
-            if !mutant::is_on(Mutant::ReplayKeepsRow) {
-                changes.extend(machine.remove_dead_letter(&row));
-            }
+            changes.extend(machine.remove_dead_letter(&row));
             let reply = Reply::Replayed(Replayed {
                 lane,
                 offset,

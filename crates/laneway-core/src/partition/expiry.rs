@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use super::PartitionMachine;
 use super::index::GroupNumber;
 use crate::ids::LaneId;
-use crate::mutant::{self, Mutant};
 use crate::reply::Effect;
 
 /// All groups, for ranges over an index that ends in a group.
@@ -40,9 +39,7 @@ impl PartitionMachine {
                 }
                 left -= 1;
                 self.end_lapsed_lease(lane, group);
-                if !mutant::is_on(Mutant::ExpiredLaneForgotten) {
-                    self.refresh(lane, group, effects);
-                }
+                self.refresh(lane, group, effects);
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Holding messages back: `delayed_processing_seconds` and `window_buffer_seconds`.
 
 use crate::ids::Offset;
-use crate::mutant::{self, Mutant};
 use crate::rows::{LaneRow, UnripeRun};
 use crate::settings::QueueSettings;
 use crate::time::WallTime;
@@ -43,8 +42,7 @@ impl Holds {
         if self.window > 0 && lane.newest.plus_seconds(self.window) > wall {
             return lane.head;
         }
-        let delays = self.delay > 0 && !mutant::is_on(Mutant::DelayIgnored);
-        let Some(unripe) = lane.unripe.as_deref().filter(|_| delays) else {
+        let Some(unripe) = lane.unripe.as_deref().filter(|_| self.delay > 0) else {
             return lane.tail;
         };
         let ripe_runs = unripe

@@ -3,7 +3,6 @@
 use super::PartitionMachine;
 use super::index::request_hash;
 use crate::command::{Ack, RequestKey};
-use crate::mutant::{self, Mutant};
 use crate::reply::{Outcome, Refusal, Reply};
 use crate::rows::{RequestRow, RowKey, SettledRow};
 
@@ -36,8 +35,7 @@ impl PartitionMachine {
         let Some(request) = request.filter(|request| request.keeps_answer()) else {
             return run(self);
         };
-        let kept = self.kept_answer(request);
-        if let Some(reply) = kept.filter(|_| !mutant::is_on(Mutant::RepeatIsRunAgain)) {
+        if let Some(reply) = self.kept_answer(request) {
             return Outcome::reply(reply.clone());
         }
         let outcome = run(self);

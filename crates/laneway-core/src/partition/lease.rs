@@ -5,7 +5,6 @@ use super::expiry::GROUPS;
 use super::index::GroupNumber;
 use crate::command::{Extend, ReleaseClaim};
 use crate::ids::{LaneId, LeaseId, Offset};
-use crate::mutant::{self, Mutant};
 use crate::reply::{Effect, Extended, Outcome, Reply};
 use crate::rows::Lease;
 use crate::time::{LeaseTime, WallTime};
@@ -23,9 +22,6 @@ impl PartitionMachine {
     pub(super) fn end_lapsed_lease(&mut self, lane: LaneId, group: GroupNumber) {
         if self.tables.lanes[&lane].groups[group.at()].lease.is_some() {
             self.meta_mut().leases_expired += 1;
-            if mutant::is_on(Mutant::ExpiryCharges) {
-                self.lane_mut(lane).groups[group.at()].retries_used += 1;
-            }
             self.end_lease(lane, group);
         }
     }
@@ -67,14 +63,11 @@ impl PartitionMachine {
         let wanted = self.deadline(extend.lease_ms);
         let mut earliest = None;
         for (lane, group, lease) in leases {
-            let mut deadline = if lease.is_held() {
+            let deadline = if lease.is_held() {
                 self.extend_held(lane, group, wanted)
             } else {
                 lease.deadline.max(wanted)
             };
-            if mutant::is_on(Mutant::ExtensionShortens) {
-                deadline = wanted;
-            }
             earliest = Some(earliest.map_or(deadline, |earliest| deadline.min(earliest)));
             if deadline != lease.deadline && !lease.is_held() {
                 self.set_lease(lane, group, Lease { deadline, ..lease });

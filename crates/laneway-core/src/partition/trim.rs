@@ -3,7 +3,6 @@
 use super::PartitionMachine;
 use crate::command::Trim;
 use crate::ids::{LaneId, Offset};
-use crate::mutant::{self, Mutant};
 use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::Lease;
 
@@ -29,7 +28,7 @@ impl PartitionMachine {
     fn trim_to(&self, trim: &Trim, id: LaneId, to: Offset) -> Option<Offset> {
         let lane = self.live_lane(id).filter(|lane| lane.queue == trim.queue)?;
         let mut to = to.min(lane.tail);
-        if trim.completed_only && !mutant::is_on(Mutant::TrimPassesCursor) {
+        if trim.completed_only {
             to = to.min(lane.groups.iter().map(|state| state.cursor).min()?);
         }
         // What an undecided transaction may have to file must stay.

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::mutant::{self, Mutant};
 use laneway_raft::CheckpointName;
 use laneway_storage::checkpoint::{CheckpointStore, CheckpointWriter, Manifest};
 use laneway_storage::codec;
@@ -100,11 +99,6 @@ impl Writers {
         let applied = (applied.index, applied.term, applied.leader);
         let manifest = self.own.finish(applied, membership.clone(), dedup.clone())?;
         if let Some(copy) = self.copy {
-            let dedup = if mutant::is_on(Mutant::DedupNotInSnapshot) {
-                Vec::new()
-            } else {
-                dedup
-            };
             copy.finish(applied, membership, dedup)?;
         }
         Ok(manifest)

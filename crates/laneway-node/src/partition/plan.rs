@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use laneway_core::command::{Block, Claim, Command, Push, PushItem, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, Offset};
-use laneway_core::mutant::{self, Mutant};
 use laneway_core::reply::{Claimed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
@@ -248,8 +247,7 @@ impl Running {
     }
 
     fn look_up(&self, key: DedupKey, not_before: WallTime) -> Result<Known, RequestError> {
-        let planned = self.overlay.stored(key);
-        match planned.filter(|_| !mutant::is_on(Mutant::DuplicatesInFlightStored)) {
+        match self.overlay.stored(key) {
             Some(Some((offset, wall))) => return Ok(Known::Stored(offset, wall)),
             Some(None) => return Ok(Known::Unsure),
             None if self.machine.is_reserved(key.0) => return Ok(Known::Unsure),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use laneway_core::command::{Command, Sweep};
-use laneway_core::mutant::{self, Mutant};
 use ractor::MessagingErr;
 use ractor::concurrency::JoinHandle;
 
@@ -89,9 +88,6 @@ impl Running {
         let sweep = self.machine.sweepable();
         let is_wanted = self.idle() || sweep && !self.has_own_queued();
         if is_wanted && self.next_due_us().is_some_and(|wait| wait < TIMER_US_MIN) {
-            if !sweep && mutant::is_on(Mutant::NoTicks) {
-                return;
-            }
             self.propose_own(if sweep {
                 Command::Sweep(Sweep {
                     rows_max: SWEEP_ROWS_MAX,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::command::ForgetBundle;
 use laneway_core::ids::{BundleId, PartitionId};
-use laneway_core::mutant::{self, Mutant};
 use laneway_core::reply::BundleEnd;
 use laneway_core::rows::BundleState;
 
@@ -78,7 +77,7 @@ impl Node {
     ) -> Result<(), RequestError> {
         match state {
             Overdue::Prepared { decider } => {
-                let asks = decider != partition && !mutant::is_on(Mutant::PreparedDropsAlone);
+                let asks = decider != partition;
                 // To ask is to have it dropped if it is not decided.
                 let commit = asks && {
                     let end = self.end_bundle(id, decider, false, &[]).await?.answer;

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use laneway_core::command::RequestKey;
 use laneway_core::ids::{MessageId, PartitionId, Slot};
-use laneway_core::mutant::{self, Mutant};
 use laneway_core::reply::{Pushed as LanePushed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
@@ -259,7 +258,7 @@ impl Node {
     async fn push_part(
         &self,
         part: &LanePart,
-        mut key: RequestKey,
+        key: RequestKey,
         mut row: Arc<QueueRow>,
         request: &PushRequest,
     ) -> Result<LanePushed, RequestError> {
@@ -290,9 +289,6 @@ impl Node {
                         again.unwrap_or_else(|| Patience::new(&self.inner.limits).no_longer_than(again_by));
                     if error.class != ErrorClass::OutcomeUnknown || !again.wait().await {
                         return Err(error);
-                    }
-                    if mutant::is_on(Mutant::UnknownIsRepeated) {
-                        key = new_key();
                     }
                     unheard = Some((error, again));
                     continue;

@@ -1,8 +1,6 @@
 //! The task that confirms the lead for readers, many at a time.
 
-use laneway_core::mutant::{self, Mutant};
 use openraft::ReadPolicy;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -41,10 +39,6 @@ impl Reader {
     }
 
     async fn read_index(&mut self) -> Result<u64, ReadIndexError> {
-        if mutant::is_on(Mutant::ReadWithoutQuorum) && self.leadership.borrow().is_self {
-            let applied = self.raft.metrics().borrow_watched().last_applied;
-            return Ok(applied.map_or(0, |applied| applied.index));
-        }
         let linearizer = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => linearizer,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {

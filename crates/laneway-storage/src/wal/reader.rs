@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use laneway_core::mutant::{self, Mutant};
-
 use super::format::{
     RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, find_life,
 };
@@ -103,7 +101,7 @@ fn read_record(bytes: &[u8], life: u64, at: usize) -> Option<(RecordHeader, Rang
     let record = RecordHeader::decode(bytes.get(at..)?, life)?;
     let body = at + RECORD_HEADER_BYTES..at.checked_add(record.record_bytes())?;
     let sound = crc32fast::hash(bytes.get(body.clone())?) == record.body_crc;
-    (sound || mutant::is_on(Mutant::TornTailTaken)).then_some((record, body))
+    sound.then_some((record, body))
 }
 
 fn usize_of(position: u32) -> usize {

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::mutant::{self, Mutant};
 
 use super::drain::{Drain, Located};
 use super::format::{
@@ -295,11 +294,9 @@ impl WalWriter {
                 .write_vectored_at(&buffers, u64::from(position(self.at)));
             written.map_err(|error| self.io_failed("write", &error))?;
             failpoint::hit("drain-written");
-            if !mutant::is_on(Mutant::AnswerBeforeSync) {
-                self.shared
-                    .sync(&self.active)
-                    .map_err(|error| self.io_failed("sync", &error))?;
-            }
+            self.shared
+                .sync(&self.active)
+                .map_err(|error| self.io_failed("sync", &error))?;
             failpoint::hit("drain-synced");
             self.shared
                 .count_drain(self.drain.bytes, self.drain.located.len());
