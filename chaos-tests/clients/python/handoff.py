@@ -1,4 +1,4 @@
-"""Works off an order and hands it on in one step, with the published Python client `queen-mq`."""
+"""Acknowledges a message and pushes the next in one transaction, with the published Python client `queen-mq`."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""Pushes an order and works it off, with the published Python client `queen-mq`."""
+"""Pushes an order and processes it, with the published Python client `queen-mq`."""
 
 import asyncio
 import os
@@ -8,7 +8,7 @@ from queen import Queen
 
 async def main():
     async with Queen(os.environ.get("LANEWAY_URL", "http://127.0.0.1:6632")) as queen:
-        # One lane for each customer: a customer's orders are worked off one after the other.
+        # One lane for each customer: a customer's orders are processed in order.
         await queen.queue("python-orders").partition("customer-42").push([{"data": {"total": 20}}])
 
         async def bill(order):

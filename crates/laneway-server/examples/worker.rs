@@ -1,4 +1,4 @@
-//! Pushes an order and works it off, with the published Rust client `queen-mq`.
+//! Pushes an order and processes it, with the published Rust client `queen-mq`.
 #![allow(clippy::print_stdout, reason = "it is a program")]
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ async fn main() -> Result<(), queen_mq::Error> {
     let url = std::env::var("LANEWAY_URL").unwrap_or_else(|_| "http://127.0.0.1:6632".to_owned());
     let queen = Queen::connect(Config::new(url))?;
 
-    // One lane for each customer: a customer's orders are worked off one after the other.
+    // One lane for each customer: a customer's orders are processed in order.
     let lane = queen.queue("rust-orders").partition("customer-42");
     lane.push(json!({ "total": 20 })).await?;
 

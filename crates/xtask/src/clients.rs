@@ -77,7 +77,22 @@ fn with_one_node(python: &Path, binary: &Path) -> Result<usize> {
             bail!("{error:#}\nlog of the broker:\n{log}");
         }
     }
-    Ok(scripts.len())
+    javascript(&broker.url)?;
+    Ok(scripts.len() + 1)
+}
+
+/// Runs the manual's JavaScript example.
+fn javascript(url: &str) -> Result<()> {
+    let output = Command::new("node")
+        .arg(repo::root().join("chaos-tests/clients/javascript/worker.mjs"))
+        .env("LANEWAY_URL", url)
+        .output()
+        .context("Node.js is needed")?;
+    ensure!(
+        output.status.success() && output.stdout == b"billing 20\n",
+        "the JavaScript example failed: {output:?}"
+    );
+    Ok(())
 }
 
 /// Every script against each node of one cluster, on queues of its own; then those that have nodes killed.

@@ -18,6 +18,10 @@ fn programs_are_shown_as_they_are() {
             "python",
             include_str!("../../../../chaos-tests/clients/python/handoff.py"),
         ),
+        (
+            "js",
+            include_str!("../../../../chaos-tests/clients/javascript/worker.mjs"),
+        ),
     ];
     for (language, program) in shown {
         // What our own lints want concerns nobody else.
