@@ -19,6 +19,11 @@ impl Spans {
         Self(spans)
     }
 
+    pub(super) fn union(&self, mut others: Vec<(u64, u64)>) -> Self {
+        others.extend(&self.0);
+        Self::new(others)
+    }
+
     /// How much of `[from, until)` they cover, and how many of them touch it.
     pub(super) fn cover(&self, from: u64, until: u64) -> (u64, u64) {
         let first = self.0.partition_point(|(_, end)| *end < from);
