@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::header;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Header, Validation, decode, decode_header};
@@ -163,8 +163,7 @@ impl Auth {
     }
 
     /// Refuses a request whose token does not allow it. Says who sent it: the token's `sub`, if it has one.
-    pub(crate) fn check(&self, request: &Request) -> Result<Option<Arc<str>>, ApiError> {
-        let right = Right::needed(request.method(), request.uri().path());
+    pub(crate) fn check(&self, request: &Request, right: Right) -> Result<Option<Arc<str>>, ApiError> {
         if right == Right::Public {
             return Ok(None);
         }
@@ -283,7 +282,7 @@ impl Claims {
 
 /// What a route needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Right {
+pub(crate) enum Right {
     Public,
     Read,
     Write,
@@ -292,47 +291,6 @@ enum Right {
 }
 
 impl Right {
-    fn needed(method: &Method, path: &str) -> Self {
-        let below = |starts: &[&str]| {
-            let is_below = |start: &&str| {
-                let rest = path.strip_prefix(start);
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            };
-            starts.iter().any(is_below)
-        };
-        if below(&["/health", "/livez", "/readyz", "/metrics", "/openapi.json"]) {
-            return Self::Public;
-        }
-        let deletes_much = method == Method::DELETE
-            && below(&[
-                "/api/v1/consumer-groups",
-                "/api/v1/resources/queues",
-                "/api/v1/dlq",
-            ]);
-        if deletes_much || below(&["/admin", "/api/v1/system", "/api/v1/stats/refresh"]) {
-            return Self::Admin;
-        }
-        let shows = [
-            "/status",
-            "/api/v1/status",
-            "/api/v1/analytics",
-            "/api/v1/resources",
-            "/api/v1/messages",
-            "/api/v1/consumer-groups",
-            "/api/v1/dlq",
-            "/api/v1/traces",
-            "/api/v1/raft",
-        ];
-        let reads = (method == Method::GET || method == Method::HEAD) && below(&shows);
-        if reads || below(&["/api/v1/fetch", "/api/v1/partitions/changed"]) {
-            return Self::Read;
-        }
-        if below(&["/api/v1/push"]) {
-            return Self::Write;
-        }
-        Self::ReadAndWrite
-    }
-
     fn is_given_to(self, role: &str) -> bool {
         match role {
             "admin" => true,
@@ -357,6 +315,7 @@ impl Right {
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
+    use axum::http::Method;
     use jsonwebtoken::{EncodingKey, Header, encode};
     use serde_json::{Value, json};
 
@@ -372,7 +331,9 @@ mod tests {
         if let Some(header) = header {
             request = request.header(header::AUTHORIZATION, header);
         }
-        match auth.check(&request.body(Body::empty()).unwrap()) {
+        let mut request = request.body(Body::empty()).unwrap();
+        let right = crate::server::router::find(&mut request).unwrap().permission;
+        match auth.check(&request, right) {
             Ok(_) => 200,
             Err(error) => error.parts().0,
         }

@@ -6,11 +6,12 @@ use laneway_core::settings::GroupStart;
 use laneway_node::PopSource;
 use laneway_wire::limits::REQUEST_ID_HEADER;
 
+use crate::admin::cluster;
 use crate::names::{Segments, request_id};
-use crate::query::Query;
-use crate::routes::{
-    ack, cluster, configure, extend, fetch, lanes, message, pop, push, redrive, seek, traces, transaction,
+use crate::queen::{
+    ack, configure, extend, fetch, lanes, message, pop, push, redrive, seek, traces, transaction,
 };
+use crate::query::Query;
 use crate::{json, stamp};
 
 /// What [`fuzz_body`] can be pointed at, by number.

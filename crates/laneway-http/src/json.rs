@@ -1,8 +1,10 @@
-//! Reading JSON bodies, with an answer to "where" when they are bad.
+//! Reading and writing JSON bodies. A parse error names the path of the bad value.
 
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
 use bytes::Bytes;
 use laneway_wire::Object;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 
 use crate::error::ApiError;
@@ -15,6 +17,25 @@ const PATH_STEPS_MAX: usize = 8;
 
 /// Bytes of a key that are shown.
 const KEY_BYTES_MAX: usize = 64;
+
+pub(crate) fn response<T: Serialize>(status: StatusCode, body: &T) -> Response {
+    response_of_size(status, body, 256)
+}
+
+/// As [`response`], with a buffer of `bytes` allocated up front.
+pub(crate) fn response_of_size<T: Serialize>(status: StatusCode, body: &T, bytes: usize) -> Response {
+    let mut text = Vec::with_capacity(bytes);
+    serde_json::to_writer(&mut text, body).expect("plain data is written to memory");
+    encoded_response(status, text.into())
+}
+
+pub(crate) fn encoded_response(status: StatusCode, text: Bytes) -> Response {
+    let mut response = Response::new(text.into());
+    *response.status_mut() = status;
+    let json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(header::CONTENT_TYPE, json);
+    response
+}
 
 /// The body, or `{}` when it says nothing: clients send either for a request without parameters.
 pub(crate) fn or_empty_object(body: Bytes) -> Bytes {

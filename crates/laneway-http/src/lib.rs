@@ -10,24 +10,20 @@
 //!
 //! Deliberately absent: TLS, HTTP/2, and any state of its own beyond counters.
 
+mod admin;
 mod auth;
-mod binary;
-mod body;
-mod counts;
 mod error;
-mod failure_log;
 mod fuzz;
 mod gateway;
 mod json;
-mod metrics;
 mod names;
 mod options;
+mod queen;
 mod query;
-mod routes;
-mod serve;
+mod server;
 mod stamp;
 
 pub use auth::{Auth, TokenRules};
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
-pub use options::HttpOptions;
-pub use serve::serve;
+pub use options::{HttpOptions, HttpSettings};
+pub use server::listener::{serve, serve_with};

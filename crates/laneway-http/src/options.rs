@@ -42,3 +42,19 @@ impl Default for HttpOptions {
         }
     }
 }
+
+/// Further settings of the gateway, for [`crate::serve_with`]. Start from the default and set fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct HttpSettings {
+    /// Bytes of all responses that are being built or sent at one time. Default 256 MiB.
+    pub responses_bytes_max: usize,
+}
+
+impl Default for HttpSettings {
+    fn default() -> Self {
+        Self {
+            responses_bytes_max: 256 * 1024 * 1024,
+        }
+    }
+}

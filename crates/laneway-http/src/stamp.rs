@@ -23,6 +23,11 @@ pub(crate) fn millis(wall: WallTime) -> String {
     )
 }
 
+/// Whole seconds since a message was pushed.
+pub(crate) fn age(oldest: Option<WallTime>, now: WallTime) -> u64 {
+    oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0) / 1_000_000)
+}
+
 fn seconds_text(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).expect("bounded by STAMP_MAX");
     let at = OffsetDateTime::from_unix_timestamp(seconds).expect("a year of four digits");

@@ -25,6 +25,7 @@ mod push;
 mod queue;
 mod redrive;
 mod resources;
+mod routes;
 mod seek;
 mod status;
 mod traces;
@@ -55,7 +56,7 @@ pub use message::{
 pub use metrics::{
     CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsResponse, RequestMetrics,
 };
-pub use openapi::{Operation, openapi, operations};
+pub use openapi::openapi;
 pub use pop::{Message, PopFailure, PopResponse};
 pub use push::{PushItem, PushRequest, PushResult, PushStatus};
 pub use queue::{
@@ -70,6 +71,7 @@ pub use resources::{
     BusyLaneRow, Depth, Lag, LaneDepth, LaneList, NamespaceList, NamespaceRow, Overview, Spread, TaskList,
     TaskRow,
 };
+pub use routes::{Operation, operations};
 pub use seek::{SeekRequest, SeekResponse};
 pub use status::{
     DigestResponse, GroupDigest, GroupStatus, HealthResponse, HttpStatus, ReadyResponse, StatusResponse,

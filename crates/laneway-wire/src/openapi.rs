@@ -1,56 +1,12 @@
 //! The OpenAPI document: which routes there are, with the shapes that this crate defines.
 
-mod table;
-
 use schemars::generate::SchemaSettings;
 use schemars::transform::ReplaceBoolSchemas;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::ErrorBody;
-use table::{OPERATIONS, body};
-
-/// One route with one method.
-#[derive(Clone, Copy, Debug)]
-pub struct Operation {
-    /// In lower case, as the document has it.
-    pub method: &'static str,
-    /// With `{name}` for what a caller puts in.
-    pub path: &'static str,
-    summary: &'static str,
-    query: &'static [Parameter],
-    body: Option<Shape>,
-    answer: Answer,
-}
-
-/// The schema of a type.
-type Shape = fn(&mut SchemaGenerator) -> Schema;
-
-/// What a good answer holds.
-#[derive(Clone, Copy, Debug)]
-enum Answer {
-    Json(Shape),
-    /// 201 in place of 200.
-    Created(Shape),
-    /// 204 when there is nothing.
-    Maybe(Shape),
-    Text,
-}
-
-/// A query parameter. None is required but where its text says so.
-type Parameter = (&'static str, Kind, &'static str);
-
-#[derive(Clone, Copy, Debug)]
-enum Kind {
-    Text,
-    Number,
-    Switch,
-}
-
-/// Every operation that a node serves.
-pub fn operations() -> &'static [Operation] {
-    OPERATIONS
-}
+use crate::routes::{Kind, Operation, Success, operations};
 
 /// The document for one `version` of the broker, in the form of OpenAPI 3.1.
 pub fn openapi(version: &str) -> Value {
@@ -61,9 +17,9 @@ pub fn openapi(version: &str) -> Value {
         settings.transforms.push(Box::new(ReplaceBoolSchemas::default()));
     });
     let mut generator = settings.into_generator();
-    let failure = body::<ErrorBody>(&mut generator);
+    let failure = generator.subschema_for::<ErrorBody>();
     let mut paths: Map<String, Value> = Map::new();
-    for operation in OPERATIONS {
+    for operation in operations() {
         let described = operation.described(&mut generator, &failure);
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method] = described;
@@ -99,21 +55,22 @@ impl Operation {
             let kind = match kind {
                 Kind::Text => "string",
                 Kind::Number => "integer",
-                Kind::Switch => "boolean",
+                Kind::Boolean => "boolean",
             };
             json!({ "name": name, "in": "query", "description": about, "schema": { "type": kind } })
         }));
-        let (status, content) = match self.answer {
-            Answer::Json(shape) | Answer::Maybe(shape) => ("200", json_of(&shape(generator))),
-            Answer::Created(shape) => ("201", json_of(&shape(generator))),
-            Answer::Text => ("200", json!({ "text/plain": { "schema": { "type": "string" } } })),
+        let (status, content) = match self.success {
+            Success::Json(shape) | Success::JsonOrEmpty(shape) => ("200", json_of(&shape(generator))),
+            Success::Created(shape) => ("201", json_of(&shape(generator))),
+            Success::Empty => ("204", json!({})),
+            Success::Text => ("200", json!({ "text/plain": { "schema": { "type": "string" } } })),
         };
         let mut responses = json!({
-            status: { "description": "Done", "content": content },
-            "default": { "description": "Refused: see code and error", "content": json_of(failure) },
+            status: { "description": "Success", "content": content },
+            "default": { "description": "Error", "content": json_of(failure) },
         });
-        if matches!(self.answer, Answer::Maybe(_)) {
-            responses["204"] = json!({ "description": "Nothing to deliver" });
+        if matches!(self.success, Success::JsonOrEmpty(_)) {
+            responses["204"] = json!({ "description": "No messages" });
         }
         let mut described =
             json!({ "summary": self.summary, "parameters": parameters, "responses": responses });
@@ -150,7 +107,7 @@ mod tests {
             .values()
             .map(|path| path.as_object().unwrap().len())
             .sum();
-        assert_eq!(operations, OPERATIONS.len(), "each stands there once");
+        assert_eq!(operations, super::operations().len(), "each stands there once");
         let mut found = BTreeSet::new();
         references(&document, &mut found);
         assert!(found.len() > 50, "{found:?}");

@@ -249,7 +249,7 @@ async fn bad_paths_change_nothing() {
         ("GET", "nowhere", 404, "no_such_route"),
         ("GET", "", 404, "no_such_route"),
         ("GET", "pop/queue/q/partition/p/more", 404, "no_such_route"),
-        ("POST", "push/", 404, "no_such_route"),
+        ("POST", "push/more", 404, "no_such_route"),
         ("POST", "queue/q", 404, "no_such_route"),
         ("GET", "push", 405, "method_not_allowed"),
         ("PUT", "push", 405, "method_not_allowed"),

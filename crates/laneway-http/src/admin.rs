@@ -1,0 +1,9 @@
+//! Handlers for health checks, metrics and operators.
+
+pub(crate) mod cluster;
+pub(crate) mod health;
+pub(crate) mod journal;
+pub(crate) mod metrics;
+pub(crate) mod openapi;
+mod prometheus;
+pub(crate) mod status;

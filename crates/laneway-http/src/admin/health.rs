@@ -1,0 +1,56 @@
+//! `GET /health`, `/livez`, `/readyz`
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_wire::{HealthResponse, ReadyResponse};
+
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+
+/// For clients: whether the node can serve.
+pub(crate) async fn health(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    if gateway.node.readiness().ready {
+        Ok(json::response(StatusCode::OK, &answer("healthy")))
+    } else {
+        Ok(json::response(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &answer("settling"),
+        ))
+    }
+}
+
+/// For a supervisor of processes: that this one answers at all.
+pub(crate) async fn live(_: Gateway, _: Request) -> Result<Response, ApiError> {
+    Ok(json::response(StatusCode::OK, &answer("alive")))
+}
+
+/// For a load balancer: whether the node serves all partitions, and if not, why.
+pub(crate) async fn ready(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    let readiness = gateway.node.readiness();
+    let mut body = ReadyResponse {
+        ready: readiness.ready,
+        reasons: readiness.reasons,
+    };
+    if gateway.is_closing() {
+        body.ready = false;
+        body.reasons.push("shutting down".to_owned());
+    }
+    Ok(json::response(
+        if body.ready {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        },
+        &body,
+    ))
+}
+
+fn answer(status: &str) -> HealthResponse {
+    HealthResponse {
+        status: status.to_owned(),
+        engine: "laneway".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}

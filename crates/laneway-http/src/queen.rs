@@ -1,0 +1,19 @@
+//! Handlers of the Queen API (lane queues), one file per verb.
+
+pub(crate) mod ack;
+mod binary;
+pub(crate) mod configure;
+pub(crate) mod extend;
+pub(crate) mod fetch;
+pub(crate) mod figures;
+pub(crate) mod group;
+pub(crate) mod lanes;
+pub(crate) mod message;
+pub(crate) mod pop;
+pub(crate) mod push;
+pub(crate) mod queue;
+pub(crate) mod redrive;
+pub(crate) mod resources;
+pub(crate) mod seek;
+pub(crate) mod traces;
+pub(crate) mod transaction;

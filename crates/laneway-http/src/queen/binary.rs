@@ -1,0 +1,421 @@
+//! The binary forms of the Queen contract that clients may send in place of JSON bodies. All integers are little-endian.
+//!
+//! ```text
+//! push:         "QPB1" ‖ u8 flags ‖ [u32 bytes unpacked, with PACKED] ‖ u32 groups ‖ groups
+//! transaction:  "QTB1" ‖ u8 flags ‖ u32 bytes ‖ head (its JSON body without pushes) ‖ u32 groups ‖ groups with FRAMES
+//! group:        u16 bytes ‖ queue ‖ u16 bytes ‖ lane ‖ u32 messages ‖ messages
+//! message:      [u16 bytes ‖ transaction id, with IDS] ‖ u32 bytes ‖ payload
+//! with FRAMES:  u32 bytes ‖ one zstd frame of messages: u32 bytes ‖ u8 0 ‖ 16 bytes of id ‖ u16 bytes ‖ transaction id ‖ payload
+//! ```
+//!
+//! Names and payloads are checked as those of JSON bodies are. What is unpacked counts as if it had been received, and so do 256
+//! bytes for each message.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, header};
+use bytes::{Buf, Bytes};
+use laneway_core::ids::UuidText;
+use laneway_node::PushItem;
+use serde_json::value::RawValue;
+
+use super::push::Lanes;
+use crate::error::ApiError;
+use crate::server::body::{BodyReader, Received};
+
+/// `Content-Type` of both.
+const CONTENT_TYPE: &str = "application/x-queen-push";
+
+/// Memory of a message beside its bytes, which may be as few as one.
+const MESSAGE_BYTES: u64 = 256;
+
+/// All behind the head is one zstd frame.
+const PACKED: u8 = 1;
+/// The answer has counts in place of results.
+const COUNTS: u8 = 2;
+/// Each message has a transaction id, maybe an empty one.
+const IDS: u8 = 4;
+/// The messages of each group are one zstd frame.
+const FRAMES: u8 = 8;
+
+/// Whether a body is in a binary form.
+pub(crate) fn is_binary(headers: &HeaderMap) -> bool {
+    let value = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok());
+    let kind = value.and_then(|value| value.split(';').next());
+    kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(CONTENT_TYPE))
+}
+
+/// What a binary body asks for.
+#[derive(Debug)]
+pub(crate) struct Body {
+    /// The JSON part of a transaction; empty for a push.
+    pub(crate) head: Bytes,
+    /// Messages, in order of writing.
+    pub(crate) items: Vec<PushItem>,
+    /// The answer is to have counts in place of results.
+    pub(crate) counts: bool,
+}
+
+/// Reads the body of a push.
+pub(crate) fn push(
+    bodies: &BodyReader,
+    received: &mut Received,
+    producer: Option<Arc<str>>,
+) -> Result<Body, ApiError> {
+    let mut body = Reader::behind(received, *b"QPB1")?;
+    let flags = body.flags(PACKED | COUNTS | IDS | FRAMES)?;
+    if flags & PACKED != 0 {
+        let bytes = body.u32()?;
+        let rest = std::mem::take(&mut body.rest);
+        body.rest = bodies.unpack(received, &rest, bytes)?;
+    }
+    let mut groups = Groups::new(bodies, received, producer);
+    groups.read(&mut body, flags)?;
+    Ok(Body {
+        head: Bytes::new(),
+        items: groups.items,
+        counts: flags & COUNTS != 0,
+    })
+}
+
+/// Reads the body of a transaction.
+pub(crate) fn transaction(
+    bodies: &BodyReader,
+    received: &mut Received,
+    producer: Option<Arc<str>>,
+) -> Result<Body, ApiError> {
+    let mut body = Reader::behind(received, *b"QTB1")?;
+    let flags = body.flags(COUNTS)?;
+    let head_bytes = body.u32()?;
+    let head = body.take(head_bytes)?;
+    let mut groups = Groups::new(bodies, received, producer);
+    groups.read(&mut body, FRAMES)?;
+    Ok(Body {
+        head: crate::json::or_empty_object(head),
+        items: groups.items,
+        counts: flags & COUNTS != 0,
+    })
+}
+
+/// Has a body count for what its messages take beside their text.
+///
+/// Errors: as [`BodyReader::charge`].
+pub(crate) fn charge_messages(
+    bodies: &BodyReader,
+    received: &mut Received,
+    messages: u64,
+) -> Result<(), ApiError> {
+    let bytes = messages.saturating_mul(MESSAGE_BYTES);
+    let messages_max = bodies.bytes_max() / MESSAGE_BYTES;
+    if messages > messages_max {
+        return Err(ApiError::too_many_messages(messages, messages_max));
+    }
+    bodies.charge(received, bytes)
+}
+
+/// Messages of the groups read so far.
+struct Groups<'a> {
+    bodies: &'a BodyReader,
+    received: &'a mut Received,
+    lanes: Lanes,
+    items: Vec<PushItem>,
+}
+
+impl<'a> Groups<'a> {
+    fn new(bodies: &'a BodyReader, received: &'a mut Received, producer: Option<Arc<str>>) -> Self {
+        Self {
+            bodies,
+            received,
+            lanes: Lanes::of(producer),
+            items: Vec::new(),
+        }
+    }
+
+    fn read(&mut self, body: &mut Reader, flags: u8) -> Result<(), ApiError> {
+        for number in 0..body.u32()? {
+            let (queue, lane) = (body.text()?, body.text()?);
+            let messages = body.u32()?;
+            charge_messages(self.bodies, self.received, messages.into())?;
+            let place = |at| format!("groups[{number}].messages[{at}]");
+            if flags & FRAMES != 0 {
+                let bytes = body.u32()?;
+                let packed = body.take(bytes)?;
+                let unpacked = unpacked_bytes(&packed)?;
+                let mut frames = Reader {
+                    rest: self.bodies.unpack(self.received, &packed, unpacked)?,
+                };
+                for at in 0..messages {
+                    let (id, payload) = frames.frame()?;
+                    self.message(|| place(at), &queue, &lane, &id, &payload)?;
+                }
+                frames.end()?;
+            } else {
+                for at in 0..messages {
+                    let id = if flags & IDS == 0 {
+                        Bytes::new()
+                    } else {
+                        body.text()?
+                    };
+                    let bytes = body.u32()?;
+                    let payload = body.take(bytes)?;
+                    self.message(|| place(at), &queue, &lane, &id, &payload)?;
+                }
+            }
+        }
+        body.end()
+    }
+
+    fn message(
+        &mut self,
+        place: impl Fn() -> String,
+        queue: &Bytes,
+        lane: &Bytes,
+        id: &Bytes,
+        payload: &Bytes,
+    ) -> Result<(), ApiError> {
+        let json: &RawValue = serde_json::from_slice(payload)
+            .map_err(|error| ApiError::bad_body(format!("{} is no JSON: {error}", place())))?;
+        let (queue, lane) = (text(queue), text(lane));
+        let item = self
+            .lanes
+            .item(payload, place, queue, Some(lane), Some(text(id)), json)?;
+        self.items.push(item);
+        Ok(())
+    }
+}
+
+/// What a zstd frame says it holds.
+fn unpacked_bytes(packed: &[u8]) -> Result<u32, ApiError> {
+    let told = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten();
+    told.and_then(|bytes| u32::try_from(bytes).ok())
+        .ok_or_else(|| ApiError::bad_body("a group is no zstd frame that says how large its content is"))
+}
+
+/// Of a [`Reader::text`].
+fn text(checked: &Bytes) -> &str {
+    std::str::from_utf8(checked).expect("checked when it was read")
+}
+
+/// What is left of a binary body.
+struct Reader {
+    rest: Bytes,
+}
+
+impl Reader {
+    fn behind(received: &Received, magic: [u8; 4]) -> Result<Self, ApiError> {
+        let mut rest = received.bytes.clone();
+        if !rest.starts_with(&magic) {
+            let name = String::from_utf8_lossy(&magic).into_owned();
+            return Err(ApiError::bad_body(format!(
+                "a body of type {CONTENT_TYPE} must begin with {name} here"
+            )));
+        }
+        rest.advance(magic.len());
+        Ok(Self { rest })
+    }
+
+    fn flags(&mut self, known: u8) -> Result<u8, ApiError> {
+        let flags = self.rest.try_get_u8().map_err(|_| short())?;
+        if flags & !known == 0 {
+            return Ok(flags);
+        }
+        Err(ApiError::not_supported(format!(
+            "the binary body has the flags {flags:#x}, of which only {known:#x} are known: send JSON"
+        )))
+    }
+
+    fn u16(&mut self) -> Result<u32, ApiError> {
+        self.rest.try_get_u16_le().map(u32::from).map_err(|_| short())
+    }
+
+    fn u32(&mut self) -> Result<u32, ApiError> {
+        self.rest.try_get_u32_le().map_err(|_| short())
+    }
+
+    fn take(&mut self, bytes: u32) -> Result<Bytes, ApiError> {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        if bytes > self.rest.len() {
+            return Err(short());
+        }
+        Ok(self.rest.split_to(bytes))
+    }
+
+    /// Text with its length before it.
+    fn text(&mut self) -> Result<Bytes, ApiError> {
+        let bytes = self.u16()?;
+        let text = self.take(bytes)?;
+        match std::str::from_utf8(&text) {
+            Ok(_) => Ok(text),
+            Err(_) => Err(ApiError::bad_body("a name in the binary body is not UTF-8")),
+        }
+    }
+
+    /// Transaction id and payload of a message as its client frames it. Its own id is the transaction id when it has no other.
+    fn frame(&mut self) -> Result<(Bytes, Bytes), ApiError> {
+        let bytes = self.u32()?;
+        let mut frame = Self {
+            rest: self.take(bytes)?,
+        };
+        frame.flags(0)?;
+        let id = frame.rest.try_get_u128().map_err(|_| short())?;
+        let mut transaction_id = frame.text()?;
+        if transaction_id.is_empty() {
+            transaction_id = Bytes::copy_from_slice(UuidText::new(id).as_bytes());
+        }
+        Ok((transaction_id, frame.rest))
+    }
+
+    fn end(&self) -> Result<(), ApiError> {
+        if self.rest.is_empty() {
+            return Ok(());
+        }
+        Err(ApiError::bad_body(format!(
+            "the binary body has {} bytes more than it says",
+            self.rest.len()
+        )))
+    }
+}
+
+fn short() -> ApiError {
+    ApiError::bad_body("the binary body ends too early")
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderMap;
+
+    use super::*;
+    use crate::options::HttpOptions;
+
+    const UNPACKED_BYTES_MAX: usize = 4096;
+
+    fn bodies() -> BodyReader {
+        BodyReader::new(&HttpOptions {
+            body_bytes_max: UNPACKED_BYTES_MAX,
+            ..HttpOptions::default()
+        })
+    }
+
+    async fn read(body: Vec<u8>) -> Result<Body, ApiError> {
+        let bodies = bodies();
+        let body = axum::body::Body::from(body);
+        let mut received = bodies.read(&HeaderMap::new(), body).await?;
+        if received.bytes.starts_with(b"QT") {
+            transaction(&bodies, &mut received, None)
+        } else {
+            push(&bodies, &mut received, None)
+        }
+    }
+
+    fn sized(text: &str) -> Vec<u8> {
+        let bytes = u16::try_from(text.len()).unwrap().to_le_bytes();
+        [&bytes[..], text.as_bytes()].concat()
+    }
+
+    fn long(bytes: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(bytes.len()).unwrap().to_le_bytes();
+        [&length[..], bytes].concat()
+    }
+
+    /// One group with these (transaction id, payload).
+    fn group(flags: u8, messages: &[(&str, &str)]) -> Vec<u8> {
+        let mut all = Vec::new();
+        for (id, payload) in messages {
+            if flags & FRAMES != 0 {
+                let frame = [&[0][..], &[7; 16], &sized(id), payload.as_bytes()].concat();
+                all.extend(long(&frame));
+            } else {
+                if flags & IDS != 0 {
+                    all.extend(sized(id));
+                }
+                all.extend(long(payload.as_bytes()));
+            }
+        }
+        if flags & FRAMES != 0 {
+            all = long(&zstd::bulk::compress(&all, 1).unwrap());
+        }
+        let count = u32::try_from(messages.len()).unwrap().to_le_bytes();
+        let groups = 1u32.to_le_bytes();
+        [&groups[..], &sized("q"), &sized(""), &count, &all].concat()
+    }
+
+    fn told(body: &Body) -> Vec<(&str, &str, &str)> {
+        let items = body.items.iter();
+        items
+            .map(|item| {
+                let payload = std::str::from_utf8(&item.payload).unwrap();
+                (&*item.lane, &*item.transaction_id, payload)
+            })
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn every_form_gives_the_same_messages() {
+        let messages = [("t-1", "{\"n\": 1}"), ("", "null")];
+        let plain = group(IDS, &messages);
+        let packed = [
+            &b"QPB1"[..],
+            &[PACKED | IDS],
+            &u32::try_from(plain.len()).unwrap().to_le_bytes(),
+            &zstd::bulk::compress(&plain, 1).unwrap(),
+        ];
+        let expected = [("Default", "t-1", "{\"n\": 1}"), ("Default", "", "null")];
+        for body in [[&b"QPB1"[..], &[IDS | COUNTS], &plain].concat(), packed.concat()] {
+            let read = read(body).await.unwrap();
+            assert_eq!(told(&read), expected);
+        }
+        let minted = "07070707-0707-0707-0707-070707070707";
+        let expected = [expected[0], ("Default", minted, "null")];
+        let frames = group(FRAMES, &messages);
+        let pushed = read([&b"QPB1"[..], &[FRAMES], &frames].concat()).await.unwrap();
+        assert_eq!((told(&pushed), pushed.counts), (expected.to_vec(), false));
+        let head = long(b"{\"operations\":[]}");
+        let transaction = read([&b"QTB1"[..], &[COUNTS], &head, &frames].concat())
+            .await
+            .unwrap();
+        assert_eq!(told(&transaction), expected);
+        assert_eq!(
+            (&*transaction.head, transaction.counts),
+            (&b"{\"operations\":[]}"[..], true)
+        );
+    }
+
+    #[tokio::test]
+    async fn damage_and_bombs_are_refused() {
+        let check = async |body: Vec<u8>, status: u16, part: &str| {
+            let error = read(body).await.unwrap_err();
+            assert_eq!(error.parts().0, status, "{}", error.parts().2);
+            assert!(error.parts().2.contains(part), "{}", error.parts().2);
+        };
+        let good = [&b"QPB1"[..], &[FRAMES], &group(FRAMES, &[("t", "1")])].concat();
+        for end in 5..good.len() {
+            assert_eq!(
+                read(good[..end].to_vec()).await.unwrap_err().parts().0,
+                400,
+                "{end}"
+            );
+        }
+        check([&good[..], &[0]].concat(), 400, "1 bytes more").await;
+        check(b"{}".to_vec(), 400, "must begin with QPB1").await;
+        check(b"QPB1\x80".to_vec(), 400, "flags 0x80").await;
+        let no_json = [&b"QPB1"[..], &[0], &group(0, &[("", "{")])].concat();
+        check(no_json, 400, "groups[0].messages[0] is no JSON").await;
+        let zeros = vec![b'0'; UNPACKED_BYTES_MAX + 1];
+        let tiny = [("", "1"); UNPACKED_BYTES_MAX / 256 + 1];
+        check(
+            [&b"QPB1"[..], &[0], &group(0, &tiny)].concat(),
+            413,
+            "17 messages",
+        )
+        .await;
+        let bomb = zstd::bulk::compress(&zeros, 1).unwrap();
+        let length = u32::try_from(zeros.len()).unwrap();
+        for told in [length, 10] {
+            let body = [&b"QPB1"[..], &[PACKED], &told.to_le_bytes(), &bomb].concat();
+            let status = if told == 10 { 400 } else { 413 };
+            assert_eq!(read(body).await.unwrap_err().parts().0, status, "{told}");
+        }
+    }
+}

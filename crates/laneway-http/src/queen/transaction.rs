@@ -1,0 +1,338 @@
+//! `POST /api/v1/transaction`
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::Response;
+use bytes::Bytes;
+use laneway_core::ids::{BundleId, parse_uuid};
+use laneway_core::reply::AckedItem;
+use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactOutcome, TransactReply, TransactRequest};
+use laneway_wire::limits::TRANSACTION_BYTES_MAX;
+use laneway_wire::{
+    AckRequest, Object, TransactionCounts, TransactionOperation, TransactionPush, TransactionResponse,
+    TransactionResult,
+};
+
+use serde::de::IgnoredAny;
+
+use super::ack::{Groups, refusal_text};
+use super::binary;
+use super::push::{self, Lanes};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+use crate::server::body::Received;
+
+/// A body that can be put to the node.
+#[derive(Debug)]
+pub(crate) struct Parsed {
+    request: TransactRequest,
+    /// Where the results come from, in order of writing: the next ack or the next push.
+    order: Vec<Kind>,
+    /// The answer is to have counts in place of results.
+    counts: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ack,
+    Push,
+}
+
+/// Why a body is answered with a rollback, or with an error.
+#[derive(Debug)]
+pub(crate) enum Unfit {
+    /// An operation that says too little, or what is not served.
+    Operation(String),
+    Body(ApiError),
+}
+
+impl From<ApiError> for Unfit {
+    fn from(error: ApiError) -> Self {
+        Self::Body(error)
+    }
+}
+
+pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let (parts, mut received) = gateway.receive(request).await?;
+    let Parsed {
+        request,
+        order,
+        counts,
+    } = match read(&gateway, &parts, &mut received) {
+        Ok(parsed) => parsed,
+        Err(Unfit::Body(error)) => return Err(error),
+        Err(Unfit::Operation(error)) => return Ok(rolled_back(BundleId(0), "bad_request", error)),
+    };
+    let TransactReply { id, outcome } = gateway.node.transact(request.clone()).await?;
+    let (acks, pushes) = match outcome {
+        TransactOutcome::Committed { acks, pushes } => (acks, pushes),
+        TransactOutcome::RolledBack(rollback) => {
+            let (reason, error) = told(&request, rollback);
+            return Ok(rolled_back(id, reason, error));
+        }
+    };
+    let counts = counts.then(|| count(&acks, &pushes));
+    let mut results = Vec::new();
+    if counts.is_none() {
+        let mut acks = request.acks.iter().zip(acks);
+        let mut pushes = request.pushes.iter().zip(&pushes);
+        results.extend(order.iter().enumerate().filter_map(|(index, kind)| match kind {
+            Kind::Ack => acks.next().map(|(item, acked)| ack_result(index, item, acked)),
+            Kind::Push => pushes.next().map(|(item, reply)| push_result(index, item, reply)),
+        }));
+    }
+    Ok(json::response(
+        StatusCode::OK,
+        &TransactionResponse {
+            transaction_id: Cow::Owned(id.to_string()),
+            success: true,
+            reason: None,
+            error: None,
+            results,
+            counts,
+        },
+    ))
+}
+
+/// Reads and checks a body of either form.
+fn read(gateway: &Gateway, parts: &Parts, received: &mut Received) -> Result<Parsed, Unfit> {
+    let producer = push::producer(parts);
+    if !binary::is_binary(&parts.headers) {
+        check_size(received.bytes.len())?;
+        return parse(producer, &received.bytes);
+    }
+    let body = binary::transaction(&gateway.bodies, received, producer.clone())?;
+    let messages = body.items.iter();
+    let messages = messages.map(|item| item.payload.len() + item.transaction_id.len());
+    check_size(body.head.len() + messages.sum::<usize>())?;
+    let mut parsed = parse(producer, &body.head)?;
+    parsed.order.extend(body.items.iter().map(|_| Kind::Push));
+    parsed.request.pushes.extend(body.items);
+    parsed.counts = body.counts;
+    Ok(parsed)
+}
+
+fn check_size(bytes: usize) -> Result<(), ApiError> {
+    if bytes > TRANSACTION_BYTES_MAX {
+        return Err(ApiError::too_large_for(
+            "the transaction",
+            bytes,
+            TRANSACTION_BYTES_MAX,
+        ));
+    }
+    Ok(())
+}
+
+fn count(acks: &[AckedItem], pushes: &[PushReply]) -> TransactionCounts {
+    let is_duplicate = |reply: &&PushReply| matches!(reply, PushReply::Duplicate(_));
+    let duplicate = pushes.iter().filter(is_duplicate).count();
+    TransactionCounts {
+        pushed: pushes.len() - duplicate,
+        duplicate,
+        acked: acks.len(),
+    }
+}
+
+fn ack_result(index: usize, item: &AckItem, acked: AckedItem) -> TransactionResult<'_> {
+    TransactionResult::Ack {
+        index,
+        success: true,
+        transaction_id: Cow::Borrowed(&item.transaction_id),
+        error: None,
+        dlq: acked == AckedItem::DeadLettered,
+    }
+}
+
+fn push_result<'a>(index: usize, item: &'a PushItem, reply: &PushReply) -> TransactionResult<'a> {
+    let (message_id, duplicate) = match reply {
+        PushReply::Queued(pushed) => (Some(pushed.message_id.to_string()), false),
+        PushReply::Duplicate(pushed) => (Some(pushed.message_id.to_string()), true),
+        PushReply::Refused(_) => (None, false),
+    };
+    let given = Some(&*item.transaction_id).filter(|id| !id.is_empty());
+    let transaction_id = given.map_or_else(
+        || Cow::Owned(message_id.clone().unwrap_or_default()),
+        Cow::Borrowed,
+    );
+    TransactionResult::Push {
+        index,
+        success: true,
+        transaction_id,
+        message_id: message_id.map(Cow::Owned),
+        queue_name: Cow::Borrowed(&item.queue),
+        duplicate,
+    }
+}
+
+fn rolled_back(id: BundleId, reason: &'static str, error: String) -> Response {
+    json::response(
+        StatusCode::OK,
+        &TransactionResponse {
+            transaction_id: Cow::Owned(id.to_string()),
+            success: false,
+            reason: Some(Cow::Borrowed(reason)),
+            error: Some(Cow::Owned(error)),
+            results: Vec::new(),
+            counts: None,
+        },
+    )
+}
+
+/// Reason and text. Clients look for `QDUP` and for the word lease.
+fn told(request: &TransactRequest, rollback: Rollback) -> (&'static str, String) {
+    match rollback {
+        Rollback::Duplicate { place } => {
+            let item = &request.pushes[place];
+            let text = format!(
+                "QDUP a message with transaction id {:?} is stored in partition {:?} of queue {:?} already; the transaction is rolled back, nothing was done",
+                item.transaction_id, item.lane, item.queue
+            );
+            ("duplicate", text)
+        }
+        Rollback::Lease { place } => {
+            let lease = request.leases[place]
+                .as_ref()
+                .map_or_else(|_| "that is no lease id".to_owned(), ToString::to_string);
+            let text = format!(
+                "QTXN the required lease {lease} does not live; the transaction is rolled back, nothing was done: pop again"
+            );
+            ("ack_rejected", text)
+        }
+        Rollback::Ack { place, outcome } => {
+            let item = &request.acks[place];
+            let why = refusal_text(&outcome).unwrap_or_default();
+            let text = format!(
+                "QTXN the ack of {:?} for the consumer group {:?} is not acceptable under its lease: {why}; the transaction is rolled back, nothing was done",
+                item.transaction_id, item.group
+            );
+            ("ack_rejected", text)
+        }
+    }
+}
+
+/// Reads and checks a body. Payloads stay where they are: slices of it.
+pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, Unfit> {
+    let given: laneway_wire::TransactionRequest<'_> = json::parse(body)?;
+    for (name, riders) in [("kv", &given.kv), ("timers", &given.timers)] {
+        if riders.as_ref().is_some_and(|riders| !riders.is_empty()) {
+            let text = format!("{name} operations are not served by Laneway yet; nothing was done");
+            return Err(Unfit::Operation(text));
+        }
+    }
+    let riders = given.kv.is_some() || given.timers.is_some();
+    if given.operations.is_none() && given.required_leases.is_none() && !riders {
+        // An empty transaction is one; a misspelt one had better not succeed.
+        let members: BTreeMap<Cow<'_, str>, Option<IgnoredAny>> = json::parse(body)?;
+        if let Some((other, _)) = members.iter().find(|(_, value)| value.is_some()) {
+            let text = format!("there is {other:?} but no \"operations\"; nothing was done");
+            return Err(Unfit::Operation(text));
+        }
+    }
+    let mut parsed = Parsed {
+        request: TransactRequest::default(),
+        order: Vec::new(),
+        counts: false,
+    };
+    for lease in given.required_leases.iter().flatten() {
+        parsed.request.leases.push(lease.parse());
+    }
+    let (mut lanes, mut groups) = (Lanes::of(producer), Groups::default());
+    for (at, Object(operation)) in given.operations.iter().flatten().enumerate() {
+        match operation.kind.as_deref() {
+            Some("ack") => {
+                let ack = ack_of(at, operation)?;
+                parsed.order.push(Kind::Ack);
+                parsed
+                    .request
+                    .acks
+                    .push(super::ack::item(&ack, None, &mut groups)?);
+            }
+            Some("push") => {
+                let alone;
+                let items: Vec<&TransactionPush<'_>> = match &operation.items {
+                    Some(items) => items.iter().map(|Object(item)| item).collect(),
+                    None => {
+                        alone = flat_push(operation);
+                        vec![&alone]
+                    }
+                };
+                for (number, item) in items.into_iter().enumerate() {
+                    let place = || format!("operations[{at}].items[{number}]");
+                    parsed.order.push(Kind::Push);
+                    parsed
+                        .request
+                        .pushes
+                        .push(push_item(body, place, item, &mut lanes)?);
+                }
+            }
+            other => {
+                let text = format!(
+                    "operations[{at}].type is {:?}: it must be \"push\" or \"ack\"; nothing was done",
+                    other.unwrap_or_default()
+                );
+                return Err(Unfit::Operation(text));
+            }
+        }
+    }
+    Ok(parsed)
+}
+
+fn ack_of<'a>(at: usize, operation: &TransactionOperation<'a>) -> Result<AckRequest<'a>, Unfit> {
+    let missing = |field| {
+        let text = format!("operations[{at}].{field} is missing: an ack needs it; nothing was done");
+        Unfit::Operation(text)
+    };
+    Ok(AckRequest {
+        transaction_id: operation
+            .transaction_id
+            .clone()
+            .ok_or_else(|| missing("transactionId"))?,
+        partition_id: operation
+            .partition_id
+            .clone()
+            .ok_or_else(|| missing("partitionId"))?,
+        status: operation.status.clone(),
+        consumer_group: operation.consumer_group.clone(),
+        lease_id: operation.lease_id.clone(),
+        error: operation.error.clone(),
+    })
+}
+
+fn flat_push<'a>(operation: &TransactionOperation<'a>) -> TransactionPush<'a> {
+    TransactionPush {
+        queue: operation.queue.clone(),
+        partition: operation.partition.clone(),
+        payload: operation.payload,
+        data: operation.data,
+        transaction_id: operation.transaction_id.clone(),
+        trace_id: operation.trace_id.clone(),
+    }
+}
+
+fn push_item(
+    body: &Bytes,
+    place: impl Fn() -> String,
+    item: &TransactionPush<'_>,
+    lanes: &mut Lanes,
+) -> Result<PushItem, Unfit> {
+    let missing = |field| {
+        let text = format!(
+            "{}.{field} is missing: a push needs it; nothing was done",
+            place()
+        );
+        Unfit::Operation(text)
+    };
+    let queue = item.queue.as_deref().ok_or_else(|| missing("queue"))?;
+    let payload = item.payload.or(item.data).ok_or_else(|| missing("payload"))?;
+    let trace_id = item.trace_id.as_deref().and_then(|id| parse_uuid(id).ok());
+    let id = item.transaction_id.as_deref();
+    let mut pushed = lanes.item(body, place, queue, item.partition.as_deref(), id, payload)?;
+    pushed.trace_id = trace_id;
+    Ok(pushed)
+}

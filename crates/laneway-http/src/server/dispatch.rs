@@ -1,0 +1,90 @@
+//! The steps that every request goes through: routing, access check, handler, metrics and logging.
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use laneway_node::with_positions;
+use laneway_wire::limits::{POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER};
+use tracing::{Instrument, debug_span};
+
+use super::body::discard;
+use super::guard;
+use super::router::{self, Miss, Route, UNROUTED_LABEL};
+use crate::error::{ApiError, Failure};
+use crate::gateway::Gateway;
+use crate::names::only_value;
+
+pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
+    let (label, response) = match router::find(&mut request) {
+        Ok(route) => (route.label, run(&gateway, route, request).await),
+        Err(miss) => (UNROUTED_LABEL, unrouted(miss, request).await),
+    };
+    gateway.counts.answered(label, response.status().as_u16());
+    if let Some(failure) = response.extensions().get::<Failure>() {
+        gateway.failures.note(label, failure);
+    }
+    response
+}
+
+async fn run(gateway: &Gateway, route: &Route, mut request: Request) -> Response {
+    let admitted = guard::admit(gateway, route, &mut request).await;
+    let (request_id, wants_position) = match admitted.and_then(|()| own_headers(request.headers())) {
+        Ok(headers) => headers,
+        Err(error) => return reject(error, request).await,
+    };
+    let span = debug_span!("request", verb = route.label, request_id);
+    let handled = (route.handler)(gateway.clone(), request).instrument(span);
+    let response = async { handled.await.into_response() };
+    if wants_position {
+        positioned(response).await
+    } else {
+        response.await
+    }
+}
+
+async fn unrouted(miss: Miss, request: Request) -> Response {
+    match miss {
+        Miss::Path => reject(ApiError::no_such_route(request.uri().path()), request).await,
+        Miss::Method { allowed } => {
+            let mut response = reject(ApiError::wrong_method(request.uri().path()), request).await;
+            response.headers_mut().insert(header::ALLOW, allowed);
+            response
+        }
+    }
+}
+
+async fn reject(error: ApiError, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
+    discard(&parts.headers, body).await;
+    error.into_response()
+}
+
+/// The request's id for the log, and whether its answer must tell a position. What a route takes no notice of is checked as well.
+fn own_headers(headers: &HeaderMap) -> Result<(Option<String>, bool), ApiError> {
+    let request_id = only_value(headers, REQUEST_ID_HEADER)?.and_then(|value| value.to_str().ok());
+    Ok((request_id.map(str::to_owned), wants_position(headers)?))
+}
+
+/// Whether the answer must tell where in the log it stands.
+fn wants_position(headers: &HeaderMap) -> Result<bool, ApiError> {
+    match only_value(headers, WANT_POSITION_HEADER)? {
+        None => Ok(false),
+        Some(value) if value == "1" => Ok(true),
+        Some(_) => Err(ApiError::bad_request(format!(
+            "header {WANT_POSITION_HEADER} must be 1, or left out; nothing was done"
+        ))),
+    }
+}
+
+/// The answer, with the positions that it rests on.
+async fn positioned(answer: impl Future<Output = Response>) -> Response {
+    let (mut response, positions) = with_positions(answer).await;
+    let newest = positions.len().saturating_sub(POSITIONS_MAX);
+    let texts: Vec<String> = positions[newest..].iter().map(ToString::to_string).collect();
+    if !texts.is_empty()
+        && let Ok(value) = HeaderValue::try_from(texts.join(","))
+    {
+        response.headers_mut().insert(POSITION_HEADER, value);
+    }
+    response
+}

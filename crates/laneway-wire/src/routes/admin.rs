@@ -1,0 +1,45 @@
+//! Routes for health checks, metrics and operators.
+
+use serde_json::{Map, Value};
+
+use super::Kind::Number;
+use super::{Operation, describe, doc};
+use crate::{
+    ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, HealthResponse,
+    MetricsResponse, ReadyResponse, StatusResponse,
+};
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! admin_routes { ($expand:ident) => { $expand! {
+    get "/api/v1/raft/status" => admin::cluster::shown, Read, "cluster",
+        doc("Get this node's view of the nodes and Raft groups").json::<ClusterResponse>();
+    get "/health" => admin::health::health, Public, "health",
+        doc("Health check for clients").json::<HealthResponse>();
+    get "/livez" => admin::health::live, Public, "health",
+        doc("Liveness probe").json::<HealthResponse>();
+    get "/readyz" => admin::health::ready, Public, "health",
+        doc("Readiness probe, with the reasons for not being ready").json::<ReadyResponse>();
+    get "/metrics" => admin::metrics::negotiated, Public, "metrics",
+        doc("Get metrics as JSON, or as Prometheus text if Accept prefers it").json::<MetricsResponse>();
+    get "/metrics/prometheus" => admin::metrics::text, Public, "metrics",
+        doc("Get metrics as Prometheus text").text();
+    get "/metrics/detailed" => admin::metrics::detailed, Public, "metrics",
+        doc("Get metrics per queue and consumer group as Prometheus text").text();
+    get "/openapi.json" => admin::openapi::document, Public, "health",
+        doc("Get this document").json::<Map<String, Value>>();
+    get "/admin/v1/status" => admin::status::status, Admin, "status",
+        doc("Get the node's Raft and storage status (local callers only)").json::<StatusResponse>();
+    get "/admin/v1/digest" => admin::status::digest, Admin, "status",
+        doc("Get state digests (local callers only)").json::<DigestResponse>();
+    get "/admin/v1/journal" => admin::journal::journal, Admin, "status",
+        doc("Get a replica's applied entries as JSON lines (local callers only)")
+            .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
+    get "/admin/v1/cluster" => admin::cluster::status, Admin, "cluster",
+        doc("Get nodes, groups and replicas (local callers only)").json::<ClusterResponse>();
+    post "/admin/v1/cluster/changes" => admin::cluster::change, Admin, "cluster",
+        doc("Add or remove a node, or transfer leadership (local callers only)")
+            .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();
+} } }
+
+pub(super) const OPERATIONS: &[Operation] = admin_routes!(describe);
