@@ -5,7 +5,6 @@ mod lanes;
 mod observe;
 mod traces;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,16 +15,18 @@ use laneway_core::ids::{BundleId, DeadLetterId, LaneId, LeaseId, MessageId, Offs
 use laneway_core::reply::{AckedItem, DeadLetter};
 use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 pub use cluster::{ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus};
 pub use lanes::{
     FetchRead, FetchRefusal, FetchRequest, Fetched, LaneListing, LanePage, WrittenLane, WrittenLanes,
 };
+pub use laneway_replica::error::{ErrorClass, ErrorCode, RequestError};
+pub use laneway_replica::metrics::Histogram;
 pub use observe::{
-    BusyLane, Counts, GroupDepth, GroupDigest, GroupInfo, GroupLane, GroupStatus, Histogram, LaneInfo,
-    MessageFilter, MessageGroup, MessageInfo, MessageStatus, Metrics, NodeStatus, QueueInfo, QueueMetrics,
-    Readiness, Sample, StorageStatus,
+    BusyLane, Counts, GroupDepth, GroupDigest, GroupInfo, GroupLane, GroupStatus, LaneInfo, MessageFilter,
+    MessageGroup, MessageInfo, MessageStatus, Metrics, NodeStatus, QueueInfo, QueueMetrics, Readiness,
+    Sample, StorageStatus,
 };
 pub use traces::{Trace, TraceFilter, TraceName, TracePage};
 
@@ -34,82 +35,6 @@ pub const QUEUE_MODE_GROUP: &str = "__QUEUE_MODE__";
 
 /// Longest client request id, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 64;
-
-/// What kind of failure a request met. The gateway derives status, retry advice and log level from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ErrorClass {
-    /// The caller must change the request. Nothing changed.
-    Invalid,
-    /// There is no such thing. Nothing changed.
-    NotFound,
-    /// The request contradicts the present state. Nothing changed.
-    Conflict,
-    /// The request is over a size bound. Nothing changed.
-    TooLarge,
-    /// The disk is (nearly) full. Nothing changed.
-    StorageFull,
-    /// A bound of work in progress was met. Nothing changed.
-    Overloaded,
-    /// No leader or no quorum. Nothing changed.
-    Unavailable,
-    /// It may or may not have been done; repeat it with the same request id.
-    OutcomeUnknown,
-    /// A fault of the broker.
-    Internal,
-}
-
-/// Code of a refusal that lasts until somebody makes room or raises a limit, unlike other ones for overload.
-pub(crate) const LIMIT_REACHED: &str = "limit_reached";
-
-/// Code of what was meant for a queue that is gone.
-pub(crate) const QUEUE_DELETED: &str = "queue_deleted";
-
-/// Codes of refusals, as in the wire contract.
-const CODES: [&str; 14] = [
-    "bad_request",
-    "conflict",
-    "internal",
-    LIMIT_REACHED,
-    "name_too_long",
-    "no_leader",
-    "not_found",
-    "outcome_unknown",
-    "overloaded",
-    "payload_too_large",
-    QUEUE_DELETED,
-    "request_id_reused",
-    "retry",
-    "storage_full",
-];
-
-/// Why a request failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize)]
-#[error("{message}")]
-pub struct RequestError {
-    /// Its kind.
-    pub class: ErrorClass,
-    /// Machine-readable code of the wire contract, such as `no_leader` or `storage_full`.
-    pub code: &'static str,
-    /// For a person: what happened, why, what to do.
-    pub message: String,
-}
-
-/// A [`RequestError`] of a peer.
-#[derive(Deserialize)]
-struct RequestErrorRow {
-    class: ErrorClass,
-    code: String,
-    message: String,
-}
-
-impl<'de> Deserialize<'de> for RequestError {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let row = RequestErrorRow::deserialize(deserializer)?;
-        // A code that only a later release knows is an internal error here.
-        let code = CODES.into_iter().find(|known| **known == row.code);
-        Ok(Self::new(row.class, code.unwrap_or("internal"), row.message))
-    }
-}
 
 /// A client's id of one request, 1 to [`REQUEST_ID_BYTES_MAX`] bytes; its outcome is kept for a repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,28 +141,6 @@ pub struct PopRequest {
     pub auto_ack: bool,
     /// Lease length; the queue's when `None`.
     pub lease_ms: Option<u64>,
-}
-
-/// Answer of a pop. Dropping it before [`PopReply::delivered`] gives the claim back, uncharged.
-#[derive(Debug)]
-pub struct PopReply {
-    /// The lease; `None` under auto-ack or when nothing was claimed.
-    pub lease_id: Option<LeaseId>,
-    /// The lanes claimed; empty when nothing was deliverable until the wait ran out.
-    pub lanes: Vec<PoppedLane>,
-    /// Whether the group gets only the newest message of each lane.
-    pub conflation: Conflation,
-    /// One per partition claimed from.
-    pub(crate) guards: Vec<crate::claim_guard::ClaimGuard>,
-}
-
-impl PopReply {
-    /// The first byte of the answer is on its way: from now on the claim runs to its deadline.
-    pub fn delivered(&mut self) {
-        for guard in self.guards.drain(..) {
-            guard.keep();
-        }
-    }
 }
 
 /// What became of [`PopRequest::conflation`].
@@ -514,21 +417,4 @@ pub struct ReplayReply {
     pub transaction_id: String,
     /// The new message's offset.
     pub offset: Offset,
-}
-
-impl RequestError {
-    /// A refusal of `class` with the contract's `code`.
-    pub fn new(class: ErrorClass, code: &'static str, message: impl fmt::Display) -> Self {
-        debug_assert!(CODES.contains(&code), "code {code} is not listed");
-        Self {
-            class,
-            code,
-            message: message.to_string(),
-        }
-    }
-
-    /// Nothing was done, because no leader took the request up.
-    pub(crate) fn is_no_leader(&self) -> bool {
-        self.code == "no_leader"
-    }
 }

@@ -2,6 +2,8 @@
 
 mod catch_up;
 mod change;
+pub(crate) mod condemned;
+mod founding;
 mod mend;
 mod outside;
 mod pace;
@@ -9,26 +11,29 @@ mod pulse;
 mod tend;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
-use laneway_raft::{GENERATION_MAX, Group, node_number};
+use laneway_raft::{GENERATION_MAX, node_number};
+use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
-
-pub(crate) use catch_up::CatchUp;
-pub(crate) use change::ChangeMember;
-pub(crate) use pace::DiskPace;
-pub(crate) use pulse::{Pong, Pulses, feel_pulses};
-pub(crate) use tend::tend;
 
 use crate::api::{
     ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus, ErrorClass,
-    RequestError,
+    ErrorCode, RequestError,
 };
-use crate::leader::{AtLeader, Verb};
-use crate::node::Node;
+use crate::cluster::catch_up::CatchUp;
+use crate::cluster::pace::DiskPace;
+use crate::options::PeerNetOptions;
+use crate::routing::{AtLeader, Router};
+
+pub(crate) use change::ChangeMember;
+pub(crate) use founding::Founded;
+pub(crate) use pulse::Pong;
 
 /// Longest wait for a leader's word on its group; else the replica here has to do.
 const LEADER_WORD_WAIT: Duration = Duration::from_millis(500);
@@ -39,23 +44,77 @@ const REPEAT_MAX: Duration = Duration::from_secs(10);
 /// Between two such attempts.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
-impl Node {
+/// Fewer voters than this, and the others could not do without this node's vote while it learns.
+pub(crate) const VOTERS_MIN: usize = 3;
+
+/// How many voters each group had at least, this node among them, when it last ran.
+pub(crate) const VOTERS_FILE: &str = "voters";
+
+/// Membership, leadership balance and health of this node within its cluster.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    router: Arc<Router>,
+    replicas: Arc<Replicas>,
+    /// Of all nodes of the cluster file, for people.
+    addresses: BTreeMap<u16, String>,
+    takeover: Duration,
+    disk_pace: DiskPace,
+    pub(crate) catch_up: CatchUp,
+    /// Why the data must not be used any more.
+    pub(crate) condemned: OnceLock<String>,
+}
+
+impl Cluster {
+    pub(crate) fn new(router: Arc<Router>, net: Option<PeerNetOptions>) -> Self {
+        Self {
+            replicas: Arc::clone(&router.replicas),
+            router,
+            takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
+            addresses: net.map(|net| net.addresses).unwrap_or_default(),
+            disk_pace: DiskPace::default(),
+            catch_up: CatchUp::default(),
+            condemned: OnceLock::new(),
+        }
+    }
+
+    /// Starts the background tasks. A node without peers has none.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
+        let Some(peers) = &self.router.peers else {
+            return Vec::new();
+        };
+        let cluster = Arc::clone(self);
+        vec![
+            tokio::spawn(founding::found_or_join(Arc::clone(self), peers.clone())),
+            tokio::spawn(tend::tend(
+                Arc::clone(self),
+                self.takeover,
+                Arc::clone(&self.replicas.vfs),
+            )),
+            tokio::spawn(async move { cluster.disk_pace.watch(&cluster.replicas.wal).await }),
+            tokio::spawn(pulse::feel_pulses(Arc::clone(self), peers.clone())),
+            tokio::spawn(condemned::judge_gaps(Arc::clone(self))),
+        ]
+    }
+
     /// The cluster as this node and the leaders that it reaches see it. Answers without a quorum, too.
-    pub async fn cluster(&self) -> ClusterStatus {
-        let described = self.group_ids().map(|group| self.describe(group));
+    pub(crate) async fn cluster(&self) -> ClusterStatus {
+        let described = self.router.group_ids().map(|group| self.describe(group));
         let groups = join_all(described).await;
-        let identity = self.inner.standing.identity();
+        let identity = self.router.standing.identity();
         let mut nodes: BTreeMap<u16, ClusterNode> = BTreeMap::new();
         for member in groups.iter().flat_map(|group| &group.members) {
             nodes
                 .entry(member.node)
                 .or_insert_with(|| self.describe_node(member.node));
         }
-        let peers = self.inner.peers.iter().flat_map(|peers| peers.nodes());
+        let peers = self.router.peers.iter().flat_map(|peers| peers.nodes());
         for node in peers.chain([identity.node]) {
             nodes.entry(node).or_insert_with(|| self.describe_node(node));
         }
-        let lacks = self.group_ids().map(|group| (group, self.lack_of(group)));
+        let lacks = self
+            .router
+            .group_ids()
+            .map(|group| (group, self.router.lack_of(group)));
         ClusterStatus {
             unserved: lacks.filter_map(|(group, lack)| Some((group, lack?))).collect(),
             cluster: identity.cluster,
@@ -66,18 +125,12 @@ impl Node {
         }
     }
 
-    /// Every group: the partitions, then the catalog.
-    pub(crate) fn group_ids(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        let partitions = self.inner.partitions.iter().map(|partition| partition.id);
-        partitions.chain([PartitionId::CATALOG])
-    }
-
     fn describe_node(&self, node: u16) -> ClusterNode {
-        let raft_id = self.raft_id_of(node);
-        let trouble = self.trouble_with(node);
+        let raft_id = self.router.raft_id_of(node);
+        let trouble = self.router.trouble_with(node);
         ClusterNode {
             node,
-            address: self.inner.addresses.get(&node).cloned(),
+            address: self.addresses.get(&node).cloned(),
             connected: raft_id.is_some() && trouble.is_none(),
             generation: raft_id.map(generation),
             trouble,
@@ -85,24 +138,14 @@ impl Node {
     }
 
     /// Whether the cluster file of this node lists `node`.
-    #[must_use]
-    pub fn knows_node(&self, node: u16) -> bool {
-        self.inner.addresses.contains_key(&node) || node == self.inner.standing.identity().node
-    }
-
-    /// Raft id of the process that runs as `node` now, if it is this one or connected.
-    pub(crate) fn raft_id_of(&self, node: u16) -> Option<u64> {
-        let us = self.inner.standing.identity();
-        if node == us.node {
-            return Some(us.raft_id());
-        }
-        let view = self.inner.peers.as_ref()?.view(node)?;
-        let seen = view.borrow();
-        seen.peer.as_ref().map(|peer| peer.raft_id)
+    pub(crate) fn knows_node(&self, node: u16) -> bool {
+        self.addresses.contains_key(&node) || node == self.router.standing.identity().node
     }
 
     async fn describe(&self, group: PartitionId) -> ClusterGroup {
-        let word = self.at_leader(group, DescribeGroup);
+        let word = self
+            .router
+            .at_leader_with(self, self.router.leader_deadline(), group, DescribeGroup);
         match tokio::time::timeout(LEADER_WORD_WAIT, word).await {
             Ok(Ok(described)) => described,
             Ok(Err(_)) | Err(_) => self.describe_here(group),
@@ -111,7 +154,7 @@ impl Node {
 
     /// The group as the replica here sees it. How far a node is that no longer answers, nobody knows.
     fn describe_here(&self, partition: PartitionId) -> ClusterGroup {
-        let Some(group) = self.group(partition) else {
+        let Some(group) = self.replicas.group(partition) else {
             return ClusterGroup {
                 partition,
                 term: 0,
@@ -146,22 +189,11 @@ impl Node {
     /// Whether the process with this data answers.
     fn is_heard(&self, raft_id: u64) -> bool {
         let node = node_number(raft_id);
-        self.raft_id_of(node) == Some(raft_id) && self.inner.pulses.answers(node)
-    }
-
-    /// The group as it is open here.
-    pub(crate) fn group(&self, group: PartitionId) -> Option<Group> {
-        if group == PartitionId::CATALOG {
-            self.inner.catalog.group()
-        } else {
-            self.partition(group)?.group()
-        }
+        self.router.raft_id_of(node) == Some(raft_id) && self.router.pulses.answers(node)
     }
 
     /// Adds or removes a node, or moves the lead. Idempotent: what is so already is left alone.
-    ///
-    /// Errors: `Conflict` says why the change is refused; after any error some groups may be changed and others not: repeat it.
-    pub async fn change_cluster(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
+    pub(crate) async fn change_cluster(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
         let changed = self.change_groups(change).await;
         changed.map_err(|error| error.advising("repeat the change: what is so already is left alone"))
     }
@@ -179,13 +211,13 @@ impl Node {
         };
         if let ClusterChange::RemoveNode(node) = change {
             // Refused by one group, it is to leave the others as they are.
-            for group in self.group_ids() {
+            for group in self.router.group_ids() {
                 self.have_changed(group, ChangeMember::MayRemove(node)).await?;
             }
         }
         let mut changed = Vec::new();
         // The catalog is last: what it knows of is everywhere before it counts on the node.
-        for group in self.group_ids() {
+        for group in self.router.group_ids() {
             if only.is_none_or(|only| only == group) && self.have_changed(group, member).await? {
                 changed.push(group);
             }
@@ -197,7 +229,10 @@ impl Node {
         let mut deadline = None;
         let mut repeated = false;
         let changed = loop {
-            let outcome = self.at_leader(group, change).await;
+            let outcome = self
+                .router
+                .at_leader_with(self, self.router.leader_deadline(), group, change)
+                .await;
             let (lost, moved) = match &outcome {
                 Err(error) if error.class == ErrorClass::OutcomeUnknown => (true, false),
                 Err(error) => (
@@ -216,15 +251,17 @@ impl Node {
             tokio::time::sleep(REPEAT_PAUSE).await;
         };
         changed.map_err(|error| match self.lack_of_quorum(group) {
-            Some(why) if error.is_no_leader() => RequestError::new(ErrorClass::Unavailable, "no_leader", why),
+            Some(why) if error.is_no_leader() => {
+                RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, why)
+            }
             _ => error,
         })
     }
 
     /// How many voters of the group answer, when they are too few.
     fn lack_of_quorum(&self, group: PartitionId) -> Option<String> {
-        let us = self.inner.standing.identity().raft_id();
-        let voters = self.group(group)?.members().voters;
+        let us = self.router.standing.identity().raft_id();
+        let voters = self.replicas.group(group)?.members().voters;
         let there = voters
             .iter()
             .filter(|id| **id == us || self.is_heard(**id))
@@ -238,22 +275,22 @@ impl Node {
     }
 
     fn check_change(&self, change: ClusterChange, node: u16) -> Result<(), RequestError> {
-        let refused = |class, code, message| Err(RequestError::new(class, code, message));
+        let refused = |class, code, message| Err(RequestError::of(class, code, message));
         if let ClusterChange::TransferLeader(Some(group), _) = change
-            && self.group(group).is_none()
+            && self.replicas.group(group).is_none()
         {
             let message = format!("there is no partition {group}: see laneway ctl cluster status");
-            return refused(ErrorClass::NotFound, "not_found", message);
+            return refused(ErrorClass::NotFound, ErrorCode::NotFound, message);
         }
-        if matches!(change, ClusterChange::AddNode(_)) && !self.inner.addresses.contains_key(&node) {
-            let message = if self.inner.peers.is_some() {
+        if matches!(change, ClusterChange::AddNode(_)) && !self.addresses.contains_key(&node) {
+            let message = if self.router.peers.is_some() {
                 format!(
                     "node {node} is not in the cluster file of this node: add it under [[nodes]] there, restart the nodes one by one, then repeat"
                 )
             } else {
                 "this node runs by itself: docs/operations.md, \"Growing one node to three\", says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()
             };
-            return refused(ErrorClass::Conflict, "conflict", message);
+            return refused(ErrorClass::Conflict, ErrorCode::Conflict, message);
         }
         Ok(())
     }
@@ -267,12 +304,11 @@ fn generation(raft_id: u64) -> String {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DescribeGroup;
 
-impl AtLeader for DescribeGroup {
-    const VERB: Verb = Verb::DescribeGroup;
+impl AtLeader<Cluster> for DescribeGroup {
     const WRITES: bool = false;
     type Answer = ClusterGroup;
 
-    async fn run(self, node: Node, group: PartitionId) -> Result<ClusterGroup, RequestError> {
-        Ok(node.describe_here(group))
+    async fn run(self, cluster: &Cluster, group: PartitionId) -> Result<ClusterGroup, RequestError> {
+        Ok(cluster.describe_here(group))
     }
 }

@@ -10,7 +10,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::api::{ErrorClass, PoppedMessage, RequestError};
+use crate::api::{ErrorClass, ErrorCode, PoppedMessage, RequestError};
 use crate::options::EncryptionKey;
 
 /// How a sealed payload begins: what no JSON begins with, and the version of its form.
@@ -66,7 +66,11 @@ impl Keyring {
             let message = format!(
                 "queue {queue:?} stores its messages encrypted, and this node has no key; nothing was stored: give every node the same encryption_key_file, or configure the queue with encryptionEnabled false"
             );
-            return Err(RequestError::new(ErrorClass::Conflict, "conflict", message));
+            return Err(RequestError::of(
+                ErrorClass::Conflict,
+                ErrorCode::Conflict,
+                message,
+            ));
         };
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| {
@@ -144,7 +148,7 @@ impl Keyring {
 
 fn internal(message: &str) -> RequestError {
     tracing::error!(message);
-    RequestError::new(ErrorClass::Internal, "internal", message)
+    RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)
 }
 
 #[cfg(test)]

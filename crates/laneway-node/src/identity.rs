@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use laneway_replica::IDENTITY_FILE;
 use laneway_storage::failpoint;
 use laneway_storage::vfs::{RealVfs, Vfs};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,7 +11,6 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Locked by the process that has the data directory.
 pub(crate) const LOCK_FILE: &str = "lock";
 
-pub(crate) const IDENTITY_FILE: &str = "identity";
 const HEADER: &str = "laneway-identity 2";
 /// Without voters: of a cluster of this one node.
 const HEADER_1: &str = "laneway-identity 1";

@@ -1,57 +1,44 @@
-//! A node: partition actors under a supervisor, the catalog, the router, timers, and the thread that keeps the disk in
-//! order.
+//! A node: takes requests from the protocols and has the right partition's leader carry them out, here or on a peer.
 //!
-//! A request is routed to its partition's actor, which plans it into a command, joins what is queued into one entry and
-//! proposes that. The entry comes back committed; the actor applies it to its machine, carries the changes out in the
-//! stores beside it, and answers.
+//! [`Node`] is a facade over five owners. Each uses only those listed after it:
 //!
-//! **Invariants.** Only an actor touches its machine. No handler waits for a commit or for the disk. No reply, not even a
-//! refusal, rests on uncommitted state. A time-out before proposing is a definite refusal; after it, the outcome is
-//! unknown and said to be. A plan of one term never enters another.
+//! - `lanes`: the verbs of lane queues.
+//! - `cluster`: bootstrap, membership and leadership balance.
+//! - `waiting`: long polls.
+//! - `routing`: slots to partitions, partitions to leaders, peer liveness.
+//! - `laneway_replica`: the actors that own the state machines.
 //!
-//! **Deliberately absent**: HTTP and its texts (`laneway-http`), configuration files (`laneway-server`), and so far the hop
-//! to other nodes.
+//! **Invariants.** A request is forwarded at most once. It is retried only while it cannot have been applied, or under a key that
+//! makes the retry harmless; otherwise its outcome is reported as unknown.
+//!
+//! **Deliberately absent**: HTTP (`laneway-http`) and configuration files (`laneway-server`).
 
-mod admission;
 mod api;
-mod caller;
-mod catalog;
-mod claim_guard;
-mod clock;
 mod cluster;
 mod encryption;
-mod history;
+mod hash;
 mod identity;
-mod journal;
-mod leader;
-mod maintenance;
-mod metrics;
+mod lanes;
 mod node;
 mod options;
-mod parking;
-mod partition;
-mod position;
 mod process;
-mod propagator;
-mod replica;
-mod router;
-mod seams;
-mod snapshot;
-mod span_cache;
-mod supervisor;
+mod routing;
+mod standing;
+mod waiting;
 
 pub use api::*;
-#[cfg(feature = "test-util")]
-pub use clock::Clock;
 pub use identity::Resident;
-pub use journal::{Journal, JournalError, Records, read_journal};
+pub use lanes::PopReply;
+#[cfg(feature = "test-util")]
+pub use laneway_replica::clock::Clock;
+pub use laneway_replica::journal::{Journal, JournalError, Records, read_journal};
+pub use laneway_replica::position::with_positions;
+#[cfg(feature = "test-util")]
+pub use laneway_replica::seams::{OpenRows, OpenWal, Seams, WalDriver};
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
 pub use node::{Node, Recovered, StartError};
 pub use options::{
-    EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeOptions, PARTITIONS_DEFAULT, PARTITIONS_MAX,
-    PeerNetOptions, RaftOptions, StorageOptions,
+    EncryptionKey, NAMES_BYTES_MAX, NodeLimits, NodeOptions, NodeSettings, PARTITIONS_DEFAULT,
+    PARTITIONS_MAX, PeerNetOptions, RaftOptions, StorageOptions,
 };
-pub use position::with_positions;
-#[cfg(feature = "test-util")]
-pub use seams::{OpenRows, OpenWal, Seams, WalDriver};

@@ -7,11 +7,10 @@ use laneway_core::ids::{LaneId, LeaseId, Offset, PartitionId};
 use laneway_core::reply::DeadLetter;
 use laneway_core::settings::{GroupRow, QueueRow};
 use laneway_core::time::WallTime;
-
 use serde::{Deserialize, Serialize};
 
-use super::PoppedMessage;
-use crate::router::content_hash;
+use super::{Histogram, PoppedMessage};
+use crate::hash::content_hash;
 
 /// A queue with its counters, exact sums over partitions.
 #[derive(Clone, Debug)]
@@ -326,17 +325,6 @@ pub struct GroupDigest {
     pub applied_index: u64,
     /// Hash over all rows.
     pub digest: u64,
-}
-
-/// A histogram with fixed upper bounds; the last count is of what is above them all.
-#[derive(Clone, Debug, Default)]
-pub struct Histogram {
-    /// Upper bounds in seconds.
-    pub bounds: Vec<f64>,
-    /// Observations per bucket, not cumulative; one more than bounds.
-    pub counts: Vec<u64>,
-    /// Sum of all observations in seconds.
-    pub sum: f64,
 }
 
 /// Everything that `/metrics` shows beyond [`NodeStatus`].

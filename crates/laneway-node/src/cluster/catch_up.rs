@@ -8,11 +8,10 @@ use std::time::Duration;
 use laneway_core::ids::PartitionId;
 use laneway_raft::node_number;
 
-use super::DescribeGroup;
 use super::change::CAUGHT_UP_LAG_MAX;
-use super::outside::Part;
-use crate::leader::title;
-use crate::node::Node;
+use super::{Cluster, DescribeGroup};
+use crate::routing::membership::Part;
+use crate::routing::title;
 
 /// Between two looks while a replica lacks something.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -87,16 +86,16 @@ impl CatchUp {
 }
 
 /// Runs until the task is aborted.
-pub(super) async fn watch(node: &Node) {
-    let catch_up = &node.inner.catch_up;
+pub(super) async fn watch(cluster: &Cluster) {
+    let catch_up = &cluster.catch_up;
     loop {
-        if matches!(node.inner.pulses.part(), Part::Outside(_)) {
+        if matches!(cluster.router.pulses.part(), Part::Outside(_)) {
             catch_up.forget();
         }
         let mut all = true;
-        for group in node.group_ids() {
+        for group in cluster.router.group_ids() {
             if catch_up.of(group) != Some(Progress::Done) {
-                let now = look(node, group, catch_up.of(group)).await;
+                let now = look(cluster, group, catch_up.of(group)).await;
                 all &= now == Some(Progress::Done);
                 if let Some(progress) = now {
                     catch_up.note(group, progress);
@@ -109,14 +108,17 @@ pub(super) async fn watch(node: &Node) {
 }
 
 /// How far the replica is; `None` when nobody tells who knows.
-async fn look(node: &Node, id: PartitionId, before: Option<Progress>) -> Option<Progress> {
-    let group = node.group(id)?;
+async fn look(cluster: &Cluster, id: PartitionId, before: Option<Progress>) -> Option<Progress> {
+    let group = cluster.replicas.group(id)?;
     let leadership = group.leadership();
     if leadership.is_self {
         return Some(Progress::Done);
     }
     let leader = node_number(leadership.leader?);
-    let described = node.ask_peer(leader, id, DescribeGroup, WORD_WAIT).await?;
+    let described = cluster
+        .router
+        .ask_peer(leader, id, DescribeGroup, WORD_WAIT)
+        .await?;
     let member = described.members.iter().find(|member| member.node == leader)?;
     Some(Progress::next(before, group.metrics().applied, member.matched))
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_raft::{ChangeError, Group, Members, TransferError, node_number};
+use laneway_replica::caller::outcome_unknown;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::api::{ErrorClass, RequestError};
-use crate::caller::outcome_unknown;
-use crate::leader::{AtLeader, Verb};
-use crate::node::Node;
+use super::Cluster;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::AtLeader;
 
 /// A learner that lacks no more entries than this becomes a voter: it has the rest in a moment.
 pub(super) const CAUGHT_UP_LAG_MAX: u64 = 1_000;
@@ -41,18 +41,17 @@ pub(crate) enum ChangeMember {
     Lead(u16),
 }
 
-impl AtLeader for ChangeMember {
-    const VERB: Verb = Verb::ChangeMember;
+impl AtLeader<Cluster> for ChangeMember {
     const WRITES: bool = true;
     /// Whether it was not so already.
     type Answer = bool;
 
-    async fn run(self, node: Node, group: PartitionId) -> Result<bool, RequestError> {
-        let Some(open) = node.group(group) else {
+    async fn run(self, cluster: &Cluster, group: PartitionId) -> Result<bool, RequestError> {
+        let Some(open) = cluster.replicas.group(group) else {
             return Err(no_leader(&format!("partition {group} is not open here")));
         };
         let change = Change {
-            node: &node,
+            cluster,
             id: group,
             group: &open,
         };
@@ -67,7 +66,7 @@ impl AtLeader for ChangeMember {
             };
             match outcome {
                 // A leader that was elected just now takes no change before its first entry is committed.
-                Err(error) if error.code == "retry" && Instant::now() < deadline => repeated = true,
+                Err(error) if error.is(ErrorCode::Retry) && Instant::now() < deadline => repeated = true,
                 // What the attempts before left to others to finish was not so before, either.
                 outcome => return outcome.map(|changed| changed || repeated),
             }
@@ -78,14 +77,14 @@ impl AtLeader for ChangeMember {
 
 /// A change under way on the group's leader.
 pub(super) struct Change<'a> {
-    pub(super) node: &'a Node,
+    pub(super) cluster: &'a Cluster,
     pub(super) id: PartitionId,
     pub(super) group: &'a Group,
 }
 
 impl Change<'_> {
     async fn add(&self, member: u16) -> Result<bool, RequestError> {
-        let Some(raft_id) = self.node.raft_id_of(member) else {
+        let Some(raft_id) = self.cluster.router.raft_id_of(member) else {
             return Err(conflict(&format!(
                 "node {member} is not connected to the leader of partition {}: start it, then repeat",
                 self.id
@@ -121,7 +120,11 @@ impl Change<'_> {
                     "node {member} receives partition {} and does not have all of it yet; repeat the change after a while",
                     self.id
                 );
-                return Err(RequestError::new(ErrorClass::Unavailable, "retry", message));
+                return Err(RequestError::of(
+                    ErrorClass::Unavailable,
+                    ErrorCode::Retry,
+                    message,
+                ));
             }
             tokio::time::sleep(CATCH_UP_LOOK).await;
         }
@@ -159,7 +162,7 @@ impl Change<'_> {
         }
         let left: BTreeSet<u64> = members.voters.into_iter().filter(|id| !of_member(id)).collect();
         self.check_quorum(member, &left)?;
-        if self.node.is_node(member) {
+        if self.cluster.is_node(member) {
             // Whoever leads next carries the change out.
             self.hand_over(&left).await.map_err(to_be_repeated)?;
             return Err(no_leader("the node that is to leave has handed the lead over"));
@@ -183,7 +186,7 @@ impl Change<'_> {
     fn check_quorum(&self, member: u16, left: &BTreeSet<u64>) -> Result<(), RequestError> {
         let there = left
             .iter()
-            .filter(|id| self.node.raft_id_of(node_number(**id)) == Some(**id))
+            .filter(|id| self.cluster.router.raft_id_of(node_number(**id)) == Some(**id))
             .count();
         if !left.is_empty() && there > left.len() / 2 {
             return Ok(());
@@ -196,7 +199,7 @@ impl Change<'_> {
     }
 
     async fn lead(&self, member: u16) -> Result<bool, RequestError> {
-        if self.node.is_node(member) {
+        if self.cluster.is_node(member) {
             return Ok(false);
         }
         let voter = |id: &u64| node_number(*id) == member;
@@ -206,7 +209,7 @@ impl Change<'_> {
                 self.id
             )));
         };
-        if self.node.raft_id_of(member) != Some(to) {
+        if self.cluster.router.raft_id_of(member) != Some(to) {
             return Err(conflict(&format!(
                 "node {member} is not connected to the leader of partition {}: start it, then repeat",
                 self.id
@@ -222,7 +225,7 @@ impl Change<'_> {
         let matched = self.group.matched();
         let there = to.iter().filter(|id| {
             let node = node_number(**id);
-            !self.node.is_node(node) && self.node.raft_id_of(node) == Some(**id)
+            !self.cluster.is_node(node) && self.cluster.router.raft_id_of(node) == Some(**id)
         });
         let Some(best) = there.max_by_key(|id| matched.get(id).copied().flatten()) else {
             return Err(conflict(&format!(
@@ -238,9 +241,9 @@ impl Change<'_> {
         let message = format!("members of partition {}: {error}", self.id);
         match error {
             ChangeError::NotLeader { .. } => no_leader(&message),
-            ChangeError::InProgress => RequestError::new(
+            ChangeError::InProgress => RequestError::of(
                 ErrorClass::Unavailable,
-                "retry",
+                ErrorCode::Retry,
                 format!("{message}; repeat the change after a moment"),
             ),
             ChangeError::Unknown | ChangeError::Stopped => outcome_unknown(&message, &"cluster"),
@@ -256,31 +259,31 @@ impl Change<'_> {
             TransferError::NotLeader { .. } => no_leader(&message),
             TransferError::NotAVoter { .. } => conflict(&message),
             TransferError::Behind { .. } | TransferError::NotTaken | TransferError::Stopped => {
-                RequestError::new(ErrorClass::Unavailable, "retry", message)
+                RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
             }
         }
     }
 }
 
-impl Node {
+impl Cluster {
     /// Whether this node is `member`.
     fn is_node(&self, member: u16) -> bool {
-        self.inner.standing.identity().node == member
+        self.router.standing.identity().node == member
     }
 }
 
 /// Of a change that somebody asked for.
 fn to_be_repeated(mut error: RequestError) -> RequestError {
-    if error.code == "retry" {
+    if error.is(ErrorCode::Retry) {
         error.message.push_str("; repeat the change after a moment");
     }
     error
 }
 
 fn no_leader(message: &str) -> RequestError {
-    RequestError::new(ErrorClass::Unavailable, "no_leader", message)
+    RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
 }
 
 fn conflict(message: &str) -> RequestError {
-    RequestError::new(ErrorClass::Conflict, "conflict", message)
+    RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use laneway_raft::node_number;
 use tokio::time::Instant;
 
-use super::pulse::Fitness;
-use crate::node::{Node, VOTERS_MIN};
+use super::Cluster;
+use crate::cluster::VOTERS_MIN;
+use crate::routing::liveness::Fitness;
 
 /// Damage is told to the others for so long before anything is done about it: of two damaged nodes each must know of the other, and
 /// neither gives up what the other may need.
@@ -23,31 +24,33 @@ pub(super) struct Mender {
 
 impl Mender {
     /// Gives the data up, if it is damaged and the others are whole.
-    pub(super) async fn look(&mut self, node: &Node) {
-        let Some((partition, damaged)) = node.damaged_files().next() else {
+    pub(super) async fn look(&mut self, cluster: &Cluster) {
+        let Some((partition, damaged)) = cluster.replicas.damaged_files().next() else {
             self.since = None;
             return;
         };
         let since = *self.since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= SETTLES && node.others_can_do_without() {
-            node.condemn(format!("partition {partition}: {damaged}")).await;
+        if since.elapsed() >= SETTLES && cluster.others_can_do_without() {
+            cluster.condemn(format!("partition {partition}: {damaged}")).await;
         }
     }
 }
 
-impl Node {
+impl Cluster {
     /// Every group has so many voters that the next start moves the data aside, is led by another one, and all others answer and are whole.
     fn others_can_do_without(&self) -> bool {
-        let us = self.inner.standing.identity().raft_id();
-        self.group_ids().all(|id| {
-            let Some(group) = self.group(id) else { return false };
+        let us = self.router.standing.identity().raft_id();
+        self.router.group_ids().all(|id| {
+            let Some(group) = self.replicas.group(id) else {
+                return false;
+            };
             let (members, leadership) = (group.members(), group.leadership());
             let is_whole = |id: u64| {
                 let node = node_number(id);
                 id == us
-                    || self.raft_id_of(node) == Some(id)
+                    || self.router.raft_id_of(node) == Some(id)
                         && matches!(
-                            self.inner.pulses.fitness(node),
+                            self.router.pulses.fitness(node),
                             Some(Fitness::Whole | Fitness::Slow)
                         )
             };

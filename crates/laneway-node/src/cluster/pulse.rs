@@ -1,18 +1,15 @@
 //! Which peers answer. A process that is frozen keeps its connections; only its silence tells.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_raft::Peers;
-use tokio::time::Instant;
+use laneway_replica::clock::Clock;
 
-use super::catch_up;
-use super::outside::{self, Part};
-use crate::clock::Clock;
-use crate::leader::Verb;
-use crate::node::Node;
+use super::{Cluster, catch_up, outside};
+use crate::routing::Verb;
+use crate::routing::liveness::{Fitness, SILENT_AFTER};
 
 /// Between two questions to a peer that answers.
 const ASK_EVERY: Duration = Duration::from_millis(300);
@@ -20,83 +17,22 @@ const ASK_EVERY: Duration = Duration::from_millis(300);
 /// The same to one that does not: its first answer is waited for.
 const TRY_EVERY: Duration = Duration::from_millis(50);
 
-/// A peer that has not answered for so long does not run, as far as requests are concerned.
-const SILENT_AFTER: Duration = Duration::from_millis(1_500);
-
-/// What a node can do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(crate) enum Fitness {
-    /// All that a leader must.
-    Whole = 0,
-    /// Its disk is low, or files are damaged.
-    Impaired = 1,
-    /// Its disk is slow.
-    Slow = 2,
-}
-
-impl Fitness {
-    /// What a later version may say besides is no praise.
-    fn of(byte: u8) -> Self {
-        match byte {
-            0 => Self::Whole,
-            2 => Self::Slow,
-            _ => Self::Impaired,
-        }
-    }
-}
-
-/// What the others tell.
-#[derive(Debug, Default)]
-pub(crate) struct Pulses {
-    /// When each peer last answered, and how it was then.
-    heard: Mutex<HashMap<u16, (Instant, Fitness)>>,
-    part: Mutex<Part>,
-}
-
-impl Pulses {
-    fn heard(&self, peer: u16, fitness: Fitness) {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.insert(peer, (Instant::now(), fitness));
-    }
-
-    fn last(&self, peer: u16) -> Option<(Instant, Fitness)> {
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.get(&peer).copied()
-    }
-
-    /// What part this node has in the cluster.
-    pub(super) fn part(&self) -> Part {
-        *self.part.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn set_part(&self, part: Part) {
-        *self.part.lock().unwrap_or_else(PoisonError::into_inner) = part;
-    }
-
-    /// Whether the peer has answered of late.
-    pub(crate) fn answers(&self, peer: u16) -> bool {
-        self.last(peer).is_some_and(|(at, _)| at.elapsed() < SILENT_AFTER)
-    }
-
-    /// What the peer says of itself, if it answers.
-    pub(super) fn fitness(&self, peer: u16) -> Option<Fitness> {
-        self.last(peer)
-            .and_then(|(at, fitness)| (at.elapsed() < SILENT_AFTER).then_some(fitness))
-    }
-}
-
 /// Asks every peer again and again, also whether they count on this node and what it lacks. Runs until the task is aborted.
-pub(crate) async fn feel_pulses(node: Node, peers: Peers) {
-    let asking = peers.nodes().map(|peer| ask(&node, &peers, peer));
+pub(crate) async fn feel_pulses(cluster: Arc<Cluster>, peers: Peers) {
+    let asking = peers.nodes().map(|peer| ask(&cluster, &peers, peer));
     let asking = futures_util::future::join_all(asking);
-    futures_util::future::join3(asking, outside::watch(&node, &peers), catch_up::watch(&node)).await;
+    futures_util::future::join3(
+        asking,
+        outside::watch(&cluster, &peers),
+        catch_up::watch(&cluster),
+    )
+    .await;
 }
 
-async fn ask(node: &Node, peers: &Peers, peer: u16) {
-    let clock = &node.inner.clock;
+async fn ask(cluster: &Cluster, peers: &Peers, peer: u16) {
+    let clock = &cluster.replicas.clock;
     loop {
-        let question = vec![Bytes::from_static(&[Verb::Ping as u8])];
+        let question = vec![Bytes::from_static(&[Pong::NUMBER])];
         let asked = clock.monotonic_us();
         let answered = peers.call_small(peer, SILENT_AFTER, question).await;
         let Some(pong) = answered.ok().and_then(|answer| Pong::decode(&answer)) else {
@@ -104,7 +40,7 @@ async fn ask(node: &Node, peers: &Peers, peer: u16) {
             continue;
         };
         clock.heard(peer, pong.wall_us, asked);
-        node.inner.pulses.heard(peer, pong.fitness);
+        cluster.router.pulses.heard(peer, pong.fitness);
         tokio::time::sleep(ASK_EVERY).await;
     }
 }
@@ -117,14 +53,17 @@ pub(crate) struct Pong {
     wall_us: u64,
 }
 
-impl Pong {
-    pub(crate) fn of(node: &Node) -> Self {
-        Self {
-            fitness: node.fitness(),
-            wall_us: node.inner.clock.own_wall_us(),
-        }
+impl Cluster {
+    pub(crate) async fn ping(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let pong = Pong {
+            fitness: self.fitness(),
+            wall_us: self.replicas.clock.own_wall_us(),
+        };
+        Ok(vec![pong.encode()])
     }
+}
 
+impl Pong {
     pub(crate) fn encode(self) -> Bytes {
         let mut bytes = vec![self.fitness as u8];
         bytes.extend_from_slice(&self.wall_us.to_le_bytes());

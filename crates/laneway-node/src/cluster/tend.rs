@@ -8,13 +8,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{ChangeError, Group, node_number, run_blocking};
+use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 use tokio::time::Instant;
 
+use super::Cluster;
 use super::change::Change;
 use super::mend::Mender;
-use super::pulse::Fitness;
-use crate::node::Node;
+use crate::identity::write_whole;
+use crate::routing::liveness::Fitness;
 
 /// Between two rounds.
 const ROUND: Duration = Duration::from_millis(300);
@@ -33,7 +35,7 @@ const OTHERS_LOOK: Duration = Duration::from_millis(20);
 
 /// What a node remembers of its groups and peers from round to round.
 struct Tender {
-    node: Node,
+    cluster: Arc<Cluster>,
     takeover: Duration,
     /// Since when which data runs as each node.
     seen: HashMap<u16, (u64, Instant)>,
@@ -46,9 +48,9 @@ struct Tender {
 }
 
 /// Runs until the task is aborted.
-pub(crate) async fn tend(node: Node, takeover: Duration, vfs: Arc<dyn Vfs>) {
+pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn Vfs>) {
     let mut tender = Tender {
-        node,
+        cluster,
         takeover,
         seen: HashMap::new(),
         led: HashMap::new(),
@@ -63,8 +65,8 @@ pub(crate) async fn tend(node: Node, takeover: Duration, vfs: Arc<dyn Vfs>) {
         rounds.tick().await;
         tender.look_at_peers();
         tender.note_voters().await;
-        mender.look(&tender.node).await;
-        let groups: Vec<PartitionId> = tender.node.group_ids().collect();
+        mender.look(&tender.cluster).await;
+        let groups: Vec<PartitionId> = tender.cluster.router.group_ids().collect();
         for id in groups {
             tender.tend_group(id).await;
         }
@@ -73,13 +75,13 @@ pub(crate) async fn tend(node: Node, takeover: Duration, vfs: Arc<dyn Vfs>) {
 
 impl Tender {
     fn look_at_peers(&mut self) {
-        let Some(peers) = &self.node.inner.peers else {
+        let Some(peers) = &self.cluster.router.peers else {
             return;
         };
         for peer in peers.nodes() {
             // A process that was frozen kept its connections, but not up with the others.
-            let answers = self.node.inner.pulses.answers(peer);
-            match self.node.raft_id_of(peer).filter(|_| answers) {
+            let answers = self.cluster.router.pulses.answers(peer);
+            match self.cluster.router.raft_id_of(peer).filter(|_| answers) {
                 None => drop(self.seen.remove(&peer)),
                 Some(raft_id) => {
                     let seen = self.seen.entry(peer).or_insert_with(|| (raft_id, Instant::now()));
@@ -92,11 +94,12 @@ impl Tender {
     }
 
     async fn note_voters(&mut self) {
-        let us = self.node.inner.standing.identity().raft_id();
+        let us = self.cluster.router.standing.identity().raft_id();
         let members = self
-            .node
+            .cluster
+            .router
             .group_ids()
-            .map(|id| Some(self.node.group(id)?.members().voters));
+            .map(|id| Some(self.cluster.replicas.group(id)?.members().voters));
         let Some(members) = members.collect::<Option<Vec<_>>>() else {
             // A replica is being opened.
             return;
@@ -106,9 +109,9 @@ impl Tender {
         if self.voters_noted == Some(fewest) {
             return;
         }
-        let (node, vfs) = (self.node.clone(), Arc::clone(&self.vfs));
+        let (cluster, vfs) = (self.cluster.clone(), Arc::clone(&self.vfs));
         let noting = Arc::clone(&vfs);
-        let noted = run_blocking(&*vfs, move || node.inner.note_voters(&*noting, fewest)).await;
+        let noted = run_blocking(&*vfs, move || cluster.note_voters(&*noting, fewest)).await;
         match noted.map_err(std::io::Error::other).and_then(|noted| noted) {
             Ok(()) => self.voters_noted = Some(fewest),
             // A full disk: it is tried again in the next round.
@@ -117,7 +120,11 @@ impl Tender {
     }
 
     async fn tend_group(&mut self, id: PartitionId) {
-        let group = self.node.group(id).filter(|_| self.node.lack_of(id).is_none());
+        let group = self
+            .cluster
+            .replicas
+            .group(id)
+            .filter(|_| self.cluster.router.lack_of(id).is_none());
         let Some(group) = group.filter(|group| group.leadership().is_self) else {
             self.led.remove(&id);
             return;
@@ -127,7 +134,7 @@ impl Tender {
             return;
         }
         let mut outcome = self.replace(id, &group).await;
-        let fitness = self.node.fitness();
+        let fitness = self.cluster.fitness();
         if outcome.is_ok() && fitness != Fitness::Whole {
             outcome = self.give_away(id, &group, fitness).await;
         } else if outcome.is_ok() {
@@ -151,7 +158,7 @@ impl Tender {
             };
         }
         let change = Change {
-            node: &self.node,
+            cluster: &self.cluster,
             id,
             group,
         };
@@ -187,7 +194,7 @@ impl Tender {
     }
 
     fn is_whole(&self, voter: u64) -> bool {
-        self.node.inner.pulses.fitness(node_number(voter)) == Some(Fitness::Whole)
+        self.cluster.router.pulses.fitness(node_number(voter)) == Some(Fitness::Whole)
     }
 
     /// Another node leads, if there is one that can do better.
@@ -201,7 +208,7 @@ impl Tender {
         }
         tracing::info!(partition = %id, ?why, "another node can do better: it is to lead");
         let change = Change {
-            node: &self.node,
+            cluster: &self.cluster,
             id,
             group,
         };
@@ -219,7 +226,7 @@ impl Tender {
         }
         let members = group.members();
         let place = if id == PartitionId::CATALOG {
-            self.node.inner.partitions.len()
+            self.cluster.replicas.partitions.len()
         } else {
             usize::from(id.0)
         };
@@ -231,7 +238,7 @@ impl Tender {
             .get(&node_number(*wanted))
             .is_some_and(|(now, since)| now == wanted && since.elapsed() >= SPREAD_AFTER);
         let change = Change {
-            node: &self.node,
+            cluster: &self.cluster,
             id,
             group,
         };
@@ -246,13 +253,27 @@ impl Tender {
     }
 }
 
-impl Node {
+impl Cluster {
+    /// Notes for the next start how many voters each group has at least, if this node is one of them: whether damaged data
+    /// can come from the others. Blocking.
+    fn note_voters(&self, vfs: &dyn Vfs, voters: usize) -> std::io::Result<()> {
+        let file = self.replicas.data_dir.join(super::VOTERS_FILE);
+        let text = format!("{voters}\n");
+        write_whole(
+            vfs,
+            &self.replicas.data_dir,
+            &file,
+            text.as_bytes(),
+            failpoint::VOTERS,
+        )
+    }
+
     /// How requests that come here are served: with a low disk pushes are refused, with damaged files whatever needs them, and with a
     /// slow disk all of them late.
     pub(crate) fn fitness(&self) -> Fitness {
-        if self.damaged_files().next().is_some() || self.inner.disk.is_low() {
+        if self.replicas.damaged_files().next().is_some() || self.replicas.disk.is_low() {
             Fitness::Impaired
-        } else if self.inner.disk_pace.is_slow() {
+        } else if self.disk_pace.is_slow() {
             Fitness::Slow
         } else {
             Fitness::Whole
@@ -261,9 +282,12 @@ impl Node {
 
     /// Hands the lead of every group to another node that is there, so that nobody has to notice that this one stops. Returns
     /// within seconds, whatever comes of it; at once when too few others run for any of them to lead.
-    pub async fn hand_over(&self) {
-        let handing = self.group_ids().filter_map(|id| {
-            let group = self.group(id).filter(|group| group.leadership().is_self)?;
+    pub(crate) async fn hand_over(&self) {
+        let handing = self.router.group_ids().filter_map(|id| {
+            let group = self
+                .replicas
+                .group(id)
+                .filter(|group| group.leadership().is_self)?;
             let voters = group.members().voters;
             (voters.len() > 1).then(|| self.hand_group_over(id, group, voters))
         });
@@ -272,7 +296,7 @@ impl Node {
 
     async fn hand_group_over(&self, id: PartitionId, group: Group, voters: BTreeSet<u64>) {
         let change = Change {
-            node: self,
+            cluster: self,
             id,
             group: &group,
         };
@@ -305,10 +329,10 @@ impl Node {
 
     /// Whether the voters but this one would be a quorum, as far as it is connected to them.
     fn others_can_lead(&self, voters: &BTreeSet<u64>) -> bool {
-        let us = self.inner.standing.identity().raft_id();
+        let us = self.router.standing.identity().raft_id();
         let others = voters
             .iter()
-            .filter(|id| **id != us && self.raft_id_of(node_number(**id)) == Some(**id));
+            .filter(|id| **id != us && self.router.raft_id_of(node_number(**id)) == Some(**id));
         is_quorum(others.count(), voters.len())
     }
 }

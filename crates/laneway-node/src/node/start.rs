@@ -5,37 +5,55 @@ mod outcome;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use laneway_core::ids::PartitionId;
+use futures_util::future::BoxFuture;
 use laneway_raft::{PeerOptions, Peers, run_blocking};
+use laneway_replica::seams::Seams;
+use laneway_replica::{Replicas, Setup};
 use laneway_storage::rows::RowStore;
 use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::{Wal, WalOpenError, WalOptions, WalRecovery};
-use ractor::{Actor, ActorRef};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
+
+use super::history::History;
+use super::verbs::NodeService;
+use super::{Inner, Node, close_wal};
+use crate::cluster::{Cluster, condemned};
+use crate::encryption::Keyring;
+use crate::identity::{Identity, IdentityError, LOCK_FILE};
+use crate::lanes::Lanes;
+use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
+use crate::routing::Router;
+use crate::routing::liveness::Pulses;
+use crate::standing::Standing;
+use crate::waiting::{Parking, Waiters};
 
 pub use outcome::{Recovered, StartError};
 
-use super::{ACTOR_STOP_WAIT, Inner, Node, Standing, close_wal, condemned};
-use crate::catalog::CatalogHandle;
-use crate::clock::ClusterClock;
-use crate::cluster::{CatchUp, DiskPace, Pulses};
-use crate::encryption::Keyring;
-use crate::history::History;
-use crate::identity::{Identity, IdentityError, LOCK_FILE};
-use crate::leader::NodeService;
-use crate::maintenance::{Disk, Maintenance, Work};
-use crate::options::{NodeOptions, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
-use crate::parking::Parking;
-use crate::partition::{OpenError, PartitionHandle};
-use crate::propagator;
-use crate::replica::ReplicaContext;
-use crate::seams::Seams;
-use crate::supervisor::{NodeSupervisor, Replica, SupervisorMsg, let_end, start};
+fn replica_error(error: laneway_replica::StartError) -> StartError {
+    use laneway_replica::StartError::{Io, MessagesMissing, Open};
+    match error {
+        Open(partition, error) => StartError::Partition {
+            partition,
+            damaged: aside::partition_is_damaged(&error),
+            what: error.to_string(),
+        },
+        MessagesMissing {
+            dir,
+            partition,
+            lane,
+            offset,
+        } => StartError::MessagesMissing {
+            dir,
+            partition,
+            lane,
+            offset,
+        },
+        Io(what, source) => io_error(what, source),
+    }
+}
 
 fn io_error(what: impl fmt::Display, source: std::io::Error) -> StartError {
     StartError::Io {
@@ -137,29 +155,6 @@ impl Foundation {
         }
     }
 
-    /// What all replicas share; each has a folder of its own.
-    fn context(&self, peers: Option<Peers>) -> ReplicaContext {
-        let others = peers.as_ref().map_or(0, |peers| peers.nodes().count());
-        ReplicaContext {
-            raft_id: self.identity.raft_id(),
-            vfs: Arc::clone(&self.seams.vfs),
-            journals: Arc::clone(&self.seams.journals),
-            wal: self.wal.clone(),
-            rows: Arc::clone(&self.rows),
-            data_dir: self.options.data_dir.clone(),
-            dir: self.options.data_dir.clone(),
-            parking: Parking::new(peers.clone()),
-            counters: Arc::default(),
-            clock: Arc::new(ClusterClock::new(Arc::clone(&self.seams.clock), others)),
-            limits: Arc::new(self.options.limits.clone()),
-            storage: Arc::new(self.options.storage.clone()),
-            raft: Arc::new(self.options.raft.clone()),
-            peers,
-            snapshots: Arc::default(),
-            voters: vec![self.identity.raft_id()],
-        }
-    }
-
     fn standing(&self) -> Arc<Standing> {
         let net = self.options.peers.as_ref();
         let standing = Standing::new(
@@ -170,22 +165,6 @@ impl Foundation {
             self.has_data_aside,
         );
         Arc::new(standing)
-    }
-
-    /// The catalog and the partitions, not yet open.
-    fn replicas(&self, context: &ReplicaContext) -> (CatalogReplica, Vec<PartitionReplica>) {
-        let limits = &context.limits;
-        let in_dir = |dir: PathBuf| ReplicaContext {
-            dir,
-            ..context.clone()
-        };
-        let data_dir = &self.options.data_dir;
-        let catalog = (CatalogHandle::new(limits), in_dir(data_dir.join("catalog")));
-        let partitions = (0..self.identity.partitions).map(|number| {
-            let dir = data_dir.join("partitions").join(format!("{number:04}"));
-            (PartitionHandle::new(PartitionId(number), limits), in_dir(dir))
-        });
-        (catalog, partitions.collect())
     }
 
     /// Opens the peer port, if there is one.
@@ -215,82 +194,65 @@ impl Foundation {
         }
     }
 
-    /// Starts the supervisor and all replicas, or leaves nothing running.
-    async fn bring_up(
+    /// Starts all replicas, or leaves nothing running.
+    async fn start_replicas(
         &self,
-        catalog: &CatalogReplica,
-        partitions: &[PartitionReplica],
+        settings: NodeSettings,
         peers: Option<&Peers>,
-    ) -> Result<ActorRef<SupervisorMsg>, StartError> {
-        let brought_up = bring_up(catalog, partitions).await;
-        if brought_up.is_err() {
+        parking: Arc<Parking>,
+    ) -> Result<Arc<Replicas>, StartError> {
+        let setup = Setup {
+            raft_id: self.identity.raft_id(),
+            partitions: self.identity.partitions,
+            data_dir: self.options.data_dir.clone(),
+            seams: self.seams.clone(),
+            wal: self.wal.clone(),
+            rows: Arc::clone(&self.rows),
+            peers: peers.cloned(),
+            parking,
+            limits: self.options.limits.clone(),
+            settings,
+            storage: self.options.storage.clone(),
+            raft: self.options.raft.clone(),
+        };
+        let started = Replicas::start(setup).await.map_err(replica_error);
+        if started.is_err() {
             if let Some(peers) = peers {
                 peers.shutdown();
             }
             close_wal(&*self.seams.vfs, &self.wal).await;
         }
-        brought_up
+        started
     }
 
-    async fn build(self, started: Instant) -> Result<(Node, Recovered), StartError> {
+    async fn build(self, settings: NodeSettings, started: Instant) -> Result<(Node, Recovered), StartError> {
         let standing = self.standing();
         let service = Arc::new(NodeService::default());
         let peers = self.start_peers(&standing, Arc::clone(&service)).await?;
-        let context = self.context(peers.clone());
-        let (limits, storage) = (Arc::clone(&context.limits), Arc::clone(&context.storage));
-        let (parking, counters) = (Arc::clone(&context.parking), Arc::clone(&context.counters));
-        let clock = Arc::clone(&context.clock);
-        let (catalog, partitions) = self.replicas(&context);
-        let data_dir = self.options.data_dir.clone();
-        let supervisor = self.bring_up(&catalog, &partitions, peers.as_ref()).await?;
-        let disk = Arc::new(Disk::new(limits.disk_free_bytes_min));
-        disk.look(&*self.seams.vfs, &data_dir, &self.wal);
-        let checkpoint_bytes = Arc::<AtomicU64>::default();
-        let handles: Vec<_> = partitions.iter().map(|(handle, _)| Arc::clone(handle)).collect();
-        let catalog_handle = Arc::clone(&catalog.0);
-        let maintenance = Maintenance::start(Work {
-            vfs: Arc::clone(&self.seams.vfs),
-            wal: self.wal.clone(),
-            disk: Arc::clone(&disk),
-            data_dir: data_dir.clone(),
-            storage: Arc::clone(&storage),
-            catalog,
-            partitions,
-            runtime: tokio::runtime::Handle::current(),
-            checkpoint_bytes: Arc::clone(&checkpoint_bytes),
-        })
-        .map_err(|source| io_error("starting a thread", source))?;
+        let parking = Parking::new(peers.clone());
+        let replicas = self
+            .start_replicas(settings, peers.as_ref(), Arc::clone(&parking))
+            .await?;
         let recovered = self.recovered(started);
-        let net = self.options.peers;
-        let inner = Inner {
-            parking_slots: Semaphore::new(limits.parked_pops_max as usize),
-            limits,
+        let router = Arc::new(Router {
+            replicas: Arc::clone(&replicas),
             standing,
             peers,
-            takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
-            addresses: net.map(|net| net.addresses).unwrap_or_default(),
             pulses: Pulses::default(),
-            clock,
             quorum_lost_after: self.options.raft.quorum_lost_after(),
-            data_dir,
-            journals: (storage.debug_journal_bytes_max > 0).then(|| Arc::clone(&self.seams.journals)),
+        });
+        let waiters = Arc::new(Waiters::new(Arc::clone(&router), parking));
+        let keyring = Arc::new(Keyring::new(&self.options.encryption_keys));
+        let inner = Inner {
+            lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),
+            cluster: Arc::new(Cluster::new(Arc::clone(&router), self.options.peers)),
+            replicas,
+            router,
+            waiters,
+            journals: (self.options.storage.debug_journal_bytes_max > 0).then_some(self.seams.journals),
             started,
-            tasks: Mutex::new(background(&catalog_handle, &handles)),
-            catalog: catalog_handle,
-            partitions: handles,
-            parking,
-            counters,
             history: History::default(),
-            keyring: Keyring::new(&self.options.encryption_keys),
-            disk,
-            disk_pace: DiskPace::default(),
-            catch_up: CatchUp::default(),
-            rotation: AtomicUsize::new(0),
-            wal: self.wal,
-            checkpoint_bytes,
-            condemned: OnceLock::new(),
-            supervisor,
-            maintenance,
+            tasks: Mutex::default(),
             lock: Mutex::new(Some(self.lock)),
         };
         let node = Node {
@@ -298,17 +260,27 @@ impl Foundation {
         };
         service.serve(&node.inner);
         node.note_history().await;
-        node.run_tasks(self.seams.vfs);
+        node.run_tasks();
         Ok((node, recovered))
     }
 }
 
-type CatalogReplica = (Arc<CatalogHandle>, ReplicaContext);
-type PartitionReplica = (Arc<PartitionHandle>, ReplicaContext);
+/// Boxed, so that the start is compiled in this crate only.
+pub(super) fn start_node(
+    options: NodeOptions,
+    settings: NodeSettings,
+    seams: Seams,
+) -> BoxFuture<'static, Result<(Node, Recovered), StartError>> {
+    Box::pin(start_or_replace(options, settings, seams))
+}
 
 /// Opens and starts; data that is damaged is moved aside when the other nodes can give it back.
-pub(super) async fn start_node(options: NodeOptions, seams: Seams) -> Result<(Node, Recovered), StartError> {
-    match open_and_build(options.clone(), seams.clone()).await {
+async fn start_or_replace(
+    options: NodeOptions,
+    settings: NodeSettings,
+    seams: Seams,
+) -> Result<(Node, Recovered), StartError> {
+    match open_and_build(options.clone(), settings.clone(), seams.clone()).await {
         Err(error) if aside::can_be_replaced(&*seams.vfs, &options, &error) => {
             let dir = options.data_dir.clone();
             let (vfs, clock) = (Arc::clone(&seams.vfs), Arc::clone(&seams.clock));
@@ -321,19 +293,23 @@ pub(super) async fn start_node(options: NodeOptions, seams: Seams) -> Result<(No
                 moved_to = %aside.display(),
                 "the data of this node is damaged and moved aside: nothing needs to be restored, it starts empty and gets everything from the others. Once it votes everywhere, the folder can be deleted"
             );
-            open_and_build(options, seams).await
+            open_and_build(options, settings, seams).await
         }
         outcome => outcome,
     }
 }
 
-async fn open_and_build(options: NodeOptions, seams: Seams) -> Result<(Node, Recovered), StartError> {
+async fn open_and_build(
+    options: NodeOptions,
+    settings: NodeSettings,
+    seams: Seams,
+) -> Result<(Node, Recovered), StartError> {
     let started = Instant::now();
     let vfs = Arc::clone(&seams.vfs);
     let opened = run_blocking(&*vfs, move || Foundation::open(options, seams))
         .await
         .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
-    opened.build(started).await
+    opened.build(settings, started).await
 }
 
 fn open_wal(
@@ -351,100 +327,6 @@ fn open_wal(
         Some(driver) => driver
             .open(&mut |queued| Wal::open_undriven(Arc::clone(&seams.vfs), dir.clone(), options, queued)),
     }
-}
-
-/// Starts the supervisor and all replicas, or leaves nothing running.
-async fn bring_up(
-    catalog: &CatalogReplica,
-    partitions: &[PartitionReplica],
-) -> Result<ActorRef<SupervisorMsg>, StartError> {
-    let (supervisor, _) = Actor::spawn(None, NodeSupervisor, ())
-        .await
-        .map_err(|error| io_error("starting the supervisor", std::io::Error::other(error)))?;
-    let mut started = start_replicas(&supervisor, catalog, partitions).await;
-    if started.is_ok() && catalog.1.peers.is_none() {
-        started = check_messages(partitions).await;
-    }
-    if let Err(error) = started {
-        abandon(&supervisor, &catalog.0, partitions).await;
-        return Err(error);
-    }
-    Ok(supervisor)
-}
-
-/// Starts all replicas; returns when each has replayed its log.
-async fn start_replicas(
-    supervisor: &ActorRef<SupervisorMsg>,
-    catalog: &CatalogReplica,
-    partitions: &[PartitionReplica],
-) -> Result<(), StartError> {
-    let mut replicas = vec![Replica::Catalog(Arc::clone(&catalog.0), catalog.1.clone())];
-    for (handle, context) in partitions {
-        replicas.push(Replica::Partition(Arc::clone(handle), context.clone()));
-    }
-    let starts = replicas.into_iter().map(|replica| {
-        let supervisor = supervisor.clone();
-        async move { (replica.id(), start(&supervisor, replica).await) }
-    });
-    for (partition, outcome) in futures_util::future::join_all(starts).await {
-        outcome.map_err(|error: OpenError| StartError::Partition {
-            partition,
-            damaged: aside::partition_is_damaged(&error),
-            what: error.to_string(),
-        })?;
-    }
-    Ok(())
-}
-
-/// Refuses data from which a file with messages was removed.
-async fn check_messages(partitions: &[PartitionReplica]) -> Result<(), StartError> {
-    for (handle, context) in partitions {
-        let missing = handle.missing_message().await;
-        let missing = missing.map_err(|error| StartError::Partition {
-            partition: handle.id,
-            damaged: false,
-            what: error.to_string(),
-        })?;
-        if let Some((lane, offset)) = missing {
-            return Err(StartError::MessagesMissing {
-                dir: context.dir.clone(),
-                partition: handle.id,
-                lane,
-                offset,
-            });
-        }
-    }
-    Ok(())
-}
-
-/// Ends what was started.
-async fn abandon(
-    supervisor: &ActorRef<SupervisorMsg>,
-    catalog: &CatalogHandle,
-    partitions: &[PartitionReplica],
-) {
-    let_end(supervisor).await;
-    let groups = partitions.iter().map(|(handle, _)| handle.group());
-    for group in groups.chain([catalog.group()]).flatten() {
-        group.shutdown().await;
-    }
-    supervisor
-        .stop_children_and_wait(None, Some(ACTOR_STOP_WAIT))
-        .await;
-    supervisor.stop(None);
-}
-
-fn background(
-    catalog: &Arc<CatalogHandle>,
-    partitions: &[Arc<PartitionHandle>],
-) -> Vec<tokio::task::JoinHandle<()>> {
-    let mut tasks: Vec<_> = partitions
-        .iter()
-        .map(|partition| tokio::spawn(propagator::propagate(Arc::clone(catalog), Arc::clone(partition))))
-        .collect();
-    let forget = propagator::forget_tombstones(Arc::clone(catalog), partitions.to_vec());
-    tasks.push(tokio::spawn(forget));
-    tasks
 }
 
 fn check(options: &NodeOptions) -> Result<(), StartError> {

@@ -5,12 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_core::partition::Totals;
-use laneway_storage::DamagedFile;
+use laneway_replica::partition::PartitionHandle;
 
 use super::Node;
 use crate::api::{GroupDigest, GroupStatus, Metrics, NodeStatus, Readiness, RequestError, StorageStatus};
-use crate::partition::PartitionHandle;
 use crate::process;
 
 /// Longest wait for the leaders' word on the queues.
@@ -22,17 +20,24 @@ impl Node {
     /// Damaged files are among the reasons, but do not make it unready: nearly everything is served, and a balancer that
     /// took the node away for one bad block would take all the rest away, too.
     pub fn readiness(&self) -> Readiness {
-        let partitions = self.inner.partitions.iter().map(|partition| partition.id);
+        let partitions = self
+            .inner
+            .replicas
+            .partitions
+            .iter()
+            .map(|partition| partition.id);
         let groups = [PartitionId::CATALOG].into_iter().chain(partitions);
-        let mut reasons: Vec<String> = self.apart().into_iter().collect();
+        let mut reasons: Vec<String> = self.inner.router.apart().into_iter().collect();
         // Else that is one reason for all.
-        if reasons.is_empty() || self.awaits_word() {
-            reasons.extend(groups.filter_map(|group| self.lack_of(group).or_else(|| self.lack_here(group))));
+        if reasons.is_empty() || self.inner.router.awaits_word() {
+            reasons.extend(
+                groups.filter_map(|group| self.inner.router.lack_of(group).or_else(|| self.lack_here(group))),
+            );
         }
         if self.waits_for_room() {
             reasons.push(format!(
                 "the disk of {} is full and writes wait: free some room",
-                self.inner.data_dir.display()
+                self.inner.replicas.data_dir.display()
             ));
         }
         let ready = reasons.is_empty();
@@ -42,12 +47,15 @@ impl Node {
 
     /// What the replica here lacks; without peers nobody has more.
     fn lack_here(&self, group: PartitionId) -> Option<String> {
-        self.inner.peers.as_ref()?;
-        self.inner.catch_up.lack_of(group)
+        self.inner.router.peers.as_ref()?;
+        self.inner.cluster.catch_up.lack_of(group)
     }
 
     fn waits_for_room(&self) -> bool {
-        self.inner.groups().any(|group| group.metrics().waits_for_room)
+        self.inner
+            .replicas
+            .groups()
+            .any(|group| group.metrics().waits_for_room)
     }
 
     /// One line per damaged file that is still needed.
@@ -55,18 +63,7 @@ impl Node {
         let line = |(partition, damaged)| {
             format!("partition {partition}: {damaged}; requests that need it fail, all others are served")
         };
-        self.damaged_files().map(line).collect()
-    }
-
-    /// Files found damaged that are still needed, by who needs them.
-    pub(crate) fn damaged_files(&self) -> impl Iterator<Item = (PartitionId, DamagedFile)> {
-        self.inner.partitions.iter().flat_map(|partition| {
-            let damaged = partition.stores().map(|stores| stores.damaged());
-            damaged
-                .unwrap_or_default()
-                .into_iter()
-                .map(|damaged| (partition.id, damaged))
-        })
+        self.inner.replicas.damaged_files().map(line).collect()
     }
 
     /// The node for people and tools.
@@ -75,28 +72,29 @@ impl Node {
         let mut groups = vec![self.catalog_status()];
         groups.extend(
             inner
+                .replicas
                 .partitions
                 .iter()
                 .map(|partition| partition_status(partition)),
         );
-        let identity = inner.standing.identity();
+        let identity = inner.router.standing.identity();
         NodeStatus {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: format!("{:016x}", identity.cluster_id),
             node: identity.node,
             cluster: identity.cluster,
             uptime: inner.started.elapsed(),
-            data_dir: inner.data_dir.display().to_string(),
-            disk_free_bytes: inner.disk.free_bytes(),
-            disk_low: inner.disk.is_low(),
+            data_dir: inner.replicas.data_dir.display().to_string(),
+            disk_free_bytes: inner.replicas.disk.free_bytes(),
+            disk_low: inner.replicas.disk.is_low(),
             groups,
             storage: self.storage_status(),
-            parked_pops: inner.parking.parked(),
+            parked_pops: inner.waiters.parking.parked(),
         }
     }
 
     fn catalog_status(&self) -> GroupStatus {
-        let catalog = &self.inner.catalog;
+        let catalog = &self.inner.replicas.catalog;
         let checkpoint = catalog.checkpoint_index.load(Ordering::Acquire);
         let leads = catalog.serving.load(Ordering::Acquire);
         group_status(
@@ -110,20 +108,22 @@ impl Node {
 
     fn storage_status(&self) -> StorageStatus {
         let inner = &self.inner;
-        let wal = inner.wal.stats();
+        let wal = inner.replicas.wal.stats();
         let mut status = StorageStatus {
             wal_bytes: inner
+                .replicas
                 .wal
                 .segments()
                 .iter()
                 .map(|segment| segment.file_bytes)
                 .sum(),
-            checkpoint_bytes: inner.checkpoint_bytes.load(Ordering::Relaxed),
+            checkpoint_bytes: inner.replicas.checkpoint_bytes.load(Ordering::Relaxed),
             wal_syncs: wal.fsyncs,
             ..StorageStatus::default()
         };
         let mut damaged = BTreeSet::new();
         for stores in inner
+            .replicas
             .partitions
             .iter()
             .filter_map(|partition| partition.stores().ok())
@@ -142,8 +142,8 @@ impl Node {
     /// Digest of every group's state at its applied index.
     pub async fn digests(&self) -> Result<Vec<GroupDigest>, RequestError> {
         let catalog = {
-            let applied_index = self.inner.catalog.applied_index.load(Ordering::Acquire);
-            let digest = self.inner.catalog.machine().digest();
+            let applied_index = self.inner.replicas.catalog.applied_index.load(Ordering::Acquire);
+            let digest = self.inner.replicas.catalog.machine().digest();
             GroupDigest {
                 partition: PartitionId::CATALOG,
                 applied_index,
@@ -151,7 +151,7 @@ impl Node {
             }
         };
         let mut digests = vec![catalog];
-        for partition in &self.inner.partitions {
+        for partition in &self.inner.replicas.partitions {
             let digest = partition.look(|running| GroupDigest {
                 partition: running.id,
                 applied_index: running.applied.map_or(0, |applied| applied.index),
@@ -167,14 +167,14 @@ impl Node {
     pub async fn metrics(&self) -> Metrics {
         let inner = &self.inner;
         let mut metrics = Metrics {
-            duplicates: inner.counters.duplicates.load(Ordering::Relaxed),
-            commit_seconds: inner.counters.commit_seconds.read(),
-            sync_seconds: process::wal_histogram(&inner.wal.stats()),
+            duplicates: inner.replicas.counters.duplicates.load(Ordering::Relaxed),
+            commit_seconds: inner.replicas.counters.commit_seconds.read(),
+            sync_seconds: process::wal_histogram(&inner.replicas.wal.stats()),
             memory_bytes: process::memory_bytes(),
             cpu_seconds: process::cpu_seconds(),
             ..Metrics::default()
         };
-        let totals = self.totals().await;
+        let totals = self.inner.replicas.totals().await;
         metrics.pushed = totals.pushed;
         metrics.delivered = totals.delivered;
         metrics.settled = totals.settled;
@@ -184,17 +184,6 @@ impl Node {
         let gauges = tokio::time::timeout(GAUGES_WAIT, self.queue_gauges()).await;
         metrics.queues = gauges.ok().and_then(Result::ok).unwrap_or_default();
         metrics
-    }
-
-    /// What the replicas here have counted, all together.
-    pub(crate) async fn totals(&self) -> Totals {
-        let mut sum = Totals::default();
-        for partition in &self.inner.partitions {
-            if let Ok(totals) = partition.look(|running| running.machine.totals()).await {
-                sum += totals;
-            }
-        }
-        sum
     }
 }
 

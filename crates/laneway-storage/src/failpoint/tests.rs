@@ -6,7 +6,12 @@ use std::path::{Path, PathBuf};
 use super::*;
 
 /// Where files of a node are written.
-const SOURCES: [&str; 3] = ["src", "../laneway-raft/src", "../laneway-node/src"];
+const SOURCES: [&str; 4] = [
+    "src",
+    "../laneway-replica/src",
+    "../laneway-raft/src",
+    "../laneway-node/src",
+];
 
 /// Calls after which something is more durable than before, or goes.
 const STEPS: [&str; 5] = [

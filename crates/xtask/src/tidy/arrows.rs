@@ -9,14 +9,23 @@ use crate::Breach;
 use crate::repo::cargo;
 
 /// For each crate of ours the crates of ours that it may depend on. A new arrow needs a decision record in docs/adr/.
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
     ("laneway-core", &[]),
     ("laneway-wire", &[]),
     ("laneway-storage", &["laneway-core"]),
     ("laneway-raft", &["laneway-core", "laneway-storage"]),
     (
-        "laneway-node",
+        "laneway-replica",
         &["laneway-core", "laneway-raft", "laneway-storage"],
+    ),
+    (
+        "laneway-node",
+        &[
+            "laneway-core",
+            "laneway-raft",
+            "laneway-replica",
+            "laneway-storage",
+        ],
     ),
     ("laneway-http", &["laneway-core", "laneway-node", "laneway-wire"]),
     ("laneway-client", &["laneway-wire"]),
@@ -54,7 +63,7 @@ const OWNERS: [(&str, &[&str]); 17] = [
     ("libc", &["laneway-storage", "chaos-tests"]),
     ("mimalloc", &["laneway-server"]),
     ("openraft", &["laneway-raft"]),
-    ("ractor", &["laneway-node"]),
+    ("ractor", &["laneway-replica"]),
     ("axum", &["laneway-http"]),
     ("hyper", &["laneway-http", "chaos-tests"]),
     ("tracing-subscriber", &["laneway-server"]),
@@ -64,7 +73,13 @@ const OWNERS: [(&str, &[&str]); 17] = [
     ("reqwest", &["laneway-client", "chaos-tests"]),
     (
         "rand",
-        &["laneway-raft", "laneway-node", "laneway-sim", "chaos-tests"],
+        &[
+            "laneway-raft",
+            "laneway-replica",
+            "laneway-node",
+            "laneway-sim",
+            "chaos-tests",
+        ],
     ),
     ("schemars", &["laneway-wire"]),
     ("turmoil", &["laneway-sim"]),

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use laneway_replica::clock::Clock;
+use laneway_replica::partition::OpenError;
 use laneway_storage::checkpoint::CheckpointError;
 use laneway_storage::dedup::DedupError;
 use laneway_storage::payload::{PayloadError, PayloadOpenError};
@@ -11,16 +13,9 @@ use laneway_storage::wal::{WalError, WalOpenError};
 use laneway_storage::{FileError, failpoint};
 
 use super::StartError;
-use crate::clock::Clock;
+use crate::cluster::{VOTERS_FILE, VOTERS_MIN};
 use crate::identity::LOCK_FILE;
 use crate::options::NodeOptions;
-use crate::partition::OpenError;
-
-/// Fewer voters than this, and the others could not do without this node's vote while it learns.
-pub(crate) const VOTERS_MIN: usize = 3;
-
-/// How many voters each group had at least, this node among them, when it last ran.
-pub(in crate::node) const VOTERS_FILE: &str = "voters";
 
 /// Beginning of the name of the folder that it is moved into.
 const FOLDER_PREFIX: &str = "damaged-";
@@ -32,7 +27,7 @@ const DATA: [&str; 8] = [
     "partitions",
     "catalog",
     "rows",
-    crate::journal::FOLDER,
+    laneway_replica::journal::FOLDER,
     super::condemned::FILE,
     // The last one: without it a start that finds the rest half moved would not know that the others have everything.
     VOTERS_FILE,

@@ -1,0 +1,41 @@
+//! Configure and delete queues: through the catalog's log into every partition's.
+
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::settings::QueueRow;
+
+use super::Lanes;
+use crate::api::{ConfigureRequest, RequestError};
+use crate::routing::unexpected;
+
+impl Lanes {
+    /// Creates or changes a queue. At the answer every partition has applied it.
+    pub(crate) async fn configure(&self, request: ConfigureRequest) -> Result<QueueRow, RequestError> {
+        self.check_names(&request.queue, &[])?;
+        let name = request.queue.to_string();
+        let command = CatalogCommand::Configure {
+            name,
+            patch: request.patch,
+            merge: request.merge,
+        };
+        let row = match self.router.propose_to_catalog(command).await?.noted() {
+            (CatalogReply::Queue { row, .. }, _) => row,
+            (reply, _) => return Err(unexpected(&reply)),
+        };
+        self.router.taken_everywhere(row.version.0).await?;
+        Ok(row)
+    }
+
+    /// Deletes a queue with all it has. At the answer every partition refuses it. True: it was there. Idempotent.
+    pub(crate) async fn delete_queue(&self, queue: &str) -> Result<bool, RequestError> {
+        self.check_names(queue, &[])?;
+        let command = CatalogCommand::DeleteQueue {
+            name: queue.to_owned(),
+        };
+        let (existed, version) = match self.router.propose_to_catalog(command).await?.noted() {
+            (CatalogReply::Deleted { existed, .. }, version) => (existed, version),
+            (reply, _) => return Err(unexpected(&reply)),
+        };
+        self.router.taken_everywhere(version).await?;
+        Ok(existed)
+    }
+}

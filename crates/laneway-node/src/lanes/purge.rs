@@ -1,0 +1,115 @@
+//! The deletion of all dead letters of a queue.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
+use laneway_replica::Replicas;
+use laneway_replica::partition::Running;
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+
+use super::Lanes;
+use super::dead_letters::delete_row;
+use crate::api::RequestError;
+use crate::routing::AtLeader;
+
+/// Rows deleted by one call, so that its answer comes in time.
+const ROWS_PER_CALL: usize = 4_000;
+
+/// Rows asked for together: they share entries of the log.
+const ROWS_AT_ONCE: usize = 500;
+
+impl Lanes {
+    /// Deletes the dead letters that a queue has now, those of one group if it is given; says how many. `None`: there is no
+    /// such queue. What is filed meanwhile stays.
+    pub(crate) async fn purge_dead_letters(
+        &self,
+        queue: &str,
+        group: Option<&str>,
+    ) -> Result<Option<u64>, RequestError> {
+        self.router.catalog_up_to_date().await?;
+        let Some(row) = self.known_queue(queue) else {
+            return Ok(None);
+        };
+        let purge = Purge {
+            queue: row.id,
+            group: group.map(Arc::from),
+            up_to: None,
+        };
+        let parts = self.router.partition_ids();
+        let parts = parts.map(|partition| self.purge_partition(partition, purge.clone()));
+        Ok(Some(try_join_all(parts).await?.iter().sum()))
+    }
+
+    async fn purge_partition(&self, partition: PartitionId, mut purge: Purge) -> Result<u64, RequestError> {
+        let mut rows = 0;
+        loop {
+            let purged = self.router.at_leader(partition, purge.clone()).await?.noted();
+            rows += purged.rows;
+            if purged.left.is_none() {
+                return Ok(rows);
+            }
+            purge.up_to = purged.left;
+        }
+    }
+}
+
+/// A deletion of some dead letters of a queue, the oldest first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Purge {
+    queue: QueueId,
+    group: Option<Arc<str>>,
+    /// The newest one meant; `None` = the newest there is.
+    up_to: Option<DeadLetterId>,
+}
+
+/// What one such deletion did.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Purged {
+    rows: u64,
+    /// The newest one of those that are still to be deleted, if there are any.
+    left: Option<DeadLetterId>,
+}
+
+impl AtLeader for Purge {
+    const WRITES: bool = true;
+    type Answer = At<Purged>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let _shared = partition.moving.read().await;
+        let found = partition
+            .look_linear_at(move |running| self.find(running))
+            .await?;
+        let (ids, left) = found.answer;
+        let (mut position, mut rows) = (found.position, 0);
+        for ids in ids.chunks(ROWS_AT_ONCE) {
+            let deletions = try_join_all(ids.iter().map(|id| delete_row(partition, None, *id)));
+            for deleted in deletions.await? {
+                position = deleted.position;
+                rows += u64::from(deleted.answer);
+            }
+        }
+        let answer = Purged { rows, left };
+        Ok(At { position, answer })
+    }
+}
+
+impl Purge {
+    /// What to delete now, and the newest one of the rest.
+    fn find(&self, running: &Running) -> (Vec<DeadLetterId>, Option<DeadLetterId>) {
+        let meant = || {
+            let rows = running.machine.dead_letters(Some(self.queue));
+            let of_group = rows.filter(|row| self.group.as_deref().is_none_or(|group| row.group == group));
+            of_group.map(|row| row.id)
+        };
+        let newest = self.up_to.or_else(|| meant().next_back());
+        let ids: Vec<DeadLetterId> = meant()
+            .take_while(|id| Some(*id) <= newest)
+            .take(ROWS_PER_CALL)
+            .collect();
+        let left = newest.filter(|newest| ids.len() == ROWS_PER_CALL && ids.last() != Some(newest));
+        (ids, left)
+    }
+}

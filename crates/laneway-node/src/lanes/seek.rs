@@ -1,0 +1,221 @@
+//! Seeks: a group's cursors moved on purpose, on one lane or on all of a queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_core::command::{Command, RequestKey, Seek, SeekTo};
+use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::reply::{Refusal, Reply};
+use laneway_core::settings::{GroupRow, GroupStart};
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use laneway_replica::partition::Ask;
+use laneway_replica::position::At;
+use laneway_replica::propagator::{Unreadable, offsets_at};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Lanes;
+use super::names::check_request_id;
+use super::whole::whole_refusal;
+use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
+use crate::hash::content_hash;
+use crate::routing::{AtLeader, Patience, refused, unexpected};
+
+impl Lanes {
+    /// Sets the cursors of a group, either way. Leases on those lanes end, uncharged, and retry budgets start anew.
+    pub(crate) async fn seek(&self, request: SeekRequest) -> Result<SeekReply, RequestError> {
+        check_request_id(request.request_id.as_ref())?;
+        let lane_name = request.lane.as_deref().unwrap_or_default();
+        self.check_names(&request.queue, &[&request.group, lane_name])?;
+        self.router.catalog_up_to_date().await?;
+        let Some(queue) = self.known_queue(&request.queue) else {
+            return Err(not_found(format!("there is no queue {:?}", request.queue)));
+        };
+        let lanes = match self.seek_known(&request, queue.id).await? {
+            Some(lanes) => lanes,
+            None => {
+                let start = start_of(&request.group);
+                let leader_by = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
+                self.group_for_pop(&request.queue, &request.group, |_| start, false, leader_by)
+                    .await?;
+                let sought = self.seek_known(&request, queue.id).await?;
+                sought.ok_or_else(|| refused(Refusal::GroupUnknown))?
+            }
+        };
+        match request.lane {
+            Some(lane) if lanes == 0 => Err(not_found(format!(
+                "queue {:?} has no partition {lane:?}",
+                request.queue
+            ))),
+            _ => Ok(SeekReply { lanes }),
+        }
+    }
+
+    /// Seeks unless the group is unknown somewhere: then `None`, and it is to be registered and sought again.
+    async fn seek_known(&self, request: &SeekRequest, queue: QueueId) -> Result<Option<u32>, RequestError> {
+        let partitions: Vec<PartitionId> = match &request.lane {
+            Some(lane) => vec![self.router.partition_of_slot(Slot::of(queue, lane))],
+            None => self.router.partition_ids().collect(),
+        };
+        let seek = SeekLanes {
+            request: request_key(request),
+            queue,
+            group: Arc::clone(&request.group),
+            lane: request.lane.clone(),
+            to: request.to,
+        };
+        let parts = partitions
+            .into_iter()
+            .map(|partition| self.router.at_leader(partition, seek.clone()));
+        let outcomes = join_all(parts).await;
+        sum(outcomes
+            .into_iter()
+            .map(|outcome| outcome.map(At::noted))
+            .collect())
+    }
+}
+
+fn not_found(message: String) -> RequestError {
+    RequestError::of(ErrorClass::NotFound, ErrorCode::NotFound, message)
+}
+
+/// When the first message that the group was to get can have been pushed, by the partition's own stamps.
+fn began(row: &GroupRow) -> WallTime {
+    match row.start {
+        GroupStart::Beginning => WallTime(0),
+        GroupStart::Registration => row.registered,
+        GroupStart::At(at) => at,
+    }
+}
+
+/// Where a group that is new to the queue starts in lanes that are not sought, or yet to come: as if its first pop said nothing.
+fn start_of(group: &str) -> GroupStart {
+    if group == QUEUE_MODE_GROUP {
+        GroupStart::Beginning
+    } else {
+        GroupStart::Registration
+    }
+}
+
+fn request_key(request: &SeekRequest) -> Option<RequestKey> {
+    let id = request.request_id.as_ref()?;
+    let (ends, at) = match request.to {
+        SeekTarget::End => (1, 0),
+        SeekTarget::At(at) => (0, at.0),
+        SeekTarget::Start => (2, 0),
+    };
+    let lane = request.lane.as_deref();
+    let content = content_hash(&[
+        b"seek",
+        request.queue.as_bytes(),
+        request.group.as_bytes(),
+        &[u8::from(lane.is_some()), ends],
+        lane.unwrap_or_default().as_bytes(),
+        &at.to_le_bytes(),
+    ]);
+    Some(RequestKey {
+        id: id.0.to_string(),
+        part: 0,
+        content,
+    })
+}
+
+/// Lanes of all partitions; `None` when one of them does not know the group. When some are done and some are not, the caller
+/// must know that: it is to repeat the seek.
+fn sum(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, RequestError> {
+    if let Some(refusal) = whole_refusal(&outcomes) {
+        return Err(refusal.clone());
+    }
+    let mut lanes = Some(0);
+    for outcome in outcomes {
+        let part = outcome.map_err(|error| {
+            let message = format!("some lanes were sought, others were not: {error}; repeat the seek");
+            RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, message)
+        })?;
+        lanes = lanes.zip(part).map(|(lanes, part)| lanes + part);
+    }
+    Ok(lanes)
+}
+
+/// The part of a seek that concerns one partition; answers how many lanes there are, `None` if it does not know the group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SeekLanes {
+    request: Option<RequestKey>,
+    queue: QueueId,
+    group: Arc<str>,
+    lane: Option<Arc<str>>,
+    to: SeekTarget,
+}
+
+impl AtLeader for SeekLanes {
+    const WRITES: bool = true;
+    type Answer = At<Option<u32>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let (queue, name, named) = (self.queue, Arc::clone(&self.group), self.lane);
+        let found = partition
+            .look_linear_at(move |running| {
+                let lane = named.map(|name| running.machine.lane_id(queue, &name));
+                let row = running.machine.groups_of(queue).find(|row| *row.name == *name);
+                (row.map(began), lane)
+            })
+            .await?;
+        let (began, lane) = match found.answer {
+            (_, Some(None)) => return Ok(found.map(|_| Some(0))),
+            (None, _) => return Ok(found.map(|_| None)),
+            (Some(began), lane) => (began, lane.flatten()),
+        };
+        let at = match self.to {
+            SeekTarget::End => None,
+            SeekTarget::At(at) => Some(at),
+            SeekTarget::Start => Some(began),
+        };
+        let to = match at {
+            None => SeekTo::Tail,
+            Some(at) => {
+                SeekTo::Offsets(offsets_at(partition, self.queue, lane, at, Unreadable::Refuse).await?)
+            }
+        };
+        let seek = Command::Seek(Seek {
+            request: self.request,
+            queue: self.queue,
+            group: self.group.to_string(),
+            lane,
+            to,
+        });
+        let mut patience = Patience::new(&replicas.limits);
+        let At { position, answer } = loop {
+            let sought = partition.ask(Ask::Command(seek.clone(), Bytes::new()), 0).await?;
+            if sought.answer != Reply::Refused(Refusal::BundlePending) || !patience.wait().await {
+                break sought;
+            }
+        };
+        match answer {
+            Reply::Sought(lanes) => Ok(At {
+                position,
+                answer: Some(lanes),
+            }),
+            Reply::Refused(refusal) => Err(refused(refusal)),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seek_that_was_done_in_part_is_not_told_as_refused() {
+        let no_leader = || RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, "no leader");
+        assert_eq!(sum(vec![Ok(Some(2)), Ok(Some(3))]), Ok(Some(5)));
+        assert_eq!(sum(vec![Ok(Some(2)), Ok(None)]), Ok(None));
+        assert_eq!(sum(vec![Err(no_leader()), Err(no_leader())]), Err(no_leader()));
+        let partly = sum(vec![Ok(Some(2)), Err(no_leader())]).unwrap_err();
+        assert_eq!(partly.code, "outcome_unknown");
+    }
+}

@@ -1,0 +1,432 @@
+//! What only a leader and its gateway see of each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::catalog::{CatalogCommand, CatalogReply, Patch, SettingsPatch};
+use laneway_core::command::{Block, Command, FinishBundle, RequestKey};
+use laneway_core::ids::{BundleId, CatalogVersion, LeaseId, Offset, PartitionId, Slot};
+use laneway_core::reply::{BundleEnd, Refusal, Reply};
+use laneway_core::settings::{GroupStart, QueueRow};
+use laneway_core::time::WallTime;
+use laneway_raft::Leadership;
+use laneway_replica::clock::Clock;
+use laneway_replica::partition::{Ask, BundleAsk, ClaimAsk};
+use tempfile::TempDir;
+use tokio::time::{Instant, timeout};
+
+use super::fetch::{Tail, grows};
+use super::push::{push_ask, split};
+use crate::api::{
+    ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopRequest, PopSource, PushItem, PushRequest,
+    QUEUE_MODE_GROUP, RequestError,
+};
+use crate::node::Node;
+use crate::options::{NodeLimits, NodeOptions};
+use crate::routing::{Patience, after_another_attempt};
+
+const SOON: Duration = Duration::from_secs(10);
+
+/// A node with one partition.
+async fn start() -> (Node, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    (start_in(&dir).await, dir)
+}
+
+async fn start_in(dir: &TempDir) -> Node {
+    let mut options = NodeOptions::new(dir.path().join("data"));
+    options.partitions = 1;
+    options.limits.disk_free_bytes_min = 0;
+    Node::start(options).await.unwrap().0
+}
+
+/// Stores a message in each of these lanes of queue `q`.
+async fn push(node: &Node, lanes: &[&str]) {
+    let items = lanes.iter().map(|lane| PushItem {
+        queue: "q".into(),
+        lane: (*lane).into(),
+        transaction_id: "".into(),
+        trace_id: None,
+        producer: None,
+        payload: Bytes::from_static(b"1"),
+    });
+    let push = PushRequest {
+        request_id: None,
+        items: items.collect(),
+    };
+    node.push(push).await.unwrap();
+}
+
+fn pop_of(group: &str) -> PopRequest {
+    PopRequest {
+        source: PopSource::Queue("q".into()),
+        group: group.into(),
+        start: GroupStart::Beginning,
+        batch: 9,
+        lanes: PopLanes::UpTo(2),
+        conflation: None,
+        wait: None,
+        auto_ack: false,
+        lease_ms: None,
+    }
+}
+
+async fn registered(node: &Node, group: &str) -> (QueueRow, Option<CatalogVersion>) {
+    let leader_by = Instant::now() + SOON;
+    let registered = node
+        .inner
+        .lanes
+        .group_for_pop("q", group, |_| GroupStart::Beginning, false, leader_by);
+    registered.await.unwrap()
+}
+
+fn claim(queue: &QueueRow, group: &str, lease: u128) -> ClaimAsk {
+    ClaimAsk {
+        lease_id: LeaseId(lease),
+        queue: queue.id,
+        group: group.into(),
+        lane: None,
+        lanes_max: 2,
+        leaves_others: false,
+        messages_max: 9,
+        lease_ms: None,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn claim_that_nobody_heard_of_is_given_back() {
+    let (node, _dir) = start().await;
+    push(&node, &["a", "b"]).await;
+    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    let unheard = Ask::Claim(claim(&queue, QUEUE_MODE_GROUP, 7));
+    let claimed = node.inner.replicas.partitions[0].ask(unheard, 0).await.unwrap();
+    assert!(matches!(claimed.answer, Reply::Claimed(claimed) if claimed.lanes.len() == 2));
+    assert!(node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap().lanes.is_empty());
+    super::Lanes::clone(&node.inner.lanes)
+        .take_back(PartitionId(0), LeaseId(7))
+        .await;
+    let popped = node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap();
+    let attempts: Vec<u32> = popped.lanes.iter().map(|lane| lane.attempt).collect();
+    assert_eq!(attempts, [1, 1], "nobody had them before");
+    drop(popped);
+    node.shutdown().await;
+}
+
+/// Else its sender waits for as long as a leader is looked for, and does not ask the new one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_that_reaches_a_former_leader_is_refused_at_once() {
+    let (node, _dir) = start().await;
+    push(&node, &["a"]).await;
+    let (queue, _) = registered(&node, "g").await;
+    let handed_over = |now: &mut Leadership| {
+        now.leader = now.leader.map(|leader| leader + 1);
+        now.is_self = false;
+    };
+    let partition = &node.inner.replicas.partitions[0];
+    partition.leadership.send_modify(handed_over);
+    let waits_at_most = Duration::from_millis(node.inner.replicas.limits.leader_wait_ms) / 2;
+    let asked = partition.ask(Ask::Claim(claim(&queue, "g", 7)), 0);
+    let refused = timeout(waits_at_most, asked).await.unwrap();
+    assert!(refused.unwrap_err().is_no_leader());
+    let catalog = &node.inner.replicas.catalog;
+    catalog.leadership.send_modify(handed_over);
+    let deletion = CatalogCommand::DeleteQueue { name: "q".to_owned() };
+    let refused = timeout(waits_at_most, catalog.propose(deletion)).await.unwrap();
+    assert!(refused.unwrap_err().is_no_leader());
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_are_passed_over_for_the_present_group_only() {
+    let (node, _dir) = start().await;
+    push(&node, &["a", "a"]).await;
+    let first = PopRequest {
+        conflation: Some(true),
+        ..pop_of("g")
+    };
+    drop(node.pop(first).await.unwrap());
+    let (queue, known) = registered(&node, "g").await;
+    assert!(known.is_some());
+    let deleted = CatalogCommand::DeleteGroup {
+        queue: "q".to_owned(),
+        group: "g".to_owned(),
+    };
+    let deleted = node.inner.router.propose_to_catalog(deleted).await.unwrap();
+    assert!(matches!(deleted.answer.0, CatalogReply::GroupDeleted(Some(_))));
+    let popped = node.pop(pop_of("g")).await.unwrap();
+    assert_eq!(popped.lanes[0].messages.len(), 2);
+    drop(popped);
+    // A gateway that has not heard of the deletion.
+    let late = super::pop::Claim::of_newest(claim(&queue, "g", 7), known);
+    let refused = node
+        .inner
+        .lanes
+        .claim_at_leader(PartitionId(0), late, Instant::now() + SOON)
+        .await;
+    assert_eq!(refused.unwrap_err().code, "retry");
+    let waiting = PopRequest {
+        wait: Some(SOON),
+        ..pop_of("g")
+    };
+    let popped = node.pop(waiting).await.unwrap();
+    assert_eq!(popped.lanes[0].messages.len(), 2, "it was given back");
+    drop(popped);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_lags_wakes_no_waiting_read() {
+    let (node, _dir) = start().await;
+    push(&node, &["a"]).await;
+    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    assert_eq!(
+        node.inner.router.partition_of_slot(Slot::of(queue.id, "a")),
+        PartitionId(0)
+    );
+    // The leader's answer had three messages.
+    let tail = Tail {
+        queue: queue.id,
+        lane: "a".into(),
+        seen: Offset(3),
+    };
+    let mut growing = std::pin::pin!(grows(&node.inner.replicas.partitions[0], Arc::from([tail])));
+    for _ in 0..2 {
+        tokio::select! {
+            biased;
+            () = &mut growing => panic!("the read would ask the leader again"),
+            () = push(&node, &["a", "other"]) => {}
+        }
+    }
+    push(&node, &["a"]).await;
+    tokio::time::timeout(SOON, growing).await.unwrap();
+    node.shutdown().await;
+}
+
+/// Sends items with these transaction ids to the leader, as a gateway does; offset of each, and whether it is a duplicate.
+async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
+    let items = ids.iter().map(|id| PushItem {
+        queue: "q".into(),
+        lane: "a".into(),
+        transaction_id: (*id).into(),
+        trace_id: None,
+        producer: None,
+        payload: Bytes::from_static(b"1"),
+    });
+    let parts = split(&items.collect::<Vec<_>>());
+    let queue = Arc::new(registered(node, "g").await.0);
+    let ask = push_ask(
+        &parts[0],
+        Some(RequestKey::of_gateway(key)),
+        queue,
+        ids.iter().copied(),
+    );
+    match node
+        .inner
+        .router
+        .at_leader(PartitionId(0), ask)
+        .await
+        .unwrap()
+        .answer
+    {
+        Reply::Pushed(pushed) => {
+            let items = pushed.items.iter();
+            items.map(|item| (item.offset.0, item.duplicate)).collect()
+        }
+        reply => panic!("{reply:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_that_is_sent_again_is_answered_as_the_first_time() {
+    let (node, dir) = start().await;
+    push(&node, &["a"]).await;
+    let ids = ["new", "older", "", "new", "last"];
+    let told = [(2, false), (1, true), (3, false), (2, true), (4, false)];
+    assert_eq!(send(&node, (0, 1), &["older"]).await, [(1, false)]);
+    assert_eq!(send(&node, (0, 2), &ids).await, told);
+    assert_eq!(send(&node, (0, 2), &ids).await, told);
+    let duplicates = [(2, true), (1, true), (5, false), (2, true), (4, true)];
+    assert_eq!(send(&node, (1, 2), &ids).await, duplicates, "it is another push");
+    // Both may come into one entry.
+    let twice = tokio::join!(send(&node, (0, 3), &["x", ""]), send(&node, (0, 3), &["x", ""]));
+    assert_eq!(
+        twice,
+        (vec![(6, false), (7, false)], vec![(6, false), (7, false)])
+    );
+    node.shutdown().await;
+    let node = start_in(&dir).await;
+    assert_eq!(send(&node, (0, 2), &ids).await, told);
+    assert_eq!(send(&node, (0, 4), &["y"]).await, [(8, false)]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_with_a_duplicate_is_answered_as_the_first_time_though_that_id_is_stored_anew() {
+    let (node, _dir) = start().await;
+    let short = ConfigureRequest {
+        queue: "q".into(),
+        patch: SettingsPatch {
+            dedup_window_seconds: Patch::Set(1),
+            ..SettingsPatch::default()
+        },
+        merge: true,
+    };
+    node.configure(short).await.unwrap();
+    let ids = ["", "again", "new"];
+    let mut number = 0;
+    let told = loop {
+        number += 1;
+        send(&node, (0, number), &["again"]).await;
+        let told = send(&node, (1, number), &ids).await;
+        if told[1].1 {
+            break told;
+        }
+    };
+    let mut other = 0;
+    while send(&node, (2, other), &["again"]).await[0].1 {
+        other += 1;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_eq!(send(&node, (1, number), &ids).await, told);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_that_comes_again_too_late_to_be_known_is_not_stored() {
+    let (node, _dir) = start().await;
+    let items = [PushItem {
+        queue: "q".into(),
+        lane: "a".into(),
+        transaction_id: "".into(),
+        trace_id: None,
+        producer: None,
+        payload: Bytes::from_static(b"1"),
+    }];
+    let queue = Arc::new(registered(&node, "g").await.0);
+    let again = async |key, ago_s: u64| {
+        let key = RequestKey::of_gateway((0, key));
+        let mut ask = push_ask(&split(&items)[0], Some(key), Arc::clone(&queue), [""].into_iter());
+        let sent = node.inner.replicas.clock.wall_us() - ago_s * 1_000_000;
+        ask.first_sent = Some(WallTime(sent));
+        node.inner.router.at_leader(PartitionId(0), ask).await
+    };
+    let error = again(1, 300).await.unwrap_err();
+    assert_eq!(error.class, ErrorClass::OutcomeUnknown);
+    assert!(again(2, 10).await.is_ok());
+    assert!(again(2, 300).await.is_ok(), "that one is known");
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parts_of_transactions_are_carried_out_in_the_order_in_which_they_were_prepared() {
+    let (node, _dir) = start().await;
+    push(&node, &["a"]).await;
+    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    let queue = Arc::new(queue);
+    let partition = &node.inner.replicas.partitions[0];
+    let bundle = async |prepare, payload: &'static str| {
+        let items = [PushItem {
+            queue: "q".into(),
+            lane: "a".into(),
+            transaction_id: "".into(),
+            trace_id: None,
+            producer: None,
+            payload: Bytes::from_static(payload.as_bytes()),
+        }];
+        let part = &split(&items)[0];
+        let ask = BundleAsk {
+            prepare,
+            leases: Vec::new(),
+            acks: Vec::new(),
+            pushes: vec![push_ask(part, None, Arc::clone(&queue), [""].into_iter())],
+        };
+        partition.ask(Ask::Bundle(ask), 0).await.unwrap().answer
+    };
+    let finish = async |id| {
+        let finish = Command::FinishBundle(FinishBundle {
+            id,
+            commit: true,
+            others: Vec::new(),
+            block: Block::default(),
+        });
+        let answered = partition.ask(Ask::Command(finish, Bytes::new()), 0).await;
+        answered.unwrap().answer
+    };
+    let pending = Reply::Refused(Refusal::BundlePending);
+    let (first, second, elsewhere) = (BundleId(1), BundleId(2), PartitionId(1));
+    assert_eq!(bundle(Some((first, elsewhere)), "2").await, Reply::BundlePrepared);
+    assert_eq!(
+        bundle(Some((second, elsewhere)), "3").await,
+        Reply::BundlePrepared
+    );
+    assert_eq!(finish(second).await, pending, "the first one may be decided");
+    assert_eq!(bundle(None, "4").await, pending);
+    assert_eq!(bundle(Some((BundleId(3), PartitionId(0))), "4").await, pending);
+    for id in [first, second] {
+        assert!(matches!(
+            finish(id).await,
+            Reply::BundleFinished(BundleEnd::Committed(Some(_)))
+        ));
+    }
+    assert!(matches!(bundle(None, "4").await, Reply::Bundled(_)));
+    let popped = node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap();
+    let payloads: Vec<&[u8]> = popped.lanes[0]
+        .messages
+        .iter()
+        .map(|message| &message.payload[..])
+        .collect();
+    assert_eq!(payloads, [b"1", b"2", b"3", b"4"]);
+    drop(popped);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_that_come_and_go_leave_no_timers() {
+    let (node, _dir) = start().await;
+    let later = ConfigureRequest {
+        queue: "q".into(),
+        patch: SettingsPatch {
+            delayed_processing_seconds: Patch::Set(3_600),
+            ..SettingsPatch::default()
+        },
+        merge: true,
+    };
+    push(&node, &["a"]).await;
+    let lease = async || {
+        drop(node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap());
+        // So long that the log's clock has ticked.
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        tokio::runtime::Handle::current().metrics().num_alive_tasks()
+    };
+    node.configure(later).await.unwrap();
+    push(&node, &["b"]).await;
+    let first = lease().await;
+    let mut last = first;
+    for _ in 0..6 {
+        last = lease().await;
+    }
+    assert!(last < first + 4, "{first} tasks, then {last}");
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn patience_is_over_when_the_process_stood_still() {
+    let shortly = Duration::from_millis(50);
+    let mut patience = Patience::new(&NodeLimits::default()).no_longer_than(Instant::now() + shortly);
+    let standstill = async { std::thread::sleep(shortly) };
+    let (again, ()) = tokio::join!(patience.wait(), standstill);
+    assert!(!again);
+}
+
+#[test]
+fn attempt_that_nobody_took_up_leaves_an_unknown_outcome_unknown() {
+    let error = |class| RequestError::of(class, ErrorCode::Retry, "why");
+    let after =
+        |earlier: Option<ErrorClass>, class| after_another_attempt(earlier.map(error), error(class)).class;
+    let (unknown, refused) = (ErrorClass::OutcomeUnknown, ErrorClass::Unavailable);
+    assert_eq!(after(Some(unknown), refused), unknown);
+    assert_eq!(after(Some(refused), unknown), unknown);
+    assert_eq!(after(Some(refused), refused), refused);
+    assert_eq!(after(None, refused), refused);
+}

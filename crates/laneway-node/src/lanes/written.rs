@@ -1,0 +1,217 @@
+//! Which lanes there are, and which of them were written to since a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_core::command::Command;
+use laneway_core::ids::{LaneId, PartitionId, QueueId};
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use laneway_replica::partition::{Ask, PartitionHandle, Running};
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+
+use super::Lanes;
+use crate::api::{LaneListing, LanePage, RequestError, WrittenLane, WrittenLanes};
+use crate::routing::AtLeader;
+
+/// Lanes looked at in one go: while the partition's actor does that, nothing else of the partition is done.
+const LOOKS_AT_ONCE: usize = 10_000;
+
+/// Lanes that one partition answers.
+const LANES_MAX: usize = 10_000;
+
+/// A log that was last stamped longer ago gets an entry, so that the time up to which an answer is complete goes on.
+const STALE_US: u64 = 1_000_000;
+
+impl Lanes {
+    /// One page of lanes for each listing. In order of lane ids, which is not that of their births: a lane that is born while
+    /// somebody pages may be missed, and is found by a listing since the `complete_to` of the first page.
+    pub(crate) async fn written_lanes(
+        &self,
+        listings: Vec<LaneListing>,
+    ) -> Result<WrittenLanes, RequestError> {
+        self.router.catalog_up_to_date().await?;
+        let queues: Vec<Option<QueueId>> = listings
+            .iter()
+            .map(|listing| Some(self.known_queue(&listing.queue)?.id))
+            .collect();
+        let known = queues.iter().zip(&listings).filter_map(|(queue, listing)| {
+            Some(QueueListing {
+                queue: (*queue)?,
+                since: listing.since,
+                from: listing.from,
+                limit: listing.limit,
+            })
+        });
+        let ask = ListLanes(known.collect());
+        let parts = self.router.ask_all(ask.clone()).await?;
+        let parts: Vec<ListedLanes> = parts.into_iter().map(At::noted).collect();
+        let complete_to = parts.iter().map(|part| part.complete_to).min();
+        let mut pages: Vec<Vec<LanePage>> = vec![Vec::new(); ask.0.len()];
+        for part in parts {
+            for (pages, page) in pages.iter_mut().zip(part.pages) {
+                pages.push(page);
+            }
+        }
+        let mut pages = pages.into_iter().zip(&ask.0);
+        let pages = queues.iter().map(|queue| {
+            queue.and_then(|_| {
+                let (pages, listing) = pages.next()?;
+                Some(merged(pages, listing.limit))
+            })
+        });
+        Ok(WrittenLanes {
+            complete_to: complete_to.unwrap_or_default(),
+            pages: pages.collect(),
+        })
+    }
+}
+
+/// One page of those of all partitions: up to where each of them has looked.
+fn merged(pages: Vec<LanePage>, limit: usize) -> LanePage {
+    let mut next = pages.iter().filter_map(|page| page.next).min();
+    let mut lanes: Vec<WrittenLane> = pages.into_iter().flat_map(|page| page.lanes).collect();
+    lanes.retain(|lane| next.is_none_or(|next| lane.lane < next));
+    lanes.sort_unstable_by_key(|lane| lane.lane);
+    if let Some(more) = lanes.get(limit) {
+        next = Some(more.lane);
+        lanes.truncate(limit);
+    }
+    LanePage { lanes, next }
+}
+
+/// Pages of the lanes of one partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListLanes(Vec<QueueListing>);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct QueueListing {
+    queue: QueueId,
+    since: Option<WallTime>,
+    from: LaneId,
+    limit: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListedLanes {
+    complete_to: WallTime,
+    /// In order of the listings.
+    pages: Vec<LanePage>,
+}
+
+impl AtLeader for ListLanes {
+    const WRITES: bool = false;
+    type Answer = At<ListedLanes>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let At { position, answer } = stamped_lately(partition).await?;
+        let mut room = LANES_MAX;
+        let mut pages = Vec::with_capacity(self.0.len());
+        for listing in self.0 {
+            let mut page = Page {
+                found: Vec::new(),
+                next: Some(listing.from),
+                limit: listing.limit.min(room),
+            };
+            while page.found.len() < page.limit && page.next.is_some() {
+                page = partition.look(move |running| page.more(running, listing)).await?;
+            }
+            room -= page.found.len();
+            pages.push(LanePage {
+                lanes: page.found,
+                next: page.next,
+            });
+        }
+        let answer = ListedLanes {
+            complete_to: answer,
+            pages,
+        };
+        Ok(At { position, answer })
+    }
+}
+
+/// The stamp of the log's last entry, which is not long ago: all later ones are stamped after it.
+async fn stamped_lately(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>, RequestError> {
+    let stamps = |running: &Running| (running.machine.stamps().wall, running.now().wall);
+    let (last, now) = partition.look_linear(stamps).await?;
+    if last.0.saturating_add(STALE_US) < now.0 {
+        partition
+            .ask(Ask::Command(Command::Tick, Bytes::new()), 0)
+            .await?;
+    }
+    partition.look_at(|running| running.machine.stamps().wall).await
+}
+
+/// A page being filled.
+struct Page {
+    found: Vec<WrittenLane>,
+    next: Option<LaneId>,
+    limit: usize,
+}
+
+impl Page {
+    fn more(mut self, running: &Running, listing: QueueListing) -> Self {
+        let Some(from) = self.next.take() else { return self };
+        let lanes = running.machine.lanes_from(listing.queue, from);
+        for (looked_at, (lane, view)) in lanes.enumerate() {
+            if looked_at == LOOKS_AT_ONCE || self.found.len() == self.limit {
+                self.next = Some(lane);
+                break;
+            }
+            if listing.since.is_none_or(|since| view.newest >= since) {
+                self.found.push(WrittenLane {
+                    lane,
+                    name: view.name.to_owned(),
+                    head: view.head,
+                    tail: view.tail,
+                    newest: view.newest,
+                });
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::ids::Offset;
+
+    use super::*;
+
+    fn page(lanes: &[u64], next: Option<u64>) -> LanePage {
+        let lane = |id: &u64| WrittenLane {
+            lane: LaneId(*id),
+            name: String::new(),
+            head: Offset(0),
+            tail: Offset(1),
+            newest: WallTime(1),
+        };
+        LanePage {
+            lanes: lanes.iter().map(lane).collect(),
+            next: next.map(LaneId),
+        }
+    }
+
+    #[test]
+    fn page_ends_where_a_partition_has_not_looked_yet() {
+        let check = |pages: Vec<LanePage>, limit, expected: (&[u64], Option<u64>)| {
+            let merged = merged(pages, limit);
+            let lanes: Vec<u64> = merged.lanes.iter().map(|lane| lane.lane.0).collect();
+            assert_eq!((&*lanes, merged.next.map(|next| next.0)), expected);
+        };
+        check(vec![page(&[1, 4], None), page(&[2], None)], 9, (&[1, 2, 4], None));
+        check(
+            vec![page(&[1, 4, 6], None), page(&[2, 3], Some(5))],
+            9,
+            (&[1, 2, 3, 4], Some(5)),
+        );
+        check(
+            vec![page(&[1, 4], Some(9)), page(&[2, 3], None)],
+            2,
+            (&[1, 2], Some(3)),
+        );
+        check(vec![page(&[1, 4], None), page(&[], Some(1))], 9, (&[], Some(1)));
+    }
+}

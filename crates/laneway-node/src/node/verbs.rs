@@ -1,0 +1,122 @@
+//! The calls between nodes: each verb's number, request type and handler, in one table.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use laneway_raft::PeerService;
+use laneway_replica::Replicas;
+use laneway_replica::partition::PushAsk;
+
+use super::Inner;
+use crate::routing::wire::{self, WireError};
+use crate::routing::{AtLeader, Verb};
+use crate::{cluster, lanes, routing, waiting};
+
+type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
+
+macro_rules! verbs {
+    (
+        at_leader { $($number:literal: $request:ty => $host:ident,)* }
+        at_node { $($node_number:literal: $frame:ty => $owner:ident.$handler:ident,)* }
+    ) => {
+        $(impl Verb for $request { const NUMBER: u8 = $number; })*
+        $(impl Verb for $frame { const NUMBER: u8 = $node_number; })*
+
+        #[deny(unreachable_patterns, reason = "two verbs must not share a number")]
+        fn dispatch(node: &Inner, from: u16, body: Bytes) -> Response<'_> {
+            match body.first().copied() {
+                $(Some($number) => Box::pin(run::<$request, _>(&node.replicas, &*node.$host, body)),)*
+                $(Some($node_number) => Box::pin(async move { node.$owner.$handler(from, &body[1..]).await }),)*
+                other => Box::pin(async move { Err(other.map_or(WireError::Short, WireError::Verb).to_string()) }),
+            }
+        }
+    };
+}
+
+// Numbers are never reused.
+verbs! {
+    at_leader {
+        1: PushAsk => replicas,
+        2: lanes::pop::Claim => lanes,
+        3: lanes::ack::AckTarget => replicas,
+        4: lanes::plain::PlainCommand => replicas,
+        5: lanes::dead_letters::Replay => lanes,
+        6: lanes::dead_letters::DeleteDeadLetters => replicas,
+        7: lanes::dead_letters::DeadLetters => replicas,
+        8: lanes::dead_letters::ReadDeadLetter => replicas,
+        9: lanes::read::Sums => replicas,
+        10: lanes::read::DescribeQueue => replicas,
+        11: lanes::read::FindMessage => replicas,
+        12: routing::Confirm => replicas,
+        13: routing::catalog::Catalog => replicas,
+        14: routing::catalog::CatalogVersion => replicas,
+        16: cluster::DescribeGroup => cluster,
+        17: cluster::ChangeMember => cluster,
+        20: lanes::plain::Claimable => replicas,
+        23: lanes::seek::SeekLanes => replicas,
+        24: lanes::groups::DescribeGroups => replicas,
+        25: lanes::busy::BusiestLanes => replicas,
+        26: lanes::purge::Purge => replicas,
+        27: lanes::browse::Browse => replicas,
+        28: lanes::browse::DescribeMessages => replicas,
+        29: lanes::transact::TransactPart => replicas,
+        30: lanes::fetch::Fetch => replicas,
+        31: lanes::written::ListLanes => replicas,
+        32: lanes::traces::HasLane => replicas,
+        33: lanes::traces::FindTraces => replicas,
+        34: lanes::traces::ListTraceNames => replicas,
+    }
+    at_node {
+        15: cluster::Founded => cluster.founded,
+        18: waiting::Interests => waiters.interests_of,
+        19: waiting::ReadyFrame => waiters.ready_hint,
+        21: cluster::Pong => cluster.ping,
+        22: cluster::condemned::Condemn => cluster.condemned_by,
+    }
+}
+
+/// Answers peers' calls once there is a node.
+#[derive(Debug, Default)]
+pub(crate) struct NodeService {
+    node: OnceLock<Weak<Inner>>,
+}
+
+impl NodeService {
+    /// From now on calls are carried out.
+    pub(crate) fn serve(&self, node: &Arc<Inner>) {
+        // A second one would be another node, which cannot have this service.
+        let _ = self.node.set(Arc::downgrade(node));
+    }
+}
+
+impl PeerService for NodeService {
+    fn call(&self, from: u16, body: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
+        Box::pin(async move {
+            let node = self.node.get().and_then(Weak::upgrade);
+            let Some(inner) = node else {
+                return Err("this node starts or stops".to_owned());
+            };
+            dispatch(&inner, from, body).await
+        })
+    }
+
+    fn reverted(&self, raft_id: u64, reason: String) {
+        if let Some(inner) = self.node.get().and_then(Weak::upgrade) {
+            tokio::spawn(Arc::clone(&inner.cluster).condemn_peer(raft_id, reason));
+        }
+    }
+}
+
+/// Requests are forwarded once at most: a node that does not lead rejects, and the gateway looks for the leader again.
+async fn run<R: AtLeader<H>, H>(replicas: &Replicas, host: &H, body: Bytes) -> Result<Vec<Bytes>, String> {
+    let (_, group, body) = wire::open_request(body).map_err(|error| error.to_string())?;
+    let request: R = wire::decode_request(body).map_err(|error| error.to_string())?;
+    if !replicas.leads(group) {
+        return Err(format!("this node does not lead partition {group}"));
+    }
+    Ok(wire::encode_answer::<R, H>(request.run(host, group).await))
+}

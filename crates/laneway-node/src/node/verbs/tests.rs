@@ -1,0 +1,151 @@
+use std::sync::Arc;
+
+use laneway_core::ids::{LaneId, LeaseId, MessageId, Offset, PartitionId, QueueId};
+use laneway_core::journal::Position;
+use laneway_core::settings::{QueueRow, QueueSettings};
+use laneway_core::time::WallTime;
+use laneway_replica::partition::{PushAsk, PushAskItem};
+use laneway_storage::codec::push_frame;
+
+use super::*;
+use crate::api::{ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
+use crate::lanes::pop::{Claim, Delivered};
+use crate::options::NodeOptions;
+use crate::routing::wire::*;
+
+fn push() -> PushAsk {
+    let mut block = bytes::BytesMut::new();
+    let mut items = Vec::new();
+    for payload in ["{\"n\":1}", "2"] {
+        let before = block.len();
+        push_frame(&mut block, "id", None, None, payload.as_bytes());
+        items.push(PushAskItem {
+            key: None,
+            same_as: None,
+            frame_bytes: u32::try_from(block.len() - before).unwrap(),
+        });
+    }
+    PushAsk {
+        request: None,
+        first_sent: None,
+        queue: Arc::new(QueueRow {
+            id: QueueId(1),
+            name: "q".to_owned(),
+            version: laneway_core::ids::CatalogVersion(1),
+            settings: QueueSettings::implicit("q"),
+            created: WallTime(1),
+            listed: true,
+        }),
+        lane: "lane".into(),
+        items,
+        block: block.freeze(),
+    }
+}
+
+fn delivered() -> Delivered {
+    let message = |offset, payload: &'static str| PoppedMessage {
+        id: MessageId::new(WallTime(1), LaneId(1), Offset(offset)),
+        offset: Offset(offset),
+        transaction_id: "t".to_owned(),
+        trace_id: None,
+        producer: None,
+        created: WallTime(1),
+        payload: Bytes::from_static(payload.as_bytes()),
+    };
+    let lane = PoppedLane {
+        queue: "q".into(),
+        name: "lane".into(),
+        lane: LaneId(1),
+        attempt: 1,
+        messages: vec![message(0, "first"), message(1, ""), message(2, "third")],
+    };
+    let position = Position {
+        partition: PartitionId(0),
+        term: 3,
+        index: 41,
+    };
+    Delivered::new(position, LeaseId(7), vec![lane])
+}
+
+fn joined(pieces: Vec<Bytes>) -> Bytes {
+    pieces.concat().into()
+}
+
+#[test]
+fn push_survives_and_its_payload_is_shared() {
+    let sent = push();
+    let block = sent.block.clone();
+    let pieces = encode_request(PartitionId(3), sent);
+    assert!(pieces.iter().any(|piece| piece.as_ptr() == block.as_ptr()));
+    let (verb, group, rest) = open_request(joined(pieces)).unwrap();
+    assert_eq!((verb, group), (PushAsk::NUMBER, PartitionId(3)));
+    assert_eq!(decode_request::<PushAsk, _>(rest).unwrap().block, block);
+}
+
+#[test]
+fn claimed_messages_survive() {
+    let whole = joined(encode_answer::<Claim, _>(Ok(Some(delivered()))));
+    let answer = decode_answer::<Claim, _>(whole).unwrap().unwrap().unwrap();
+    let payloads = |delivered: &Delivered| -> Vec<Bytes> {
+        let messages = delivered.lanes.iter().flat_map(|lane| &lane.messages);
+        messages.map(|message| message.payload.clone()).collect()
+    };
+    assert_eq!(payloads(&answer), payloads(&delivered()));
+}
+
+#[test]
+fn refusals_survive_with_their_codes() {
+    let refusal = RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, "why");
+    let whole = joined(encode_answer::<Claim, _>(Err(refusal.clone())));
+    assert_eq!(decode_answer::<Claim, _>(whole).unwrap().unwrap_err(), refusal);
+}
+
+#[test]
+fn cut_lengthened_or_flipped_messages_are_refused_or_harmless() {
+    let (_, _, request) = open_request(joined(encode_request(PartitionId(3), push()))).unwrap();
+    let answer = joined(encode_answer::<Claim, _>(Ok(Some(delivered()))));
+    for end in 0..request.len() {
+        assert!(
+            decode_request::<PushAsk, _>(request.slice(..end)).is_err(),
+            "cut at {end}"
+        );
+    }
+    for end in 0..answer.len() {
+        assert!(
+            decode_answer::<Claim, _>(answer.slice(..end)).is_err(),
+            "cut at {end}"
+        );
+    }
+    let longer = |bytes: &Bytes| Bytes::from([bytes, &b"x"[..]].concat());
+    assert!(decode_request::<PushAsk, _>(longer(&request)).is_err());
+    assert!(decode_answer::<Claim, _>(longer(&answer)).is_err());
+    for at in 0..request.len().max(answer.len()) {
+        for bit in 0..8 {
+            let flipped = |bytes: &Bytes| {
+                let mut bytes = bytes.to_vec();
+                if let Some(byte) = bytes.get_mut(at) {
+                    *byte ^= 1 << bit;
+                }
+                Bytes::from(bytes)
+            };
+            // Whatever they say, nobody panics; what passes is consistent in itself.
+            if let Ok(push) = decode_request::<PushAsk, _>(flipped(&request)) {
+                let bytes: usize = push.items.iter().map(|item| item.frame_bytes as usize).sum();
+                assert_eq!(bytes, push.block.len());
+            }
+            drop(decode_answer::<Claim, _>(flipped(&answer)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn unknown_verbs_are_refused() {
+    assert!(matches!(open_request(Bytes::new()), Err(WireError::Short)));
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = crate::Node::start(NodeOptions::new(dir.path().into()))
+        .await
+        .unwrap();
+    let refused = dispatch(&node.inner, 2, Bytes::from_static(&[200, 0, 0])).await;
+    assert_eq!(refused, Err(WireError::Verb(200).to_string()));
+    node.shutdown().await;
+}

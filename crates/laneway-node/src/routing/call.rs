@@ -1,0 +1,44 @@
+//! A request with its type erased, so that the routing loop is compiled once rather than once per verb.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
+
+use super::AtLeader;
+use super::wire::{self, WireError};
+use crate::api::RequestError;
+
+/// A request that can be attempted several times and stores its own response.
+pub(super) trait Call: Send {
+    fn writes(&self) -> bool;
+    fn run(&mut self, group: PartitionId) -> BoxFuture<'_, Result<(), RequestError>>;
+    fn encode(&self, group: PartitionId) -> Vec<Bytes>;
+    fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError>;
+}
+
+pub(super) struct TypedCall<'a, H, R: AtLeader<H>> {
+    pub(super) host: &'a H,
+    pub(super) request: R,
+    pub(super) answer: Option<R::Answer>,
+}
+
+impl<H: Sync, R: AtLeader<H>> Call for TypedCall<'_, H, R> {
+    fn writes(&self) -> bool {
+        R::WRITES
+    }
+
+    fn run(&mut self, group: PartitionId) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.answer = Some(self.request.clone().run(self.host, group).await?);
+            Ok(())
+        })
+    }
+
+    fn encode(&self, group: PartitionId) -> Vec<Bytes> {
+        wire::encode_request(group, self.request.clone())
+    }
+
+    fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError> {
+        Ok(wire::decode_answer::<R, H>(response)?.map(|answer| self.answer = Some(answer)))
+    }
+}

@@ -1,0 +1,137 @@
+//! The catalog as gateways use it: changes go to its leader, reads to the replica here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::ids::PartitionId;
+use laneway_replica::Replicas;
+use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
+use laneway_replica::partition::PartitionHandle;
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Router;
+use crate::api::{ErrorClass, RequestError};
+use crate::routing::{AtLeader, Patience};
+
+impl Router {
+    /// Has a change of the catalog committed, and says at which version it then is. One that only adds something is sent again
+    /// when its leader falls silent. Errors as `Node::at_leader`; a full catalog is `Overloaded`.
+    pub(crate) async fn propose_to_catalog(
+        &self,
+        command: CatalogCommand,
+    ) -> Result<At<(CatalogReply, u64)>, RequestError> {
+        let leader_by = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
+        self.propose_to_catalog_by(leader_by, command).await
+    }
+
+    /// The same, when a leader is looked for until `leader_by`.
+    pub(crate) async fn propose_to_catalog_by(
+        &self,
+        leader_by: Instant,
+        command: CatalogCommand,
+    ) -> Result<At<(CatalogReply, u64)>, RequestError> {
+        let mut again = None;
+        loop {
+            let change = Catalog(command.clone());
+            let error = match self.at_leader_by(leader_by, PartitionId::CATALOG, change).await {
+                Err(error) if error.class == ErrorClass::OutcomeUnknown && command.only_adds() => error,
+                answered => return answered,
+            };
+            let again = again.get_or_insert_with(|| Patience::new(&self.replicas.limits));
+            if !again.wait().await {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Waits until the replica here has every change that was committed before now.
+    pub(crate) async fn catalog_up_to_date(&self) -> Result<(), RequestError> {
+        let version = self.at_leader(PartitionId::CATALOG, CatalogVersion).await?;
+        self.catalog_reaches(version).await
+    }
+
+    /// Waits until the replica here has the change of that version.
+    pub(crate) async fn catalog_reaches(&self, version: u64) -> Result<(), RequestError> {
+        let catalog = &self.replicas.catalog;
+        let mut seen = catalog.version.subscribe();
+        let wait = Duration::from_millis(self.replicas.limits.leader_wait_ms);
+        match tokio::time::timeout(wait, seen.wait_for(|seen| *seen >= version)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(catalog.not_taken_up()),
+        }
+    }
+
+    /// Waits until every partition has applied the catalog up to `version`.
+    pub(crate) async fn taken_everywhere(&self, version: u64) -> Result<(), RequestError> {
+        match self.lacking(version, None).await {
+            None => Ok(()),
+            Some(partition) => Err(not_taken_everywhere(partition)),
+        }
+    }
+
+    /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one without a leader is
+    /// waited for no longer than until `leader_by`.
+    pub(crate) async fn lacking(
+        &self,
+        version: u64,
+        leader_by: Option<Instant>,
+    ) -> Option<&Arc<PartitionHandle>> {
+        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        for partition in &self.replicas.partitions {
+            if *partition.catalog_version.borrow() >= version {
+                continue;
+            }
+            let mut seen = partition.catalog_version.subscribe();
+            let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
+            let mut taken = tokio::time::timeout_at(first, seen.wait_for(|seen| *seen >= version))
+                .await
+                .is_ok_and(|seen| seen.is_ok());
+            if !taken && first < deadline && self.lack_of(partition.id).is_none() {
+                taken = tokio::time::timeout_at(deadline, seen.wait_for(|seen| *seen >= version))
+                    .await
+                    .is_ok_and(|seen| seen.is_ok());
+            }
+            if !taken {
+                return Some(partition);
+            }
+        }
+        None
+    }
+}
+
+pub(crate) fn not_taken_everywhere(partition: &PartitionHandle) -> RequestError {
+    outcome_unknown("the change is committed but not taken everywhere yet", partition)
+}
+
+/// A change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Catalog(CatalogCommand);
+
+impl AtLeader for Catalog {
+    const WRITES: bool = true;
+    type Answer = At<(CatalogReply, u64)>;
+
+    async fn run(self, replicas: &Replicas, _group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let catalog = &replicas.catalog;
+        let reply = catalog.propose(self.0).await?;
+        Ok(reply.map(|reply| (reply, catalog.version().0)))
+    }
+}
+
+/// The newest committed version.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CatalogVersion;
+
+impl AtLeader for CatalogVersion {
+    const WRITES: bool = false;
+    type Answer = u64;
+
+    async fn run(self, replicas: &Replicas, _group: PartitionId) -> Result<u64, RequestError> {
+        let catalog = &replicas.catalog;
+        catalog.read_index().await?;
+        Ok(catalog.version().0)
+    }
+}

@@ -1,0 +1,225 @@
+//! Whether this node and its peers are members of the cluster, in words for error messages.
+
+use std::collections::BTreeMap;
+
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Peers, node_number};
+
+use super::Router;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+
+/// Why this node is a member of no group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outside {
+    /// It was one, by what its data says.
+    Removed,
+    /// It has yet to be added.
+    NotAdded,
+}
+
+impl Outside {
+    pub(crate) fn told(self, node: u16) -> String {
+        match self {
+            Self::Removed => format!(
+                "node {node} is no member of the cluster any more, it was removed: stop it, or take it in again with laneway ctl cluster add-node {node} at another node"
+            ),
+            Self::NotAdded => format!(
+                "node {node} is no member of the cluster yet: laneway ctl cluster add-node {node} at another node takes it in"
+            ),
+        }
+    }
+}
+
+/// What part this node has in the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// Nobody who knows was reached since this process started.
+    #[default]
+    Unknown,
+    /// A group counts on it.
+    Member,
+    /// None.
+    Outside(Outside),
+}
+
+impl Router {
+    /// Why this node has no part in the cluster, if it has none.
+    pub(crate) fn apart(&self) -> Option<String> {
+        let us = self.standing.identity();
+        if us.cluster_id != 0 {
+            return match self.pulses.part() {
+                Part::Outside(outside) => Some(outside.told(us.node)),
+                // Without peers there is nobody who could know better.
+                Part::Unknown if self.peers.is_some() => {
+                    let refused = self.refusals().map(|refused| format!("; {refused}"));
+                    Some(format!(
+                        "node {} has yet to hear from the leader of a group that it is still a member{}",
+                        us.node,
+                        refused.unwrap_or_default()
+                    ))
+                }
+                Part::Unknown | Part::Member => None,
+            };
+        }
+        if let Some(refused) = self.refusals() {
+            return Some(refused);
+        }
+        let mut why =
+            "not founded yet: all nodes of the cluster file must run and reach each other".to_owned();
+        let missing: Vec<String> = self.silent_peers().iter().map(u16::to_string).collect();
+        if !missing.is_empty() {
+            why.push_str(&format!("; no answer yet from {}", numbered(&missing)));
+        }
+        Some(why)
+    }
+
+    /// The error of a request that came to a node without any part in the cluster: no wait will help.
+    pub(crate) fn outsider_refusal(&self) -> Option<RequestError> {
+        let Part::Outside(outside) = self.pulses.part() else {
+            return None;
+        };
+        let us = self.standing.identity().node;
+        let message = format!("{}; send requests to the other nodes", outside.told(us));
+        Some(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::NoLeader,
+            message,
+        ))
+    }
+
+    /// Who does not let this node in, and why, in their words.
+    pub(crate) fn refusals(&self) -> Option<String> {
+        let peers = self.peers.as_ref()?;
+        let refusals = peers.nodes().filter_map(|peer| {
+            let refusal = peers.view(peer)?.borrow().refusal.clone()?;
+            Some((peer, refusal))
+        });
+        told_refusals(refusals)
+    }
+
+    /// It is of a cluster, and nobody was reached who knows whether it still is: there may be no leader at all.
+    pub(crate) fn awaits_word(&self) -> bool {
+        self.standing.identity().cluster_id != 0 && self.pulses.part() == Part::Unknown
+    }
+
+    fn silent_peers(&self) -> Vec<u16> {
+        let peers = self.peers.iter().flat_map(Peers::nodes);
+        peers.filter(|peer| self.raft_id_of(*peer).is_none()).collect()
+    }
+
+    /// Why a node does not count as connected.
+    pub(crate) fn trouble_with(&self, node: u16) -> Option<String> {
+        let peers = self.peers.as_ref()?;
+        if let (true, Part::Outside(outside)) = (node == self.standing.identity().node, self.pulses.part()) {
+            return Some(outside.told(node));
+        }
+        let view = peers.view(node)?.borrow().clone();
+        if let Some(refusal) = view.refusal {
+            return Some(format!("refuses this node: {refusal}"));
+        }
+        let Some(peer) = view.peer else {
+            return Some(unreachable(node, view.gone, self.is_outsider(node)));
+        };
+        if peers.keeps_out(peer.raft_id) {
+            let why = "runs with new data, which takes the place of its earlier data once nothing was heard of that for generation_takeover_ms";
+            return Some(why.to_owned());
+        }
+        let silent = !self.pulses.answers(node);
+        silent.then(|| "is connected and does not answer".to_owned())
+    }
+
+    /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here nothing is known.
+    fn is_outsider(&self, node: u16) -> bool {
+        let is_without = |group: PartitionId| {
+            let members = self.replicas.group(group).map(|group| group.members());
+            let ids = members.map(|members| members.voters.into_iter().chain(members.learners));
+            let mut numbers = ids.into_iter().flatten().map(node_number).peekable();
+            numbers.peek().is_some() && numbers.all(|number| number != node)
+        };
+        self.group_ids().all(is_without)
+    }
+}
+
+/// What is to be said of a node that runs nowhere or cannot be reached.
+fn unreachable(node: u16, gone: bool, outsider: bool) -> String {
+    if outsider {
+        return format!(
+            "is no member, it was removed or not added yet: take it out of [[nodes]], or start it and add it with laneway ctl cluster add-node {node}"
+        );
+    }
+    let why = if gone {
+        "nothing listens at its address: start it"
+    } else {
+        "cannot be reached"
+    };
+    why.to_owned()
+}
+
+/// Those who say the same in one sentence.
+fn told_refusals(refusals: impl Iterator<Item = (u16, String)>) -> Option<String> {
+    let mut by_words: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (peer, words) in refusals {
+        by_words.entry(words).or_default().push(peer.to_string());
+    }
+    let told = by_words.into_iter().map(|(words, nodes)| {
+        let (refuse, their) = if nodes.len() == 1 {
+            ("refuses", "its")
+        } else {
+            ("refuse", "their")
+        };
+        format!(
+            "{} {refuse} this node, in {their} words: {words}",
+            numbered(&nodes)
+        )
+    });
+    let told: Vec<String> = told.collect();
+    (!told.is_empty()).then(|| told.join("; "))
+}
+
+fn numbered(nodes: &[String]) -> String {
+    let s = if nodes.len() == 1 { "" } else { "s" };
+    format!("node{s} {}", nodes.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_of_the_same_words_are_told_once() {
+        let told = |refusals: &[(u16, &str)]| {
+            told_refusals(refusals.iter().map(|(peer, words)| (*peer, (*words).to_owned())))
+        };
+        assert_eq!(told(&[]), None);
+        assert_eq!(
+            told(&[(1, "wait"), (2, "wait")]).as_deref(),
+            Some("nodes 1, 2 refuse this node, in their words: wait")
+        );
+        assert_eq!(
+            told(&[(1, "b"), (2, "a")]).as_deref(),
+            Some("node 2 refuses this node, in its words: a; node 1 refuses this node, in its words: b")
+        );
+    }
+
+    #[test]
+    fn node_that_is_no_member_need_not_be_started() {
+        assert!(unreachable(2, true, false).contains("start it"));
+        assert_eq!(unreachable(2, false, false), "cannot be reached");
+        for gone in [true, false] {
+            let told = unreachable(2, gone, true);
+            assert!(
+                told.contains("is no member")
+                    && told.contains("out of [[nodes]]")
+                    && told.contains("add-node 2"),
+                "{told}"
+            );
+        }
+    }
+
+    #[test]
+    fn outsider_is_told_what_to_do() {
+        let removed = Outside::Removed.told(3);
+        assert!(removed.contains("was removed: stop it") && removed.contains("add-node 3"));
+        assert!(Outside::NotAdded.told(4).contains("add-node 4 at another node"));
+    }
+}

@@ -1,0 +1,342 @@
+//! Finding the leader, and trying again as long as nothing can have been done.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Group, Leadership, PeerCallError, node_number};
+use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::call::{Call, TypedCall};
+use super::{AtLeader, Router, wire};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+
+/// Pause before the leader is asked again when no change of leadership is seen.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long an answer may still come after another leader was seen: the old one may have committed and answered.
+const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
+
+/// Between two looks at whether the quorum is still there, while a request waits for it.
+const QUORUM_LOOK: Duration = Duration::from_millis(200);
+
+/// A group as one who asks its leader sees it.
+struct Place<'a> {
+    leadership: watch::Receiver<Leadership>,
+    serving: bool,
+    whose: &'a dyn WhoseOutcome,
+    group: Option<Group>,
+    stopped: Option<String>,
+    quorum_lost_after: Duration,
+}
+
+impl Place<'_> {
+    /// Leads in name only: what it would propose could wait for ever. A lone voter is its own quorum.
+    fn quorum_is_lost(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| {
+            let lost = |since: Duration| since > self.quorum_lost_after;
+            group.metrics().since_quorum.is_some_and(lost) && group.members().voters.len() > 1
+        })
+    }
+}
+
+/// The group, for people.
+pub(crate) fn title(group: PartitionId) -> String {
+    if group == PartitionId::CATALOG {
+        group.to_string()
+    } else {
+        format!("partition {group}")
+    }
+}
+
+impl Router {
+    fn place(&self, group: PartitionId) -> Option<Place<'_>> {
+        if group == PartitionId::CATALOG {
+            let catalog = &self.replicas.catalog;
+            return Some(Place {
+                leadership: catalog.leadership.subscribe(),
+                serving: catalog.serving.load(Ordering::Acquire),
+                whose: &**catalog,
+                group: catalog.group(),
+                quorum_lost_after: self.quorum_lost_after,
+                stopped: catalog.stopped(),
+            });
+        }
+        let partition = self.replicas.partition(group)?;
+        Some(Place {
+            leadership: partition.leadership.subscribe(),
+            serving: partition.serving.load(Ordering::Acquire),
+            whose: &**partition,
+            group: partition.group(),
+            quorum_lost_after: self.quorum_lost_after,
+            stopped: partition.stopped(),
+        })
+    }
+
+    /// Whether anybody leads the group, as far as this node knows.
+    pub(crate) fn hears_of_leader(&self, group: PartitionId) -> bool {
+        let place = self.place(group);
+        place.is_some_and(|place| place.leadership.borrow().leader.is_some())
+    }
+
+    /// The answer of `peer` if it leads the group, else nothing; for questions only.
+    pub(crate) async fn ask_peer<H, R: AtLeader<H>>(
+        &self,
+        peer: u16,
+        group: PartitionId,
+        question: R,
+        within: Duration,
+    ) -> Option<R::Answer> {
+        const { assert!(!R::WRITES, "its outcome would be lost") };
+        let peers = self.peers.as_ref()?;
+        let answer = peers
+            .call(peer, within, wire::encode_request(group, question))
+            .await;
+        wire::decode_answer::<R, H>(answer.ok()?).ok()?.ok()
+    }
+
+    /// What keeps requests from being served by the group now, for people.
+    pub(crate) fn lack_of(&self, group: PartitionId) -> Option<String> {
+        let place = self.place(group)?;
+        let name = title(group);
+        if let Some(why) = &place.stopped {
+            return Some(format!("{name} is stopped: {why}"));
+        }
+        let seen = *place.leadership.borrow();
+        let Some(leader) = seen.leader else {
+            if let Some(why) = self.apart() {
+                return Some(format!("{name} is not served here: {why}"));
+            }
+            let us = self.standing.identity();
+            let is_member = place.group.as_ref().is_some_and(|group| {
+                let members = group.members();
+                members.voters.contains(&us.raft_id()) || members.learners.contains(&us.raft_id())
+            });
+            return Some(if is_member {
+                let refused = self.refusals().map(|refused| format!("; {refused}"));
+                format!("{name} has no leader{}", refused.unwrap_or_default())
+            } else {
+                format!(
+                    "{name} has no member here yet: the others add this node by themselves when it was one of them, else laneway ctl cluster add-node {} does",
+                    us.node
+                )
+            });
+        };
+        if seen.is_self {
+            return if !place.serving {
+                Some(format!("{name} has a new leader that is not ready yet"))
+            } else if place.quorum_is_lost() {
+                Some(format!(
+                    "{name} has no quorum: too few of its nodes can be reached"
+                ))
+            } else {
+                None
+            };
+        }
+        let leader = node_number(leader);
+        if self.raft_id_of(leader).is_none() {
+            return Some(format!("{name} is led by node {leader}, which cannot be reached"));
+        }
+        (!self.pulses.answers(leader))
+            .then(|| format!("{name} is led by node {leader}, which does not answer"))
+    }
+
+    /// Has the leader of `group` carry out `request`. Definite refusals for want of a leader are tried again for
+    /// `leader_wait_ms`, which is longer than an election.
+    ///
+    /// Errors: those of the request; `Unavailable` with `no_leader` when no leader took it up: nothing was done.
+    /// `OutcomeUnknown` when the leader's node took it and was not heard of again. Cancel safety: dropping the future
+    /// withdraws nothing.
+    pub(crate) async fn at_leader<R: AtLeader>(
+        &self,
+        group: PartitionId,
+        request: R,
+    ) -> Result<R::Answer, RequestError> {
+        self.at_leader_by(self.leader_deadline(), group, request).await
+    }
+
+    /// The same, for a request of several steps that share one wait: a leader is looked for until `leader_by`. It is asked
+    /// once even after that.
+    pub(crate) async fn at_leader_by<R: AtLeader>(
+        &self,
+        leader_by: Instant,
+        group: PartitionId,
+        request: R,
+    ) -> Result<R::Answer, RequestError> {
+        self.at_leader_with(&*self.replicas, leader_by, group, request)
+            .await
+    }
+
+    /// The same, for a request that runs against `host` instead of the replicas.
+    pub(crate) async fn at_leader_with<H: Sync, R: AtLeader<H>>(
+        &self,
+        host: &H,
+        leader_by: Instant,
+        group: PartitionId,
+        request: R,
+    ) -> Result<R::Answer, RequestError> {
+        let mut call = TypedCall {
+            host,
+            request,
+            answer: None,
+        };
+        self.route(leader_by, group, &mut call).await?;
+        Ok(call.answer.expect("a successful call stores its response"))
+    }
+
+    /// Until when a request that starts now waits for a leader.
+    pub(crate) fn leader_deadline(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms)
+    }
+
+    async fn route(
+        &self,
+        leader_by: Instant,
+        group: PartitionId,
+        call: &mut dyn Call,
+    ) -> Result<(), RequestError> {
+        let Some(mut place) = self.place(group) else {
+            return Err(RequestError::of(
+                ErrorClass::Internal,
+                ErrorCode::Internal,
+                format!("there is no partition {group}, a fault of the broker"),
+            ));
+        };
+        loop {
+            let seen = *place.leadership.borrow_and_update();
+            // Even with a leader in sight: one that was removed knows only who led at that time.
+            if let Some(refusal) = self.outsider_refusal() {
+                return Err(refusal);
+            }
+            let outcome = match seen.leader {
+                Some(_) if seen.is_self && place.quorum_is_lost() => Err(place.whose.not_taken_up()),
+                Some(_) if seen.is_self => self.here(group, call, &place).await,
+                Some(leader) => self.at_peer(node_number(leader), group, call, &mut place).await,
+                None => Err(place.whose.not_taken_up()),
+            };
+            match outcome {
+                Err(error) if error.is_no_leader() => {
+                    if Instant::now() >= leader_by || place.stopped.is_some() {
+                        return Err(self.with_reason(group, error));
+                    }
+                }
+                outcome => return outcome,
+            }
+            // Whichever comes first: the leader may be right but not yet know it.
+            let _ = tokio::time::timeout(RETRY_PAUSE, place.leadership.changed()).await;
+        }
+    }
+
+    /// The refusal of a group without a leader, with what is known of why.
+    fn with_reason(&self, group: PartitionId, error: RequestError) -> RequestError {
+        match self.lack_of(group) {
+            Some(lack) if error.is_no_leader() => {
+                let message = format!("nothing was done: {lack}; retry after a moment");
+                RequestError { message, ..error }
+            }
+            _ => error,
+        }
+    }
+
+    /// Carries it out, but does not wait for a quorum that is gone.
+    async fn here(
+        &self,
+        group: PartitionId,
+        call: &mut dyn Call,
+        place: &Place<'_>,
+    ) -> Result<(), RequestError> {
+        let writes = call.writes();
+        let running = call.run(group);
+        let quorum_is_lost = async {
+            loop {
+                tokio::time::sleep(QUORUM_LOOK).await;
+                if place.quorum_is_lost() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = running => answer,
+            () = quorum_is_lost => {
+                Err(unheard(writes, "too few nodes can be reached to commit it", place.whose))
+            }
+        }
+    }
+
+    async fn at_peer(
+        &self,
+        node: u16,
+        group: PartitionId,
+        call: &mut dyn Call,
+        place: &mut Place<'_>,
+    ) -> Result<(), RequestError> {
+        let writes = call.writes();
+        let Some(peers) = &self.peers else {
+            return Err(place.whose.not_taken_up());
+        };
+        let limits = &self.replicas.limits;
+        let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
+        let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
+        let sent = peers.call(node, within, call.encode(group));
+        let leader = place.leadership.borrow().leader;
+        let waiting = Instant::now();
+        let another_leads = async {
+            // The sender outlives this node.
+            let _ = place
+                .leadership
+                .wait_for(|seen| seen.leader.is_some() && seen.leader != leader)
+                .await;
+            tokio::time::sleep(OLD_LEADER_GRACE).await;
+        };
+        let silent = async {
+            // It may just have come: the first answer takes a moment.
+            loop {
+                tokio::time::sleep(QUORUM_LOOK).await;
+                if waiting.elapsed() > QUORUM_LOOK * 5 && !self.pulses.answers(node) {
+                    return;
+                }
+            }
+        };
+        let answered = tokio::select! {
+            biased;
+            answered = sent => answered,
+            () = silent => {
+                let why = "it was sent to the leader, whose node has stopped answering";
+                return Err(unheard(writes, why, place.whose));
+            }
+            () = another_leads => {
+                let why = "it was sent to the leader; another node leads by now and no answer came";
+                return Err(unheard(writes, why, place.whose));
+            }
+        };
+        match answered {
+            Ok(answer) => call.decode(answer).unwrap_or_else(|error| {
+                tracing::error!(node, %error, "a peer's answer is not understood");
+                Err(unheard(
+                    writes,
+                    "the leader's answer is not understood",
+                    place.whose,
+                ))
+            }),
+            Err(PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. }) => {
+                Err(place.whose.not_taken_up())
+            }
+            Err(error @ PeerCallError::NoAnswer { .. }) => {
+                let why = format!("it was sent to the leader, but {error}");
+                Err(unheard(writes, &why, place.whose))
+            }
+        }
+    }
+}
+
+/// What may have been done is told so; a question is simply asked again.
+fn unheard(writes: bool, why: &str, whose: &dyn WhoseOutcome) -> RequestError {
+    if writes {
+        outcome_unknown(why, whose)
+    } else {
+        whose.not_taken_up()
+    }
+}

@@ -1,0 +1,33 @@
+//! The replicas of one node: partition and catalog actors under a supervisor, their timers, snapshots and disk maintenance.
+//!
+//! A partition's actor plans each request into a command, batches queued commands into one entry and proposes it. When the entry
+//! is committed, the actor applies it to its machine, updates the stores and responds. Start reading at [`Replicas`].
+//!
+//! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a rejection, rests on
+//! uncommitted state. A timeout before proposing is a definite rejection; after it, the outcome is unknown and reported as such.
+//! A plan of one term never enters another.
+//!
+//! **Deliberately absent**: finding leaders and forwarding to them (`laneway-node`, which is this crate's only user).
+
+mod admission;
+pub mod caller;
+pub mod catalog;
+pub mod clock;
+pub mod error;
+pub mod journal;
+mod maintenance;
+pub mod metrics;
+pub mod options;
+pub mod parking;
+pub mod partition;
+pub mod position;
+pub mod propagator;
+mod replica;
+mod replicas;
+pub mod seams;
+mod snapshot;
+pub mod span_cache;
+mod supervisor;
+
+pub use maintenance::{Disk, IDENTITY_FILE};
+pub use replicas::{Replicas, Setup, StartError};

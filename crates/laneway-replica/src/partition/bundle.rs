@@ -1,0 +1,163 @@
+//! How the leader plans transactions.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use laneway_core::command::{Ack, Block, Bundle, Command, FinishBundle, PrepareBundle, Push, PushItem};
+use laneway_core::ids::{BundleId, LeaseId, PartitionId, QueueId};
+use laneway_core::reply::{Refusal, Reply};
+use laneway_core::rows::BundleState;
+use laneway_core::time::LeaseTime;
+
+use super::PushAsk;
+use super::plan::{Plan, dedup_full, rider_window, stored_frames};
+use super::running::{Draft, Running};
+
+/// A transaction, as far as it concerns one partition.
+#[derive(Debug)]
+pub struct BundleAsk {
+    /// Its id and who decides, when it concerns others too.
+    pub prepare: Option<(BundleId, PartitionId)>,
+    pub leases: Vec<LeaseId>,
+    pub acks: Vec<Ack>,
+    /// At most one for each lane.
+    pub pushes: Vec<PushAsk>,
+}
+
+impl BundleAsk {
+    /// Bytes of its messages.
+    pub fn bytes(&self) -> usize {
+        self.pushes.iter().map(|push| push.block.len()).sum()
+    }
+}
+
+impl Running {
+    pub(super) fn plan_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
+        if let Some(bound) = self.stores.dedup.full().filter(|_| !ask.pushes.is_empty()) {
+            return Plan::Answer(Err(dedup_full(bound)));
+        }
+        if ask
+            .pushes
+            .iter()
+            .any(|push| self.is_plain_by_mistake(&push.queue))
+        {
+            return Plan::Answer(Ok(Reply::Refused(Refusal::PlanOutdated)));
+        }
+        let decides = ask.prepare.is_none_or(|(_, decider)| decider == self.id);
+        let mut lanes = ask.pushes.iter().map(|push| (push.queue.id, &*push.lane));
+        if decides && lanes.any(|lane| self.is_awaited(lane, None)) {
+            return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
+        }
+        let mut planned = Vec::with_capacity(ask.pushes.len());
+        for push in ask.pushes {
+            let window = rider_window(self.machine.queue(push.queue.id), &push.queue);
+            match self.plan_items(&push.items, window, draft) {
+                Ok(Some(items)) => planned.push((push, items, window > 0)),
+                Ok(None) => return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))),
+                Err(error) => return Plan::Answer(Err(error)),
+            }
+        }
+        let mut pushes = Vec::with_capacity(planned.len());
+        let mut keys = Vec::new();
+        let mut payload = BytesMut::new();
+        for (push, items, keyed) in planned {
+            let stored = push
+                .items
+                .iter()
+                .zip(&items)
+                .filter(|(_, item)| keyed && matches!(item, PushItem::Store));
+            for key in stored.filter_map(|(asked, _)| asked.key) {
+                self.overlay.add_key(key, None);
+                keys.push(key.0);
+            }
+            let frames = stored_frames(&push.block, &push.items, &items);
+            let block = if ask.prepare.is_some() {
+                put_frames(&mut payload, &frames)
+            } else {
+                self.overlay
+                    .set_tail((push.queue.id, Arc::clone(&push.lane)), None);
+                draft.put_block(&frames)
+            };
+            pushes.push(Push {
+                request: None,
+                queue: push.queue.id,
+                lane: push.lane.to_string(),
+                rider: self.rider(&push.queue),
+                items,
+                block,
+            });
+        }
+        let bundle = Bundle {
+            leases: ask.leases,
+            acks: ask.acks,
+            pushes,
+        };
+        let Some((id, decider)) = ask.prepare else {
+            return Plan::Propose(Command::Bundle(bundle));
+        };
+        draft.bytes += payload.len();
+        Plan::Propose(Command::PrepareBundle(PrepareBundle {
+            id,
+            decider,
+            bundle,
+            payload: payload.freeze(),
+            keys,
+        }))
+    }
+
+    /// Whether a transaction that another partition decides, and was prepared here before `before`, has messages for the lane.
+    ///
+    /// It may be decided, and the lane that it was acked on have gone on elsewhere: what came of the next messages there must not
+    /// be stored before its own. Those that are decided here are not: nothing can have followed them.
+    fn is_awaited(&self, (queue, lane): (QueueId, &str), before: Option<LeaseTime>) -> bool {
+        self.machine.bundles().any(|(_, row)| {
+            let BundleState::Prepared(prepared) = &row.state else {
+                return false;
+            };
+            let pushes = &prepared.bundle.pushes;
+            prepared.decider != self.id
+                && before.is_none_or(|before| row.since < before)
+                && pushes.iter().any(|push| push.queue == queue && push.lane == lane)
+        })
+    }
+
+    /// Parts are carried out in the order in which they were prepared, lane by lane. The part that decides waits for nobody, so that no
+    /// two wait for each other.
+    pub(super) fn must_wait(&self, finish: &FinishBundle) -> bool {
+        let mut bundles = self
+            .machine
+            .bundles()
+            .filter(|(id, _)| finish.commit && *id == finish.id);
+        let Some((_, row)) = bundles.next() else {
+            return false;
+        };
+        let BundleState::Prepared(prepared) = &row.state else {
+            return false;
+        };
+        let mut pushes = prepared.bundle.pushes.iter();
+        prepared.decider != self.id
+            && pushes.any(|push| self.is_awaited((push.queue, &push.lane), Some(row.since)))
+    }
+
+    /// Messages of a prepared part come into the log again, at their place: what is stored is found by its entry.
+    pub(super) fn plan_finish(&mut self, finish: &mut FinishBundle, draft: &mut Draft) {
+        let Some(prepared) = self.machine.prepared(finish.id).filter(|_| finish.commit) else {
+            return;
+        };
+        finish.block = draft.put_block(&prepared.payload);
+        for push in &prepared.bundle.pushes {
+            self.overlay
+                .set_tail((push.queue, push.lane.as_str().into()), None);
+        }
+    }
+}
+
+fn put_frames(payload: &mut BytesMut, frames: &[u8]) -> Block {
+    let length = |bytes: usize| u32::try_from(bytes).expect("a request body is far below 4 GiB");
+    let block = Block {
+        at: length(payload.len()),
+        bytes: length(frames.len()),
+    };
+    payload.extend_from_slice(frames);
+    block
+}

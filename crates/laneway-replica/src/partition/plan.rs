@@ -1,0 +1,415 @@
+//! How the leader turns a request into a command: it decides what needs disk, clock or randomness.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use laneway_core::command::{Block, Claim, Command, Push, PushItem, RequestKey};
+use laneway_core::ids::{LaneId, LeaseId, Offset};
+use laneway_core::reply::{Claimed, Refusal, Reply};
+use laneway_core::settings::QueueRow;
+use laneway_core::time::WallTime;
+use laneway_storage::dedup::{DedupBound, DedupKey};
+
+use super::ask::ANSWER_IS_KEPT;
+use super::overlay::LaneKey;
+use super::running::{Draft, Running};
+use super::{Ask, ClaimAsk, PushAsk, PushAskItem};
+use crate::caller::outcome_unknown;
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+
+/// Of so many ready lanes a claim that leaves others takes one.
+const READY_LANES_PER_CLAIMED: usize = 8;
+
+/// What becomes of a request.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "moved once; a box would be an allocation per command"
+)]
+pub(super) enum Plan {
+    Propose(Command),
+    Answer(Result<Reply, RequestError>),
+}
+
+impl Running {
+    pub(super) fn plan(&mut self, ask: Ask, draft: &mut Draft) -> Plan {
+        match ask {
+            Ask::Push(push) => self.plan_push(push, draft),
+            Ask::Claim(claim) => self.plan_claim(&claim, draft),
+            Ask::Command(command, blob) => self.plan_command(command, &blob, draft),
+            Ask::Bundle(bundle) => self.plan_bundle(bundle, draft),
+            Ask::Changes(_) => unreachable!("changes are drafted as a whole"),
+        }
+    }
+
+    fn plan_command(&mut self, mut command: Command, blob: &[u8], draft: &mut Draft) -> Plan {
+        if let Some(request) = command.request() {
+            self.overlay.add_request(request);
+        }
+        match &mut command {
+            Command::ReplayDeadLetter(replay) => {
+                replay.block = draft.put_block(blob);
+                let dead = self.machine.dead_letter(replay.id);
+                if let Some(lane) = dead.and_then(|dead| self.machine.lane(dead.lane)) {
+                    // It takes the tail, unless another command of this entry takes its row away.
+                    self.overlay.set_tail((lane.queue, lane.name.into()), None);
+                }
+            }
+            Command::FinishBundle(finish) if self.must_wait(finish) => {
+                return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
+            }
+            Command::FinishBundle(finish) => self.plan_finish(finish, draft),
+            _ => {}
+        }
+        Plan::Propose(command)
+    }
+
+    fn plan_push(&mut self, push: PushAsk, draft: &mut Draft) -> Plan {
+        if let Some(bound) = self.stores.dedup.full() {
+            return Plan::Answer(Err(dedup_full(bound)));
+        }
+        let queue = push.queue.id;
+        if self.is_plain_by_mistake(&push.queue) {
+            return Plan::Answer(Ok(Reply::Refused(Refusal::PlanOutdated)));
+        }
+        let rider = self.rider(&push.queue);
+        let key = push.key();
+        let mut command = Push {
+            request: push.request,
+            queue,
+            lane: push.lane.to_string(),
+            rider,
+            items: Vec::new(),
+            block: Block::default(),
+        };
+        let of_client = command
+            .request
+            .as_ref()
+            .filter(|request| !request.is_of_gateway());
+        if self.is_repeat(of_client) {
+            // The kept answer stands in the machine, or will when this entry is applied.
+            return Plan::Propose(Command::Push(command));
+        }
+        let window = rider_window(self.machine.queue(queue), &push.queue);
+        let not_before = if of_client.is_some() {
+            // Clients may use an id again once its answer is forgotten.
+            window_start(draft.stamps.wall, self.limits.push_repeats_seconds())
+        } else {
+            // However old its stamp is: the wall clock may have jumped.
+            WallTime(0)
+        };
+        let before = key.map_or(Ok(Known::New), |key| self.look_up(key, not_before));
+        let planned = match before {
+            Ok(Known::Stored(ANSWER_IS_KEPT, _)) => {
+                let kept = command.request.clone().map(RequestKey::with_answer_kept);
+                if self.is_repeat(kept.as_ref()) {
+                    command.request = kept;
+                    return Plan::Propose(Command::Push(command));
+                }
+                self.plan_stored(&push.items, window, draft)
+            }
+            Ok(Known::Stored(first, wall)) => Ok(Some(stored_before(&push.items, first, wall))),
+            Ok(Known::Unsure) => Ok(None),
+            Ok(Known::New) if self.may_be_forgotten(push.first_sent, draft) => {
+                return Plan::Answer(Err(outcome_unknown(
+                    "it was sent long before it came, and whether it is stored cannot be told any more",
+                    &*self.handle,
+                )));
+            }
+            Ok(Known::New) => self.plan_items(&push.items, window, draft),
+            Err(error) => Err(error),
+        };
+        match planned {
+            Ok(Some(items)) => command.items = items,
+            Ok(None) => return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))),
+            Err(error) => return Plan::Answer(Err(error)),
+        }
+        if key.is_some() && is_mixed(&command.items) {
+            command.request = command.request.map(|request| request.with_answer_kept());
+        }
+        let is_kept = command.request.as_ref().is_some_and(RequestKey::keeps_answer);
+        let lane = (queue, push.lane);
+        let key = key.map(|key| (key, is_mixed(&command.items)));
+        self.foresee(lane, key, &push.items, &command.items, window, draft);
+        command.block = draft.put_block(&stored_frames(&push.block, &push.items, &command.items));
+        if let Some(request) = command.request.as_ref().filter(|_| is_kept) {
+            self.overlay.add_request(request);
+        }
+        Plan::Propose(Command::Push(command))
+    }
+
+    /// Whether a push that is sent again may have been stored so long ago that its row is gone, as its gateway stood still meanwhile.
+    /// The gateway's clock may be off by as much as half the time that rows are kept.
+    fn may_be_forgotten(&self, first_sent: Option<WallTime>, draft: &Draft) -> bool {
+        let kept_us = self.limits.push_repeats_seconds().saturating_mul(1_000_000);
+        first_sent.is_some_and(|sent| draft.stamps.wall.0.saturating_sub(sent.0) > kept_us / 2)
+    }
+
+    /// What became of each item of a push that is stored and whose answer is not kept any more, as far as transaction ids tell.
+    fn plan_stored(
+        &self,
+        asked: &[PushAskItem],
+        window_seconds: u64,
+        draft: &Draft,
+    ) -> Result<Option<Vec<PushItem>>, RequestError> {
+        let planned = self.plan_items(asked, window_seconds, draft)?;
+        let is_new = |item: &PushItem| matches!(item, PushItem::Store);
+        if planned.as_ref().is_some_and(|items| items.iter().any(is_new)) {
+            let why = "the push is stored, and what became of each of its messages is not known any more";
+            return Err(outcome_unknown(why, &*self.handle));
+        }
+        Ok(planned)
+    }
+
+    /// Whether payloads were not encrypted because the gateway does not know yet that they are to be.
+    pub(super) fn is_plain_by_mistake(&self, queue: &QueueRow) -> bool {
+        let known = self.machine.queue(queue.id);
+        !queue.settings.encryption_enabled && known.is_some_and(|row| row.settings.encryption_enabled)
+    }
+
+    /// The queue's row, if the partition may not have it.
+    pub(super) fn rider(&self, queue: &QueueRow) -> Option<QueueRow> {
+        let known = self.machine.queue(queue.id);
+        let is_known = known.is_some_and(|row| row.version >= queue.version);
+        (!is_known).then(|| queue.clone())
+    }
+
+    fn is_repeat(&self, request: Option<&RequestKey>) -> bool {
+        request.is_some_and(|key| self.machine.kept_answer(key).is_some() || self.overlay.in_flight(key))
+    }
+
+    /// What becomes of each item; `None` when that hangs on a transaction, or on the entry being formed. Notes nothing: the
+    /// push may yet be refused.
+    pub(super) fn plan_items(
+        &self,
+        asked: &[PushAskItem],
+        window_seconds: u64,
+        draft: &Draft,
+    ) -> Result<Option<Vec<PushItem>>, RequestError> {
+        let not_before = window_start(draft.stamps.wall, window_seconds);
+        let mut items = Vec::with_capacity(asked.len());
+        for item in asked {
+            items.push(match (item.same_as, item.key) {
+                (Some(earlier), _) => PushItem::DuplicateOfItem(earlier),
+                (None, Some(key)) if window_seconds > 0 => match self.look_up(key, not_before)? {
+                    Known::Stored(offset, wall) => PushItem::DuplicateOf { offset, wall },
+                    Known::Unsure => return Ok(None),
+                    Known::New => PushItem::Store,
+                },
+                (None, _) => PushItem::Store,
+            });
+        }
+        Ok(Some(items))
+    }
+
+    /// Notes where a push will store its items, for later commands of the entry. `push`: its key, and whether its answer is kept.
+    fn foresee(
+        &mut self,
+        lane: LaneKey,
+        push: Option<(DedupKey, bool)>,
+        asked: &[PushAskItem],
+        items: &[PushItem],
+        window_seconds: u64,
+        draft: &Draft,
+    ) {
+        let in_machine = || {
+            let id = self.machine.lane_id(lane.0, &lane.1)?;
+            Some(self.machine.lane(id)?.tail.0)
+        };
+        let mut tail = match self.overlay.tail(&lane) {
+            Some(planned) => planned,
+            None => Some(in_machine().unwrap_or(0)),
+        };
+        let first = tail.map(|tail| (Offset(tail), draft.stamps.wall));
+        let stored = asked
+            .iter()
+            .zip(items)
+            .filter(|(_, item)| matches!(item, PushItem::Store));
+        let mut any = false;
+        for (asked, _) in stored {
+            any = true;
+            if let Some(key) = asked.key.filter(|_| window_seconds > 0) {
+                let place = tail.map(|tail| (Offset(tail), draft.stamps.wall));
+                self.overlay.add_key(key, place);
+            }
+            tail = tail.map(|tail| tail + 1);
+        }
+        if any {
+            self.overlay.set_tail(lane, tail);
+            if let Some((push, is_kept)) = push {
+                let first = if is_kept {
+                    Some((ANSWER_IS_KEPT, draft.stamps.wall))
+                } else {
+                    first
+                };
+                self.overlay.add_key(push, first);
+            }
+        }
+    }
+
+    fn look_up(&self, key: DedupKey, not_before: WallTime) -> Result<Known, RequestError> {
+        match self.overlay.stored(key) {
+            Some(Some((offset, wall))) => return Ok(Known::Stored(offset, wall)),
+            Some(None) => return Ok(Known::Unsure),
+            None if self.machine.is_reserved(key.0) => return Ok(Known::Unsure),
+            None => {}
+        }
+        let stored = self.row(key, not_before)?;
+        Ok(stored.map_or(Known::New, |(offset, wall)| Known::Stored(offset, wall)))
+    }
+
+    /// What is stored under a key, in entries that are applied.
+    fn row(&self, key: DedupKey, not_before: WallTime) -> Result<Option<(Offset, WallTime)>, RequestError> {
+        self.stores.dedup.get(key, not_before).map_err(|error| {
+            tracing::error!(partition = %self.id, %error, "dedup rows are not readable");
+            RequestError::of(
+                ErrorClass::Internal,
+                ErrorCode::Internal,
+                "transaction ids on disk cannot be read, so nothing was pushed; the node's log names the damage",
+            )
+        })
+    }
+
+    /// An empty claim is not proposed: idle polling writes nothing to the log.
+    fn plan_claim(&mut self, ask: &ClaimAsk, draft: &Draft) -> Plan {
+        let empty = |refusal: Option<Refusal>| {
+            let nothing = Claimed {
+                lease_id: LeaseId(0),
+                lanes: Vec::new(),
+            };
+            Plan::Answer(Ok(refusal.map_or(Reply::Claimed(nothing), Reply::Refused)))
+        };
+        if self.machine.queue(ask.queue).is_none() {
+            return empty(Some(Refusal::QueueGone));
+        }
+        if !self.machine.has_group(ask.queue, &ask.group) {
+            return empty(Some(Refusal::GroupUnknown));
+        }
+        let lane: Option<LaneId> = match &ask.lane {
+            None => None,
+            Some(name) => match self.machine.lane_id(ask.queue, name) {
+                Some(lane) => Some(lane),
+                None => return empty(None),
+            },
+        };
+        if !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps) {
+            return empty(None);
+        }
+        let share = if ask.leaves_others {
+            self.machine.ready_lanes(ask.queue, &ask.group) / READY_LANES_PER_CLAIMED
+        } else {
+            usize::MAX
+        };
+        Plan::Propose(Command::Claim(Claim {
+            lease_id: ask.lease_id,
+            queue: ask.queue,
+            group: ask.group.to_string(),
+            lane,
+            lanes_max: u16::try_from(share).map_or(ask.lanes_max, |share| share.clamp(1, ask.lanes_max)),
+            messages_max: ask.messages_max,
+            lease_ms: ask.lease_ms,
+            // The gateway settles what it has read: settled here, a batch that cannot be read would be lost.
+            auto_ack: false,
+        }))
+    }
+}
+
+/// What became of each item of a push whose first message is at `first`. All were stored, but those that repeat others of them.
+fn stored_before(asked: &[PushAskItem], first: Offset, wall: WallTime) -> Vec<PushItem> {
+    let mut next = first;
+    let items = asked.iter().map(|item| match item.same_as {
+        Some(earlier) => PushItem::DuplicateOfItem(earlier),
+        None => {
+            let offset = next;
+            next = next.plus(1);
+            PushItem::StoredBefore { offset, wall }
+        }
+    });
+    items.collect()
+}
+
+/// Whether some are stored while others are duplicates of what was there.
+pub(super) fn is_mixed(items: &[PushItem]) -> bool {
+    let any = |wanted: fn(&PushItem) -> bool| items.iter().any(wanted);
+    any(|item| matches!(item, PushItem::DuplicateOf { .. })) && any(|item| matches!(item, PushItem::Store))
+}
+
+/// What is known of a message by its dedup key.
+enum Known {
+    New,
+    Stored(Offset, WallTime),
+    /// It may be about to be stored.
+    Unsure,
+}
+
+/// The refusal of a push as long as duplicates cannot be told from new messages.
+pub(super) fn dedup_full(bound: DedupBound) -> RequestError {
+    let then = match bound {
+        DedupBound::Bytes => "shorten dedupWindowSeconds of busy queues or raise dedup_bytes_max",
+        DedupBound::RowsInMemory => {
+            "a checkpoint is overdue: look for a slow or full disk, or raise dedup_rows_in_memory_max"
+        }
+    };
+    let message = format!(
+        "the partition remembers as many transaction ids as it may, so it cannot tell duplicates of new messages; retry after a moment, and if it stays so {then}"
+    );
+    RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message)
+}
+
+/// Messages stamped earlier make no duplicates of those stamped `wall`.
+fn window_start(wall: WallTime, window_seconds: u64) -> WallTime {
+    WallTime(wall.0.saturating_sub(window_seconds.saturating_mul(1_000_000)))
+}
+
+/// The window that will hold when the push is applied.
+pub(super) fn rider_window(known: Option<&QueueRow>, row: &QueueRow) -> u64 {
+    match known {
+        Some(known) if known.version >= row.version => known.settings.dedup_window_seconds,
+        _ => row.settings.dedup_window_seconds,
+    }
+}
+
+/// The frames of the items that are stored.
+pub(super) fn stored_frames<'a>(
+    block: &'a Bytes,
+    asked: &[PushAskItem],
+    items: &[PushItem],
+) -> Cow<'a, [u8]> {
+    if items.iter().all(|item| matches!(item, PushItem::Store)) {
+        return Cow::Borrowed(block);
+    }
+    let mut frames = Vec::with_capacity(block.len());
+    let mut at = 0;
+    for (asked, item) in asked.iter().zip(items) {
+        let end = at + asked.frame_bytes as usize;
+        if matches!(item, PushItem::Store) {
+            frames.extend_from_slice(&block[at..end]);
+        }
+        at = end;
+    }
+    Cow::Owned(frames)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_names_the_bound_that_was_met() {
+        let check = |bound, named: &str, other: &str| {
+            let refused = dedup_full(bound);
+            assert_eq!(refused.code, "limit_reached");
+            assert!(refused.message.contains(named), "{refused}");
+            assert!(!refused.message.contains(other), "{refused}");
+        };
+        check(
+            DedupBound::Bytes,
+            "raise dedup_bytes_max",
+            "dedup_rows_in_memory_max",
+        );
+        check(
+            DedupBound::RowsInMemory,
+            "raise dedup_rows_in_memory_max",
+            "dedup_bytes_max",
+        );
+    }
+}

@@ -1,0 +1,150 @@
+//! All replicas of one node.
+
+mod start;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::partition::Totals;
+use laneway_raft::{Group, run_blocking};
+use laneway_storage::DamagedFile;
+use laneway_storage::vfs::Vfs;
+use laneway_storage::wal::Wal;
+use ractor::ActorRef;
+use tokio::task::JoinHandle;
+
+use crate::catalog::CatalogHandle;
+use crate::clock::ClusterClock;
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::maintenance::{Disk, Maintenance};
+use crate::metrics::NodeCounters;
+use crate::options::{NodeLimits, NodeSettings};
+use crate::partition::PartitionHandle;
+use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, let_end};
+
+pub use start::{Setup, StartError};
+
+/// The catalog and partition replicas of one node, and what they share.
+#[derive(Debug)]
+pub struct Replicas {
+    pub limits: Arc<NodeLimits>,
+    pub settings: Arc<NodeSettings>,
+    pub clock: Arc<ClusterClock>,
+    pub counters: Arc<NodeCounters>,
+    pub catalog: Arc<CatalogHandle>,
+    pub partitions: Vec<Arc<PartitionHandle>>,
+    pub disk: Arc<Disk>,
+    pub wal: Wal,
+    pub vfs: Arc<dyn Vfs>,
+    pub data_dir: PathBuf,
+    pub checkpoint_bytes: Arc<AtomicU64>,
+    supervisor: ActorRef<SupervisorMsg>,
+    maintenance: Maintenance,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Replicas {
+    pub fn partition(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+        self.partitions.get(usize::from(id.0))
+    }
+
+    /// The partition on this node, whose leader it is asked to be.
+    pub fn own_partition(&self, id: PartitionId) -> Result<&Arc<PartitionHandle>, RequestError> {
+        self.partition(id).ok_or_else(|| {
+            let message = format!("there is no partition {id}, a fault of the broker that asked");
+            RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)
+        })
+    }
+
+    /// The group as it is open here.
+    pub fn group(&self, group: PartitionId) -> Option<Group> {
+        if group == PartitionId::CATALOG {
+            self.catalog.group()
+        } else {
+            self.partition(group)?.group()
+        }
+    }
+
+    /// All groups that are open here: the partitions', then the catalog's.
+    pub fn groups(&self) -> impl Iterator<Item = Group> + '_ {
+        let partitions = self.partitions.iter().map(|partition| partition.group());
+        partitions.chain([self.catalog.group()]).flatten()
+    }
+
+    /// Whether this node leads the group, as far as it knows.
+    pub fn leads(&self, group: PartitionId) -> bool {
+        let leadership = if group == PartitionId::CATALOG {
+            Some(&self.catalog.leadership)
+        } else {
+            self.partition(group).map(|partition| &partition.leadership)
+        };
+        leadership.is_some_and(|leadership| leadership.borrow().is_self)
+    }
+
+    /// Refuses writes that need space while the disk is low.
+    pub fn check_disk(&self) -> Result<(), RequestError> {
+        if !self.disk.is_low() {
+            return Ok(());
+        }
+        let message = format!(
+            "the disk is low: {} bytes are free and {} are kept in reserve; free space on the file system, outside of Laneway or with a larger disk; pops, acks and deletions still work, and deleting queues frees some as long as the disk is not full to the last block",
+            self.disk.free_bytes(),
+            self.limits.disk_free_bytes_min
+        );
+        Err(RequestError::of(
+            ErrorClass::StorageFull,
+            ErrorCode::StorageFull,
+            message,
+        ))
+    }
+
+    /// Files found damaged that are still needed, by who needs them.
+    pub fn damaged_files(&self) -> impl Iterator<Item = (PartitionId, DamagedFile)> {
+        self.partitions.iter().flat_map(|partition| {
+            let damaged = partition.stores().map(|stores| stores.damaged());
+            damaged
+                .unwrap_or_default()
+                .into_iter()
+                .map(|damaged| (partition.id, damaged))
+        })
+    }
+
+    /// What the replicas here have counted, all together.
+    pub async fn totals(&self) -> Totals {
+        let mut sum = Totals::default();
+        for partition in &self.partitions {
+            if let Ok(totals) = partition.look(|running| running.machine.totals()).await {
+                sum += totals;
+            }
+        }
+        sum
+    }
+
+    /// First step of a shutdown: actors that end are no longer restarted. The groups still run, so leadership can be transferred.
+    pub async fn begin_shutdown(&self) {
+        let_end(&self.supervisor).await;
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+
+    /// Second step: stops maintenance and the Raft groups.
+    pub async fn stop_groups(self: &Arc<Self>) {
+        let replicas = Arc::clone(self);
+        if let Err(lost) = run_blocking(&*self.vfs, move || replicas.maintenance.stop()).await {
+            tracing::error!(error = %lost, "the maintenance did not stop");
+        }
+        for group in self.groups().collect::<Vec<_>>() {
+            group.shutdown().await;
+        }
+    }
+
+    /// Last step: stops the actors. The caller closes the WAL afterwards.
+    pub async fn stop_actors(&self) {
+        let wait = Some(ACTOR_STOP_WAIT);
+        self.supervisor.stop_children_and_wait(None, wait).await;
+        if self.supervisor.stop_and_wait(None, wait).await.is_err() {
+            tracing::warn!("the supervisor did not stop in time");
+        }
+    }
+}

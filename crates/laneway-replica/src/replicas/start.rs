@@ -1,0 +1,229 @@
+//! Recovers and starts all replicas of a node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use laneway_core::ids::{LaneId, Offset, PartitionId};
+use laneway_raft::Peers;
+use laneway_storage::rows::RowStore;
+use laneway_storage::wal::Wal;
+use ractor::{Actor, ActorRef};
+
+use super::Replicas;
+use crate::catalog::CatalogHandle;
+use crate::clock::ClusterClock;
+use crate::maintenance::{Disk, Maintenance, Work};
+use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
+use crate::parking::Parking;
+use crate::partition::{OpenError, PartitionHandle};
+use crate::propagator;
+use crate::replica::ReplicaContext;
+use crate::seams::Seams;
+use crate::supervisor::{ACTOR_STOP_WAIT, NodeSupervisor, Replica, SupervisorMsg, let_end, start};
+
+/// An opened data directory and the options to run it with.
+#[derive(Debug)]
+pub struct Setup {
+    pub raft_id: u64,
+    pub partitions: u16,
+    pub data_dir: PathBuf,
+    pub seams: Seams,
+    pub wal: Wal,
+    pub rows: Arc<dyn RowStore>,
+    pub peers: Option<Peers>,
+    pub parking: Arc<dyn Parking>,
+    pub limits: NodeLimits,
+    pub settings: NodeSettings,
+    pub storage: StorageOptions,
+    pub raft: RaftOptions,
+}
+
+/// Why the replicas did not start.
+#[derive(Debug)]
+pub enum StartError {
+    /// A replica cannot be opened.
+    Open(PartitionId, OpenError),
+    /// A file with messages is gone.
+    MessagesMissing {
+        dir: PathBuf,
+        partition: PartitionId,
+        lane: LaneId,
+        offset: Offset,
+    },
+    /// The named step failed in the operating system.
+    Io(&'static str, std::io::Error),
+}
+
+type CatalogReplica = (Arc<CatalogHandle>, ReplicaContext);
+type PartitionReplica = (Arc<PartitionHandle>, ReplicaContext);
+
+impl Setup {
+    fn into_context(self) -> ReplicaContext {
+        let others = self.peers.as_ref().map_or(0, |peers| peers.nodes().count());
+        ReplicaContext {
+            raft_id: self.raft_id,
+            vfs: self.seams.vfs,
+            journals: self.seams.journals,
+            wal: self.wal,
+            rows: self.rows,
+            dir: self.data_dir.clone(),
+            data_dir: self.data_dir,
+            parking: self.parking,
+            counters: Arc::default(),
+            clock: Arc::new(ClusterClock::new(self.seams.clock, others)),
+            limits: Arc::new(self.limits),
+            settings: Arc::new(self.settings),
+            storage: Arc::new(self.storage),
+            raft: Arc::new(self.raft),
+            peers: self.peers,
+            snapshots: Arc::default(),
+            voters: vec![self.raft_id],
+        }
+    }
+}
+
+impl Replicas {
+    /// Returns when every replica has replayed its log; elections may still be running.
+    pub fn start(setup: Setup) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Box::pin(Self::open(setup))
+    }
+
+    async fn open(setup: Setup) -> Result<Arc<Self>, StartError> {
+        let count = setup.partitions;
+        let context = setup.into_context();
+        let in_dir = |dir: PathBuf| ReplicaContext {
+            dir,
+            ..context.clone()
+        };
+        let (limits, data_dir) = (&context.limits, &context.data_dir);
+        let catalog = (CatalogHandle::new(limits), in_dir(data_dir.join("catalog")));
+        let partitions = (0..count).map(|number| {
+            let dir = data_dir.join("partitions").join(format!("{number:04}"));
+            (PartitionHandle::new(PartitionId(number), limits), in_dir(dir))
+        });
+        let partitions: Vec<_> = partitions.collect();
+        let supervisor = bring_up(&catalog, &partitions).await?;
+        let disk = Arc::new(Disk::new(limits.disk_free_bytes_min));
+        disk.look(&*context.vfs, data_dir, &context.wal);
+        let checkpoint_bytes = Arc::default();
+        let handles: Vec<_> = partitions.iter().map(|(handle, _)| Arc::clone(handle)).collect();
+        let catalog_handle = Arc::clone(&catalog.0);
+        let maintenance = Maintenance::start(Work {
+            vfs: Arc::clone(&context.vfs),
+            wal: context.wal.clone(),
+            disk: Arc::clone(&disk),
+            data_dir: data_dir.clone(),
+            storage: context.storage,
+            catalog,
+            partitions,
+            runtime: tokio::runtime::Handle::current(),
+            checkpoint_bytes: Arc::clone(&checkpoint_bytes),
+        })
+        .map_err(|source| StartError::Io("starting a thread", source))?;
+        Ok(Arc::new(Self {
+            tasks: background(&catalog_handle, &handles),
+            limits: context.limits,
+            settings: context.settings,
+            clock: context.clock,
+            counters: context.counters,
+            catalog: catalog_handle,
+            partitions: handles,
+            disk,
+            wal: context.wal,
+            vfs: context.vfs,
+            data_dir: context.data_dir,
+            checkpoint_bytes,
+            supervisor,
+            maintenance,
+        }))
+    }
+}
+
+/// Starts the supervisor and all replicas, or leaves nothing running.
+async fn bring_up(
+    catalog: &CatalogReplica,
+    partitions: &[PartitionReplica],
+) -> Result<ActorRef<SupervisorMsg>, StartError> {
+    let (supervisor, _) = Actor::spawn(None, NodeSupervisor, ())
+        .await
+        .map_err(|error| StartError::Io("starting the supervisor", std::io::Error::other(error)))?;
+    let mut started = start_replicas(&supervisor, catalog, partitions).await;
+    if started.is_ok() && catalog.1.peers.is_none() {
+        started = check_messages(partitions).await;
+    }
+    if let Err(error) = started {
+        abandon(&supervisor, &catalog.0, partitions).await;
+        return Err(error);
+    }
+    Ok(supervisor)
+}
+
+/// Starts all replicas; returns when each has replayed its log.
+async fn start_replicas(
+    supervisor: &ActorRef<SupervisorMsg>,
+    catalog: &CatalogReplica,
+    partitions: &[PartitionReplica],
+) -> Result<(), StartError> {
+    let mut replicas = vec![Replica::Catalog(Arc::clone(&catalog.0), catalog.1.clone())];
+    for (handle, context) in partitions {
+        replicas.push(Replica::Partition(Arc::clone(handle), context.clone()));
+    }
+    let starts = replicas.into_iter().map(|replica| {
+        let supervisor = supervisor.clone();
+        async move { (replica.id(), start(&supervisor, replica).await) }
+    });
+    for (partition, outcome) in futures_util::future::join_all(starts).await {
+        outcome.map_err(|error| StartError::Open(partition, error))?;
+    }
+    Ok(())
+}
+
+/// Refuses data from which a file with messages was removed.
+async fn check_messages(partitions: &[PartitionReplica]) -> Result<(), StartError> {
+    for (handle, context) in partitions {
+        let missing = handle.missing_message().await;
+        let missing = missing
+            .map_err(|error| StartError::Open(handle.id, OpenError::Start(handle.id, error.to_string())))?;
+        if let Some((lane, offset)) = missing {
+            return Err(StartError::MessagesMissing {
+                dir: context.dir.clone(),
+                partition: handle.id,
+                lane,
+                offset,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Ends what was started.
+async fn abandon(
+    supervisor: &ActorRef<SupervisorMsg>,
+    catalog: &CatalogHandle,
+    partitions: &[PartitionReplica],
+) {
+    let_end(supervisor).await;
+    let groups = partitions.iter().map(|(handle, _)| handle.group());
+    let groups: Vec<_> = groups.chain([catalog.group()]).flatten().collect();
+    for group in groups {
+        group.shutdown().await;
+    }
+    supervisor
+        .stop_children_and_wait(None, Some(ACTOR_STOP_WAIT))
+        .await;
+    supervisor.stop(None);
+}
+
+fn background(
+    catalog: &Arc<CatalogHandle>,
+    partitions: &[Arc<PartitionHandle>],
+) -> Vec<tokio::task::JoinHandle<()>> {
+    let mut tasks: Vec<_> = partitions
+        .iter()
+        .map(|partition| tokio::spawn(propagator::propagate(Arc::clone(catalog), Arc::clone(partition))))
+        .collect();
+    let forget = propagator::forget_tombstones(Arc::clone(catalog), partitions.to_vec());
+    tasks.push(tokio::spawn(forget));
+    tasks
+}

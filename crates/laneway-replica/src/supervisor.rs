@@ -1,0 +1,291 @@
+//! Keeps the actors of a node alive: a panic in one of them restarts that one from disk and leaves the others alone.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_raft::run_blocking;
+use ractor::rpc::CallResult;
+use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
+
+use crate::catalog::{CatalogHandle, OpenedCatalog};
+use crate::partition::{OpenError, Opened, PartitionHandle};
+use crate::replica::ReplicaContext;
+
+/// Longest wait for actors to end at a stop.
+pub(crate) const ACTOR_STOP_WAIT: Duration = Duration::from_secs(5);
+
+/// Panics at one applied index after which the replica stays down.
+const PANICS_AT_ONE_INDEX_MAX: u32 = 3;
+
+/// Pause before a restart; doubles with each panic at one index.
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
+
+/// Pause after a replica could not be read from the disk; doubles with each failure in a row, up to [`READ_AGAIN_MAX`].
+const READ_AGAIN: Duration = Duration::from_millis(500);
+
+/// Longest such pause.
+const READ_AGAIN_MAX: Duration = Duration::from_secs(30);
+
+/// Why an actor ends whose replica is to be opened on the snapshot that was put in place.
+pub(crate) const SNAPSHOT_PLACED: &str = "a snapshot was put in place";
+
+/// A replica, with what it takes to open it again.
+#[derive(Clone, Debug)]
+pub(crate) enum Replica {
+    Partition(Arc<PartitionHandle>, ReplicaContext),
+    Catalog(Arc<CatalogHandle>, ReplicaContext),
+}
+
+impl Replica {
+    pub(crate) fn id(&self) -> PartitionId {
+        match self {
+            Self::Partition(handle, _) => handle.id,
+            Self::Catalog(..) => PartitionId::CATALOG,
+        }
+    }
+
+    fn applied_index(&self) -> u64 {
+        match self {
+            Self::Partition(handle, _) => handle.applied_index.load(Ordering::Acquire),
+            Self::Catalog(handle, _) => handle.applied_index.load(Ordering::Acquire),
+        }
+    }
+
+    fn detach(&self, stopped: Option<String>) -> Option<laneway_raft::Group> {
+        match self {
+            Self::Partition(handle, _) => handle.detach(stopped),
+            Self::Catalog(handle, _) => handle.detach(stopped),
+        }
+    }
+
+    fn context(&self) -> &ReplicaContext {
+        match self {
+            Self::Partition(_, context) | Self::Catalog(_, context) => context,
+        }
+    }
+}
+
+/// What the supervisor is told.
+pub(crate) enum SupervisorMsg {
+    /// Watch this actor.
+    Started(ActorId, Replica),
+    /// Open this replica again now; so many attempts in a row have failed.
+    Restart(Replica, u32),
+    /// The node stops: let actors end. Answered when that holds.
+    Stopping(RpcReplyPort<()>),
+}
+
+/// Tells the supervisor that the node stops. Returns when it knows, for it hears of the end of an actor before any message that waits:
+/// told without that, it takes the end of the first ones for failures.
+pub(crate) async fn let_end(supervisor: &ActorRef<SupervisorMsg>) {
+    let told = supervisor.call(SupervisorMsg::Stopping, Some(ACTOR_STOP_WAIT));
+    if let Ok(CallResult::Timeout) = told.await {
+        tracing::warn!("the supervisor did not hear in time that the node stops");
+    }
+}
+
+/// The supervisor of one node.
+pub(crate) struct NodeSupervisor;
+
+/// Its state.
+#[derive(Default)]
+pub(crate) struct Watch {
+    replicas: HashMap<ActorId, Replica>,
+    /// Panics in a row at one applied index.
+    panics: HashMap<PartitionId, (u64, u32)>,
+    stopping: bool,
+}
+
+impl Actor for NodeSupervisor {
+    type Msg = SupervisorMsg;
+    type State = Watch;
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<SupervisorMsg>, (): ()) -> Result<Watch, ActorProcessingErr> {
+        Ok(Watch::default())
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<SupervisorMsg>,
+        message: SupervisorMsg,
+        watch: &mut Watch,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            SupervisorMsg::Started(actor, replica) => {
+                watch.replicas.insert(actor, replica);
+            }
+            SupervisorMsg::Restart(replica, failures) if !watch.stopping => {
+                tokio::spawn(restart(myself, replica, failures));
+            }
+            SupervisorMsg::Restart(..) => {}
+            SupervisorMsg::Stopping(known) => {
+                watch.stopping = true;
+                drop(known.send(()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The default would stop the supervisor itself when a child ends.
+    async fn handle_supervisor_evt(
+        &self,
+        myself: ActorRef<SupervisorMsg>,
+        event: SupervisionEvent,
+        watch: &mut Watch,
+    ) -> Result<(), ActorProcessingErr> {
+        match event {
+            SupervisionEvent::ActorFailed(actor, error) => {
+                watch.ended(&myself, actor.get_id(), &error.to_string());
+            }
+            SupervisionEvent::ActorTerminated(actor, _, reason) => {
+                let reason = reason.unwrap_or_else(|| "it stopped".to_owned());
+                watch.ended(&myself, actor.get_id(), &reason);
+            }
+            SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {}
+        }
+        Ok(())
+    }
+}
+
+impl Watch {
+    fn ended(&mut self, myself: &ActorRef<SupervisorMsg>, actor: ActorId, reason: &str) {
+        let Some(replica) = self.replicas.remove(&actor) else {
+            return;
+        };
+        if self.stopping {
+            shut(replica.detach(None));
+            return;
+        }
+        if reason == SNAPSHOT_PLACED {
+            tracing::info!(partition = %replica.id(), "partition opens on a snapshot");
+            restart_after(Duration::ZERO, myself.clone(), replica);
+            return;
+        }
+        let index = replica.applied_index();
+        let (at, panics) = self.panics.entry(replica.id()).or_insert((index, 0));
+        if *at != index {
+            (*at, *panics) = (index, 0);
+        }
+        *panics += 1;
+        let (partition, panics) = (replica.id(), *panics);
+        tracing::error!(%partition, index, panics, error = reason, "partition actor ended");
+        if panics >= PANICS_AT_ONE_INDEX_MAX {
+            let why = format!("its actor ended {panics} times at index {index}: {reason}");
+            tracing::error!(%partition, index, "partition stays down");
+            shut(replica.detach(Some(why)));
+            return;
+        }
+        let pause = RESTART_PAUSE * 2u32.saturating_pow(panics - 1);
+        restart_after(pause, myself.clone(), replica);
+    }
+}
+
+/// Opens a replica again once its old group has let go of the log.
+fn restart_after(pause: Duration, supervisor: ActorRef<SupervisorMsg>, replica: Replica) {
+    let group = replica.detach(None);
+    tokio::spawn(async move {
+        if let Some(group) = group {
+            group.shutdown().await;
+        }
+        tokio::time::sleep(pause).await;
+        drop(supervisor.cast(SupervisorMsg::Restart(replica, 0)));
+    });
+}
+
+/// A group whose machine is gone must not go on.
+fn shut(group: Option<laneway_raft::Group>) {
+    if let Some(group) = group {
+        tokio::spawn(async move { group.shutdown().await });
+    }
+}
+
+async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: Replica, failures: u32) {
+    let partition = replica.id();
+    if failures == 0 {
+        tracing::info!(%partition, "partition restarts from disk");
+    }
+    let recovered = match recover(&replica).await {
+        Ok(recovered) => recovered,
+        // The disk may be full, and have room again by itself.
+        Err(error) => {
+            if failures == 0 {
+                tracing::error!(%partition, %error, "partition does not start again, it is tried on");
+            }
+            replica.detach(Some(error.to_string()));
+            let pause = READ_AGAIN * 2u32.saturating_pow(failures);
+            tokio::time::sleep(pause.min(READ_AGAIN_MAX)).await;
+            drop(supervisor.cast(SupervisorMsg::Restart(replica, failures.saturating_add(1))));
+            return;
+        }
+    };
+    if let Err(error) = run(&supervisor, replica.clone(), recovered).await {
+        tracing::error!(%partition, %error, "partition does not start again");
+        replica.detach(Some(error.to_string()));
+    }
+}
+
+/// A replica as its files have it.
+enum Recovered {
+    Partition(Box<Opened>),
+    Catalog(Box<OpenedCatalog>),
+}
+
+/// Reads a replica from the disk.
+async fn recover(replica: &Replica) -> Result<Recovered, OpenError> {
+    let context = replica.context().clone();
+    let vfs = Arc::clone(&context.vfs);
+    let recovered = match replica {
+        Replica::Partition(handle, _) => {
+            let (handle, lock) = (Arc::clone(handle), handle.disk().lock().await);
+            let recover = move || {
+                let _disk = lock;
+                Ok(Recovered::Partition(Box::new(Opened::recover(handle, context)?)))
+            };
+            run_blocking(&*vfs, recover).await
+        }
+        Replica::Catalog(handle, _) => {
+            let (handle, lock) = (Arc::clone(handle), handle.disk().lock().await);
+            let recover = move || {
+                let _disk = lock;
+                Ok(Recovered::Catalog(Box::new(OpenedCatalog::recover(
+                    context, &handle,
+                )?)))
+            };
+            run_blocking(&*vfs, recover).await
+        }
+    };
+    recovered.map_err(|error| OpenError::Start(replica.id(), error.to_string()))?
+}
+
+/// Starts the actor and group of a replica. Returns when its log is replayed.
+async fn run(
+    supervisor: &ActorRef<SupervisorMsg>,
+    replica: Replica,
+    recovered: Recovered,
+) -> Result<(), OpenError> {
+    let id = replica.id();
+    let (actor, group) = match recovered {
+        Recovered::Partition(opened) => {
+            let (actor, group) = opened.start(supervisor.get_cell()).await?;
+            (actor.get_id(), group)
+        }
+        Recovered::Catalog(opened) => {
+            let (actor, group) = opened.start(supervisor.get_cell()).await?;
+            (actor.get_id(), group)
+        }
+    };
+    drop(supervisor.cast(SupervisorMsg::Started(actor, replica)));
+    group
+        .await
+        .map_err(|error| OpenError::Start(id, error.to_string()))?
+}
+
+/// Recovers a replica and starts its actor and group. Returns when its log is replayed.
+pub(crate) async fn start(supervisor: &ActorRef<SupervisorMsg>, replica: Replica) -> Result<(), OpenError> {
+    let recovered = recover(&replica).await?;
+    run(supervisor, replica, recovered).await
+}
