@@ -5,11 +5,11 @@
 //! filter; files are merged with those not much larger, so that there are rarely more than a dozen. The checkpoint's
 //! manifest names the files: rows behind it come again when the log is replayed.
 //!
-//! **In memory** a row takes 28 bytes in a hash table; of a file there are 10 bits per row (the filter) and 8 bytes per
-//! page of 146 rows. **On disk** a row takes 28 bytes and its share of filter and index: about 29.5.
+//! **In memory** a row takes 32 bytes in a hash table; of a file there are 10 bits per row (the filter) and 8 bytes per
+//! page of 127 rows. **On disk** a row takes 32 bytes and its share of filter and index: about 33.5.
 //!
 //! **Invariants.** A look-up finds the newest row of a key that is not older than asked for, wherever it is. A row is
-//! dropped only when its window is over.
+//! dropped only when its window is over or its queue is deleted.
 //!
 //! **Deliberately absent**: the decision what is a duplicate. The leader makes it, from here and from its own plans.
 
@@ -17,7 +17,9 @@ mod file;
 mod filter;
 mod memory;
 mod merge;
+mod purge;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -32,9 +34,10 @@ use crate::sealed::{self, FileError, number_of};
 use crate::vfs::Vfs;
 
 pub(crate) use file::DEDUP_ENDING;
-use file::{DedupFile, DedupFileWriter};
+use file::{DedupFile, DedupFileWriter, Layout};
 pub use file::{DedupFileName, check_dedup_bytes};
-use memory::MemoryRows;
+use memory::{MemoryRows, Place, Row};
+use purge::QueueTag;
 
 /// Key of a row: a hash of queue incarnation, lane name and transaction id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -96,6 +99,8 @@ pub enum DedupError {
 /// Rows frozen at a checkpoint's cut; shared with the store, nothing is copied.
 #[derive(Clone, Debug)]
 pub struct FrozenDedup {
+    /// The queues that existed at the cut. `None` keeps the rows of all queues.
+    live: Option<BTreeSet<QueueTag>>,
     rows: Vec<Arc<MemoryRows>>,
 }
 
@@ -209,9 +214,33 @@ impl DedupStore {
     ///
     /// `wall` is exact up to the year 2112, `offset` up to 40 bits. A row is kept for at least `window_seconds`.
     pub fn insert(&self, key: DedupKey, offset: Offset, wall: WallTime, window_seconds: u64) {
+        self.insert_tagged(None, key, offset, wall, window_seconds);
+    }
+
+    /// [`Self::insert`] for a row that is freed when its queue is deleted: see [`Self::freeze_for`].
+    pub fn insert_for(
+        &self,
+        queue: QueueId,
+        key: DedupKey,
+        offset: Offset,
+        wall: WallTime,
+        window_seconds: u64,
+    ) {
+        self.insert_tagged(purge::tag_of(queue), key, offset, wall, window_seconds);
+    }
+
+    fn insert_tagged(
+        &self,
+        queue: Option<QueueTag>,
+        key: DedupKey,
+        offset: Offset,
+        wall: WallTime,
+        window_seconds: u64,
+    ) {
+        let place = Place::new(offset, wall, window_seconds);
         let mut state = self.write_state();
         state.wall = state.wall.max(wall);
-        state.current.insert(key, offset, wall, window_seconds);
+        state.current.insert(Row { key, place, queue });
     }
 
     /// The newest row of `key`, if it is stamped `not_before` or later: offset and stamp of the message.
@@ -261,6 +290,7 @@ impl DedupStore {
             state.frozen.push(Arc::new(rows));
         }
         FrozenDedup {
+            live: None,
             rows: state.frozen.clone(),
         }
     }
@@ -285,10 +315,15 @@ impl DedupStore {
                 .retain(|rows| !frozen.rows.iter().any(|written| Arc::ptr_eq(written, rows)));
         }
         self.drop_expired();
-        self.merge(&mut next_file).map_err(|error| match error {
-            DedupError::File(error) => DedupError::File(self.noted(error)),
-            missing @ DedupError::Missing(_) => missing,
-        })?;
+        let purged = frozen
+            .live
+            .map_or(Ok(()), |live| self.purge(&live, &mut next_file));
+        purged
+            .and_then(|()| self.merge(&mut next_file))
+            .map_err(|error| match error {
+                DedupError::File(error) => DedupError::File(self.noted(error)),
+                missing @ DedupError::Missing(_) => missing,
+            })?;
         Ok(self.read_state().files.iter().map(|file| file.name).collect())
     }
 
@@ -297,15 +332,21 @@ impl DedupStore {
         frozen: &FrozenDedup,
         next_file: &mut u64,
     ) -> Result<Option<Arc<DedupFile>>, DedupError> {
-        let mut writer = self.new_file(next_file, frozen.rows.iter().map(|rows| rows.len()).sum())?;
+        let layout = Layout::new(frozen.rows.iter().any(|rows| rows.has_tags));
+        let mut writer = self.new_file(next_file, layout, frozen.rows.iter().map(|rows| rows.len()).sum())?;
         memory::each_sorted(&frozen.rows, &mut |row| writer.push(row))?;
         Ok(self.finish_file(writer)?)
     }
 
-    fn new_file(&self, next_file: &mut u64, rows_max: u64) -> Result<DedupFileWriter, FileError> {
+    fn new_file(
+        &self,
+        next_file: &mut u64,
+        layout: Layout,
+        rows_max: u64,
+    ) -> Result<DedupFileWriter, FileError> {
         let name = DedupFileName(*next_file);
         *next_file += 1;
-        DedupFileWriter::create(&self.shared.vfs, &self.shared.dir, name, rows_max)
+        DedupFileWriter::create(&self.shared.vfs, &self.shared.dir, name, layout, rows_max)
     }
 
     fn finish_file(&self, writer: DedupFileWriter) -> Result<Option<Arc<DedupFile>>, FileError> {
@@ -386,7 +427,7 @@ impl DedupStore {
                 continue;
             };
             cursor.at += 1;
-            read += file::PAGE_BYTES;
+            read += file.layout.page_bytes();
             if let Err(error) = file.page(page) {
                 self.shared.damage.found(file.path(), &error);
                 cursor.next_file();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! header  "LWdd" ‖ u8 version ‖ u64 file number ‖ u32 CRC of all before
-//! pages   u32 CRC of (file number ‖ page number ‖ rows) ‖ u16 rows ‖ rows; all but the last one hold PAGE_ROWS rows
+//! pages   u32 CRC of (file number ‖ page number ‖ rows) ‖ u16 rows ‖ rows; all but the last one are full
 //!         row: 16 bytes key ‖ 12 bytes (40 bits offset ‖ 52 bits wall stamp ‖ 4 bits window class), big-endian, ascending by key
 //! index   u64 per page: the upper half of its first key
 //! filter  see `filter.rs`
@@ -10,8 +10,11 @@
 //!         filter ‖ u32 CRC of (file number ‖ all of the footer before) ‖ "ddWL"
 //! ```
 //!
+//! Version 2 adds a u32 queue tag to each row (0 if unknown), and `u32 tag ‖ u64 rows` per queue to the end of the index.
+//!
 //! Numbers are little-endian unless said otherwise; sections lie back to back.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +26,7 @@ use laneway_core::time::WallTime;
 use super::DedupKey;
 use super::filter::Filter;
 use super::memory::{Place, ROW_BYTES, Row};
+use super::purge::QueueTag;
 use crate::failpoint;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
@@ -33,16 +37,39 @@ pub(crate) const DEDUP_ENDING: &str = ".dedup";
 
 const MAGIC: &[u8; 4] = b"LWdd";
 const FOOTER_MAGIC: &[u8; 4] = b"ddWL";
-const VERSION: u8 = 1;
 const HEADER_BYTES: u64 = 17;
 const FOOTER_BYTES: u64 = 56;
 
-/// Rows of a page: it fits 4 KiB.
-const PAGE_ROWS: u64 = 146;
 const PAGE_HEADER_BYTES: u64 = 6;
-pub(super) const PAGE_BYTES: u64 = PAGE_HEADER_BYTES + PAGE_ROWS * ROW_BYTES;
+const PAGE_BYTES_MAX: u64 = 4096;
 
-const _: () = assert!(PAGE_BYTES <= 4096);
+/// The row format of a file. Its number is the file's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    Untagged = 1,
+    Tagged = 2,
+}
+
+impl Layout {
+    pub(super) fn new(has_tags: bool) -> Self {
+        if has_tags { Self::Tagged } else { Self::Untagged }
+    }
+
+    fn row_bytes(self) -> u64 {
+        match self {
+            Self::Untagged => ROW_BYTES - 4,
+            Self::Tagged => ROW_BYTES,
+        }
+    }
+
+    fn page_rows(self) -> u64 {
+        (PAGE_BYTES_MAX - PAGE_HEADER_BYTES) / self.row_bytes()
+    }
+
+    pub(super) fn page_bytes(self) -> u64 {
+        PAGE_HEADER_BYTES + self.page_rows() * self.row_bytes()
+    }
+}
 
 /// Name of a dedup file: its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,6 +105,8 @@ fn upper(key: DedupKey) -> u64 {
 #[derive(Debug)]
 pub(super) struct DedupFileWriter {
     name: DedupFileName,
+    layout: Layout,
+    rows_by_queue: BTreeMap<QueueTag, u64>,
     out: SealedWriter,
     page: Vec<u8>,
     page_rows: u16,
@@ -101,11 +130,12 @@ impl DedupFileWriter {
         vfs: &Arc<dyn Vfs>,
         dir: &Path,
         name: DedupFileName,
+        layout: Layout,
         rows_max: u64,
     ) -> Result<Self, FileError> {
         let mut out = SealedWriter::create(vfs, dir, &name.to_string(), failpoint::DEDUP)?;
         let mut header = MAGIC.to_vec();
-        header.push(VERSION);
+        header.push(layout as u8);
         header.extend_from_slice(&name.0.to_le_bytes());
         header.extend_from_slice(&crc32fast::hash(&header).to_le_bytes());
         out.write(&header)?;
@@ -118,6 +148,8 @@ impl DedupFileWriter {
         let (page, index, filter) = (Vec::new(), Vec::new(), Filter::for_keys(rows_max));
         Ok(Self {
             name,
+            layout,
+            rows_by_queue: BTreeMap::new(),
             out,
             page,
             page_rows: 0,
@@ -133,6 +165,13 @@ impl DedupFileWriter {
         }
         self.page.extend_from_slice(&row.key.0.to_be_bytes());
         self.page.extend_from_slice(&row.place.to_bytes());
+        if self.layout == Layout::Tagged {
+            self.page
+                .extend_from_slice(&row.queue.map_or(0, QueueTag::get).to_le_bytes());
+        }
+        if let Some(queue) = row.queue {
+            *self.rows_by_queue.entry(queue).or_default() += 1;
+        }
         self.page_rows += 1;
         self.filter.insert(row.key);
         let figures = &mut self.figures;
@@ -140,7 +179,7 @@ impl DedupFileWriter {
         figures.wall_min = figures.wall_min.min(row.place.wall());
         figures.wall_max = figures.wall_max.max(row.place.wall());
         figures.kept_until = figures.kept_until.max(row.place.kept_until());
-        if u64::from(self.page_rows) == PAGE_ROWS {
+        if u64::from(self.page_rows) == self.layout.page_rows() {
             self.end_page()
         } else {
             Ok(())
@@ -151,7 +190,7 @@ impl DedupFileWriter {
         if self.page_rows == 0 {
             return Ok(());
         }
-        let page = (self.figures.rows - 1) / PAGE_ROWS;
+        let page = (self.figures.rows - 1) / self.layout.page_rows();
         self.out
             .write(&page_crc(self.name.0, page, &self.page).to_le_bytes())?;
         self.out.write(&self.page_rows.to_le_bytes())?;
@@ -167,6 +206,10 @@ impl DedupFileWriter {
             return Ok(None);
         }
         self.end_page()?;
+        for (queue, rows) in &self.rows_by_queue {
+            self.index.extend_from_slice(&queue.get().to_le_bytes());
+            self.index.extend_from_slice(&rows.to_le_bytes());
+        }
         let filter = self.filter.to_bytes();
         self.out.write(&self.index)?;
         self.out.write(&filter)?;
@@ -200,6 +243,8 @@ pub(super) struct DedupFile {
     file: Arc<dyn VfsFile>,
     pub(super) bytes: u64,
     pub(super) rows: u64,
+    pub(super) layout: Layout,
+    pub(super) rows_by_queue: Vec<(QueueTag, u64)>,
     pub(super) wall_min: WallTime,
     pub(super) wall_max: WallTime,
     /// The window of the last row ends here.
@@ -224,7 +269,7 @@ impl DedupFile {
         let damaged = |at, what| FileError::damaged(path, at, what);
         let section = |at, length| sealed::read_within(&*file, path, bytes, at, length);
         let header = section(0, HEADER_BYTES)?;
-        let number = decode_header(&header).map_err(|_| damaged(0, "the header is malformed"))?;
+        let (layout, number) = decode_header(&header).map_err(|_| damaged(0, "the header is malformed"))?;
         let footer_at = bytes
             .checked_sub(FOOTER_BYTES)
             .ok_or_else(|| damaged(bytes, "it is too short"))?;
@@ -232,18 +277,18 @@ impl DedupFile {
         let footer =
             decode_footer(&footer, number).map_err(|_| damaged(footer_at, "the footer is malformed"))?;
         let figures = footer.figures;
-        let pages = figures.rows.div_ceil(PAGE_ROWS);
+        let pages = figures.rows.div_ceil(layout.page_rows());
         let index_at = figures
             .rows
-            .checked_mul(ROW_BYTES)
+            .checked_mul(layout.row_bytes())
             .and_then(|rows| rows.checked_add(pages * PAGE_HEADER_BYTES + HEADER_BYTES))
             .filter(|at| *at <= footer_at)
             .ok_or_else(|| damaged(footer_at, "there are fewer rows than the footer says"))?;
-        let filter_at = index_at + pages * 8;
-        if figures.rows == 0 || filter_at.checked_add(footer.filter_bytes) != Some(footer_at) {
+        let filter_at = footer_at.saturating_sub(footer.filter_bytes);
+        if figures.rows == 0 || filter_at < index_at + pages * 8 {
             return Err(damaged(footer_at, "the sections do not fit the file"));
         }
-        let index = section(index_at, pages * 8)?;
+        let index = section(index_at, filter_at - index_at)?;
         let filter = section(filter_at, footer.filter_bytes)?;
         if crc32fast::hash(&index) != footer.index_crc || crc32fast::hash(&filter) != footer.filter_crc {
             return Err(damaged(
@@ -253,16 +298,21 @@ impl DedupFile {
         }
         let filter =
             Filter::of_bytes(&filter).ok_or_else(|| damaged(filter_at, "the filter is malformed"))?;
-        let index = index
-            .chunks_exact(8)
-            .map(|chunk| u64::from_le_bytes(chunk.try_into().expect("chunks of eight")))
-            .collect();
+        let mut cursor = Cursor::new(&index);
+        let malformed = |_| damaged(index_at, "the index is malformed");
+        let index = (0..pages)
+            .map(|_| cursor.u64())
+            .collect::<Result<_, _>>()
+            .map_err(malformed)?;
+        let rows_by_queue = decode_rows_by_queue(&mut cursor, figures.rows).map_err(malformed)?;
         Ok(Self {
             name: DedupFileName(number),
             path: path.to_owned(),
             file,
             bytes,
             rows: figures.rows,
+            layout,
+            rows_by_queue,
             wall_min: figures.wall_min,
             wall_max: figures.wall_max,
             kept_until: figures.kept_until,
@@ -307,10 +357,11 @@ impl DedupFile {
 
     pub(super) fn page(&self, page: usize) -> Result<Vec<Row>, FileError> {
         let number = u64::try_from(page).expect("a length fits u64");
-        let at = HEADER_BYTES + number * PAGE_BYTES;
-        let count = (self.rows - number * PAGE_ROWS).min(PAGE_ROWS);
+        let at = HEADER_BYTES + number * self.layout.page_bytes();
+        let page_rows = self.layout.page_rows();
+        let count = (self.rows - number * page_rows).min(page_rows);
         let damaged = |what| FileError::damaged(&self.path, at, what);
-        let bytes = PAGE_HEADER_BYTES + count * ROW_BYTES;
+        let bytes = PAGE_HEADER_BYTES + count * self.layout.row_bytes();
         let raw = sealed::read_within(&*self.file, &self.path, self.bytes, at, bytes)?;
         let mut cursor = Cursor::new(&raw);
         let header = (|| Ok::<_, Malformed>((cursor.u32()?, cursor.u16()?)))();
@@ -319,7 +370,7 @@ impl DedupFile {
         if crc != page_crc(self.name.0, number, rows) || u64::from(rows_here) != count {
             return Err(damaged("a page's checksum does not match"));
         }
-        let row_bytes = usize::try_from(ROW_BYTES).expect("a small number");
+        let row_bytes = usize::try_from(self.layout.row_bytes()).expect("a small number");
         let rows: Vec<Row> = rows.chunks_exact(row_bytes).map(decode_row).collect();
         if rows.is_sorted_by(|one, next| one.key < next.key) {
             Ok(rows)
@@ -329,24 +380,45 @@ impl DedupFile {
     }
 }
 
+fn decode_rows_by_queue(
+    cursor: &mut Cursor<'_>,
+    mut rows_left: u64,
+) -> Result<Vec<(QueueTag, u64)>, Malformed> {
+    let mut counts = Vec::new();
+    while cursor.left() > 0 {
+        let queue = QueueTag::new(cursor.u32()?).ok_or(Malformed)?;
+        let rows = cursor.u64()?;
+        rows_left = rows_left.checked_sub(rows).ok_or(Malformed)?;
+        counts.push((queue, rows));
+    }
+    Ok(counts)
+}
+
 fn decode_row(bytes: &[u8]) -> Row {
-    let (key, place) = bytes.split_at(16);
+    let (key, rest) = bytes.split_at(16);
+    let (place, tag) = rest.split_at(12);
     let key = u128::from_be_bytes(key.try_into().expect("sixteen bytes"));
     let place = Place::of_bytes(place.try_into().expect("twelve bytes"));
     Row {
         key: DedupKey(key),
         place,
+        queue: QueueTag::new(tag.try_into().map_or(0, u32::from_le_bytes)),
     }
 }
 
-fn decode_header(header: &[u8]) -> Result<u64, Malformed> {
+fn decode_header(header: &[u8]) -> Result<(Layout, u64), Malformed> {
     let mut cursor = Cursor::new(header);
-    if cursor.take(4)? != MAGIC || cursor.u8()? != VERSION {
+    if cursor.take(4)? != MAGIC {
         return Err(Malformed);
     }
+    let layout = match cursor.u8()? {
+        1 => Layout::Untagged,
+        2 => Layout::Tagged,
+        _ => return Err(Malformed),
+    };
     let number = cursor.u64()?;
     if cursor.u32()? == crc32fast::hash(&header[..header.len() - 4]) {
-        Ok(number)
+        Ok((layout, number))
     } else {
         Err(Malformed)
     }

@@ -8,10 +8,11 @@ use laneway_core::ids::{OFFSET_MAX, Offset};
 use laneway_core::time::WallTime;
 
 use super::DedupKey;
+use super::purge::QueueTag;
 use crate::sealed::FileError;
 
-/// Bytes of a row, in memory and on disk: 16 of the key, 12 of the rest.
-pub(super) const ROW_BYTES: u64 = 28;
+/// Bytes of a row, in memory and on disk: 16 of the key, 12 of the place, 4 of the queue.
+pub(super) const ROW_BYTES: u64 = 32;
 
 /// Hash tables, by the key's highest bits: none is ever large, so growing one never takes long.
 const SHARD_BITS: u32 = 7;
@@ -33,6 +34,8 @@ const CLASS_MAX: u32 = 15;
 pub(super) struct Row {
     pub(super) key: DedupKey,
     pub(super) place: Place,
+    /// `None` if unknown: then only expiry drops the row.
+    pub(super) queue: Option<QueueTag>,
 }
 
 impl Place {
@@ -96,7 +99,7 @@ fn low64(bits: u128) -> u64 {
     u64::try_from(bits & u128::from(u64::MAX)).expect("masked to 64 bits")
 }
 
-/// A key in four words, so that a table's entry takes 28 bytes and not 32.
+/// A key in four words, so that a table's entry needs no padding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PackedKey([u32; 4]);
 
@@ -115,7 +118,7 @@ impl PackedKey {
     }
 }
 
-const _: () = assert!(size_of::<(PackedKey, Place)>() == 28);
+const _: () = assert!(size_of::<(PackedKey, (Place, Option<QueueTag>))>() == 32);
 
 impl Hash for PackedKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -144,13 +147,15 @@ impl Hasher for KeyHasher {
     }
 }
 
-type Table = HashMap<PackedKey, Place, BuildHasherDefault<KeyHasher>>;
+type Table = HashMap<PackedKey, (Place, Option<QueueTag>), BuildHasherDefault<KeyHasher>>;
 
 /// Rows in memory: the newest of each key.
 #[derive(Debug)]
 pub(super) struct MemoryRows {
     shards: Vec<Table>,
     len: u64,
+    /// At least one row names its queue.
+    pub(super) has_tags: bool,
 }
 
 impl Default for MemoryRows {
@@ -158,6 +163,7 @@ impl Default for MemoryRows {
         Self {
             shards: (0..1 << SHARD_BITS).map(|_| Table::default()).collect(),
             len: 0,
+            has_tags: false,
         }
     }
 }
@@ -167,13 +173,13 @@ impl MemoryRows {
         usize::try_from(key.0 >> (128 - SHARD_BITS)).expect("a few bits")
     }
 
-    pub(super) fn insert(&mut self, key: DedupKey, offset: Offset, wall: WallTime, window_seconds: u64) {
-        let place = Place::new(offset, wall, window_seconds);
+    pub(super) fn insert(&mut self, Row { key, place, queue }: Row) {
+        self.has_tags |= queue.is_some();
         let table = &mut self.shards[Self::shard(key)];
         let before = table.len();
-        let newest = table.entry(PackedKey::new(key)).or_insert(place);
-        if newest.wall() <= place.wall() {
-            *newest = place;
+        let newest = table.entry(PackedKey::new(key)).or_insert((place, queue));
+        if newest.0.wall() <= place.wall() {
+            *newest = (place, queue);
         }
         self.len += u64::try_from(table.len() - before).expect("0 or 1");
     }
@@ -181,7 +187,7 @@ impl MemoryRows {
     pub(super) fn get(&self, key: DedupKey) -> Option<(Offset, WallTime)> {
         self.shards[Self::shard(key)]
             .get(&PackedKey::new(key))
-            .map(|place| place.found())
+            .map(|(place, _)| place.found())
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -207,9 +213,10 @@ pub(super) fn each_sorted(
     for shard in 0..1 << SHARD_BITS {
         let mut rows: Vec<Row> = Vec::new();
         for part in parts {
-            rows.extend(part.shards[shard].iter().map(|(key, place)| Row {
+            rows.extend(part.shards[shard].iter().map(|(key, (place, queue))| Row {
                 key: key.key(),
                 place: *place,
+                queue: *queue,
             }));
         }
         rows.sort_unstable_by_key(|row| (row.key, row.place.wall()));
@@ -247,9 +254,14 @@ mod tests {
     fn newest_row_of_a_key_is_kept() {
         let mut rows = MemoryRows::default();
         let key = DedupKey(u128::MAX - 5);
-        rows.insert(key, Offset(1), WallTime(10), 60);
-        rows.insert(key, Offset(2), WallTime(20), 60);
-        rows.insert(key, Offset(3), WallTime(15), 60);
+        for (offset, wall) in [(1, 10), (2, 20), (3, 15)] {
+            let place = Place::new(Offset(offset), WallTime(wall), 60);
+            rows.insert(Row {
+                key,
+                place,
+                queue: None,
+            });
+        }
         assert_eq!(rows.get(key), Some((Offset(2), WallTime(20))));
         assert_eq!(rows.len(), 1);
         assert_eq!(rows.get(DedupKey(7)), None);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use laneway_core::time::WallTime;
 
-use super::file::DedupFile;
+use super::file::{DedupFile, Layout};
 use super::memory::Row;
 use super::{DedupError, DedupStore};
 use crate::sealed::FileError;
@@ -34,7 +34,8 @@ impl DedupStore {
         if victims.is_empty() {
             return Ok(());
         }
-        let mut writer = self.new_file(next_file, victims.iter().map(|file| file.rows).sum())?;
+        let layout = Layout::new(victims.iter().any(|file| file.layout == Layout::Tagged));
+        let mut writer = self.new_file(next_file, layout, victims.iter().map(|file| file.rows).sum())?;
         let expired = |row: &Row| row.place.kept_until() < now || row.place.wall() < before;
         each_merged(&victims, &mut |row| {
             if expired(&row) { Ok(()) } else { writer.push(row) }

@@ -96,7 +96,14 @@ impl World {
         let offset = Offset(self.log.len() as u64);
         self.log.push((id, offset, self.now));
         self.newest.insert(id, (offset, self.now));
-        self.store.insert(key(id), offset, self.now, window(id));
+        self.store
+            .insert_for(QueueId(5), key(id), offset, self.now, window(id));
+        if id.is_multiple_of(4) {
+            // Of a deleted queue, so that checkpoints rewrite files.
+            let garbage = DedupStore::key(QueueId(6), "lane", &id.to_string());
+            self.store
+                .insert_for(QueueId(6), garbage, offset, self.now, window(id));
+        }
     }
 
     fn run(&mut self, action: &Action) {
@@ -106,7 +113,7 @@ impl World {
                 ids.iter().for_each(|id| self.insert(*id));
             }
             Action::Checkpoint { finished } => {
-                let frozen = self.store.freeze();
+                let frozen = self.store.freeze_for([QueueId(5)]);
                 let covered = self.log.len();
                 // Rows of later entries are not part of it.
                 self.insert(7);
@@ -180,7 +187,7 @@ fn power_loss_at_every_operation_of_a_checkpoint_keeps_every_row() {
     let script = |world: &mut World, vfs: &SimVfs| -> Result<(), Box<dyn std::error::Error>> {
         for round in 0..6u16 {
             (0..400).for_each(|id| world.insert(id * 6 + round));
-            let frozen = world.store.freeze();
+            let frozen = world.store.freeze_for([QueueId(5)]);
             let covered = world.log.len();
             let listed = world.store.write(frozen)?;
             // The manifest: whatever was listed is durable by now.
@@ -343,4 +350,38 @@ fn scrub_finds_damaged_pages_and_merging_goes_round_them() {
     let listed = fill(800).unwrap();
     assert_eq!(listed.len(), 2, "the sound ones are merged");
     assert_eq!(store.get(key(900), WallTime(0)).unwrap().unwrap().0, Offset(900));
+}
+
+#[test]
+fn deleting_a_queue_frees_its_rows_and_no_others() {
+    let (vfs, month) = (SimVfs::new(), 30 * 86_400);
+    let (small, large, kept) = (QueueId(1), QueueId(2), QueueId(3));
+    let store = open(&vfs, &[]);
+    store.insert(key(0), Offset(0), WallTime(1), month);
+    store.write(store.freeze()).unwrap();
+    for (queue, ids) in [(kept, 1..300), (small, 300..310), (large, 310..33_000)] {
+        for id in ids {
+            store.insert_for(queue, key(id), Offset(id.into()), WallTime(1), month);
+        }
+    }
+    let listed = store.write(store.freeze_for([small, large, kept])).unwrap();
+    let store = open(&vfs, &listed);
+    assert_eq!(store.full(), Some(DedupBound::Bytes));
+    store.write(store.freeze_for([large, kept])).unwrap();
+    assert_eq!(
+        store.stats().rows_in_files,
+        32_990,
+        "a full store frees even a few rows"
+    );
+    let frozen = store.freeze_for([kept]);
+    // A queue created after the cut.
+    store.insert_for(QueueId(4), key(300), Offset(300), WallTime(1), month);
+    store.write(frozen).unwrap();
+    assert_eq!((store.full(), store.stats().rows_in_files), (None, 300));
+    for id in 0..=300 {
+        assert_eq!(
+            store.get(key(id), WallTime(0)).unwrap(),
+            Some((Offset(id.into()), WallTime(1)))
+        );
+    }
 }

@@ -67,7 +67,7 @@ fn checkpoint_files() -> (Vec<u8>, Vec<u8>) {
     (file(&vfs, dir, ".checkpoint"), file(&vfs, dir, "manifest"))
 }
 
-fn dedup_file() -> Vec<u8> {
+fn dedup_file(tagged: bool) -> Vec<u8> {
     let vfs = SimVfs::new();
     let store = DedupStore::open(
         Arc::new(vfs.clone()),
@@ -78,7 +78,12 @@ fn dedup_file() -> Vec<u8> {
     .unwrap();
     for number in 0..200u64 {
         let key = DedupStore::key(QueueId(3), "lane", &format!("t-{number}"));
-        store.insert(key, Offset(number), WallTime(1_700_000_000_000_000 + number), 60);
+        let (offset, wall) = (Offset(number), WallTime(1_700_000_000_000_000 + number));
+        if tagged {
+            store.insert_for(QueueId(number % 3), key, offset, wall, 60);
+        } else {
+            store.insert(key, offset, wall, 60);
+        }
     }
     store.write(store.freeze()).unwrap();
     file(&vfs, "/d", ".dedup")
@@ -110,8 +115,10 @@ fn manifest_is_golden() {
 
 #[test]
 fn dedup_file_is_golden() {
-    let kept = golden("dedup-v1.bin", &dedup_file());
-    assert_eq!(check_dedup_bytes(&kept).unwrap(), 200);
+    for (name, tagged) in [("dedup-v1.bin", false), ("dedup-v2.bin", true)] {
+        let kept = golden(name, &dedup_file(tagged));
+        assert_eq!(check_dedup_bytes(&kept).unwrap(), 200);
+    }
 }
 
 /// All readers; each says whether it took the bytes.
@@ -128,7 +135,7 @@ fn read_all(bytes: &[u8]) -> [bool; 4] {
 fn every_changed_bit_is_noticed() {
     let (checkpoint, manifest) = checkpoint_files();
     let step = |bytes: &[u8]| (bytes.len() / 1500).max(1);
-    for (reader, bytes) in [backlog_file(), checkpoint, manifest, dedup_file()]
+    for (reader, bytes) in [backlog_file(), checkpoint, manifest, dedup_file(true)]
         .into_iter()
         .enumerate()
     {
@@ -158,7 +165,7 @@ proptest! {
         thread_local! {
             static FILES: [Vec<u8>; 4] = {
                 let (checkpoint, manifest) = checkpoint_files();
-                [backlog_file(), checkpoint, manifest, dedup_file()]
+                [backlog_file(), checkpoint, manifest, dedup_file(true)]
             };
         }
         let mut bytes = FILES.with(|files| files[which].clone());
