@@ -1,11 +1,15 @@
 //! What goes into a partition's log. Commands are plans of one leader's term; see the crate docs for who decides what.
 
+mod nack;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::{Stamps, WallTime};
+
+pub use nack::{Nack, NackContext, REASON_UNACKED, WithNacks};
 
 /// One entry of a partition's log: stamps, commands, and one blob with the payload blocks of all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +64,14 @@ pub enum Command {
     FinishBundle(FinishBundle),
     /// 23
     ForgetBundle(ForgetBundle),
+    /// 40
+    Nack(Nack),
+    /// 41
+    BundleV2(WithNacks<Bundle>),
+    /// 42
+    PrepareBundleV2(WithNacks<PrepareBundle>),
+    /// 43
+    ReclaimLanes(ReclaimLanes),
 }
 
 impl Command {
@@ -85,6 +97,10 @@ impl Command {
             Self::PrepareBundle(_) => 21,
             Self::FinishBundle(_) => 22,
             Self::ForgetBundle(_) => 23,
+            Self::Nack(_) => 40,
+            Self::BundleV2(_) => 41,
+            Self::PrepareBundleV2(_) => 42,
+            Self::ReclaimLanes(_) => 43,
         }
     }
 
@@ -92,7 +108,7 @@ impl Command {
     pub fn request(&self) -> Option<&RequestKey> {
         match self {
             Self::Push(push) => push.request.as_ref(),
-            Self::Ack(ack) => ack.request.as_ref(),
+            Self::Ack(ack) | Self::Nack(Nack { ack, .. }) => ack.request.as_ref(),
             Self::Extend(extend) => extend.request.as_ref(),
             Self::ReplayDeadLetter(replay) => replay.request.as_ref(),
             Self::DeleteDeadLetter(delete) => delete.request.as_ref(),
@@ -105,6 +121,9 @@ impl Command {
             | Self::Tick
             | Self::Sweep(_)
             | Self::Trim(_)
+            | Self::ReclaimLanes(_)
+            | Self::BundleV2(_)
+            | Self::PrepareBundleV2(_)
             | Self::DeleteGroup(_)
             | Self::Bundle(_)
             | Self::PrepareBundle(_)
@@ -381,6 +400,13 @@ pub struct Trim {
     pub completed_only: bool,
     /// New first offset of each lane.
     pub lanes: Vec<(LaneId, Offset)>,
+}
+
+/// Removes empty lanes, so that they no longer count towards the lane limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReclaimLanes {
+    /// Candidates. One that is in use when the command is applied stays.
+    pub lanes: Vec<LaneId>,
 }
 
 /// Moves a group's cursor on purpose, either way, on one lane or on all lanes of a queue. Leases on them end, uncharged, and

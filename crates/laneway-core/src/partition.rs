@@ -21,6 +21,8 @@ mod kept;
 mod lease;
 mod push;
 mod query;
+mod reclaim;
+mod scan;
 mod seek;
 mod sweep;
 mod tables;
@@ -31,6 +33,7 @@ mod trim;
 pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
 pub use query::{GroupView, LaneView};
+pub use scan::{LaneScan, Visit};
 
 use crate::command::Command;
 use crate::ids::{LaneId, Offset, PartitionId, QueueId};
@@ -140,7 +143,8 @@ impl PartitionMachine {
         match command {
             Command::Push(push) => self.push(&push),
             Command::Claim(claim) => self.claim(&claim),
-            Command::Ack(ack) => self.ack(&ack),
+            Command::Ack(ack) => self.ack(&ack, None),
+            Command::Nack(nack) => self.ack(&nack.ack, Some(&nack.context)),
             Command::Extend(extend) => self.extend(&extend),
             Command::ReleaseClaim(release) => self.release_claim(&release),
             Command::ReplayDeadLetter(replay) => self.replay_dead_letter(&replay),
@@ -151,10 +155,13 @@ impl PartitionMachine {
             Command::Tick => Outcome::reply(Reply::Ticked),
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),
+            Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),
             Command::Seek(seek) => self.seek(&seek),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
-            Command::Bundle(bundle) => self.bundle(&bundle),
-            Command::PrepareBundle(prepare) => self.prepare_bundle(prepare),
+            Command::Bundle(bundle) => self.bundle(&bundle, None),
+            Command::BundleV2(bundle) => self.bundle(&bundle.command, Some(&bundle.contexts)),
+            Command::PrepareBundle(prepare) => self.prepare_bundle(prepare, None),
+            Command::PrepareBundleV2(prepare) => self.prepare_bundle(prepare.command, Some(prepare.contexts)),
             Command::FinishBundle(finish) => self.finish_bundle(&finish),
             Command::ForgetBundle(forget) => self.forget_bundle(forget),
         }

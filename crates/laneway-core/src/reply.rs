@@ -59,7 +59,7 @@ pub enum Reply {
         /// Rows of deleted queues are left.
         more: bool,
     },
-    /// Of a trim.
+    /// Of a trim, or of reclaiming lanes.
     Trimmed,
     /// Nothing changed.
     Refused(Refusal),

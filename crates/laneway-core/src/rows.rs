@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Bundle, RequestKey};
+use crate::command::{Bundle, NackContext, RequestKey};
 use crate::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
@@ -39,6 +39,12 @@ pub enum RowKey {
     Settled(u64),
     /// A transaction over several partitions that is not finished.
     Bundle(BundleId),
+    /// The contexts of a prepared transaction's acks.
+    NackContexts(BundleId),
+    /// The highest tail among the reclaimed lanes of a live queue in one slot. New lanes start there.
+    OffsetFloor(QueueId, Slot),
+    /// The first offset of a lane that did not start at 0.
+    LaneStart(LaneId),
 }
 
 /// A row.
@@ -64,6 +70,12 @@ pub enum Row {
     Settled(Box<SettledRow>),
     /// Of [`RowKey::Bundle`].
     Bundle(Box<BundleRow>),
+    /// Of [`RowKey::NackContexts`].
+    NackContexts(Vec<NackContext>),
+    /// Of [`RowKey::OffsetFloor`].
+    OffsetFloor(Offset),
+    /// Of [`RowKey::LaneStart`].
+    LaneStart(Offset),
 }
 
 /// Counters and stamps of the whole partition.

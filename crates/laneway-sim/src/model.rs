@@ -17,6 +17,7 @@ mod lease;
 mod push;
 mod query;
 mod ready;
+mod reclaim;
 mod seek;
 mod trim;
 
@@ -60,6 +61,8 @@ pub struct Model {
     sequences: Vec<(Slot, u32)>,
     /// In lane id order; those of dead queues until they are swept.
     lanes: Vec<Lane>,
+    /// Every lane ever reclaimed.
+    reclaimed: Vec<Lane>,
     /// In filing order; those of dead queues until they are swept.
     dead_letters: Vec<DeadLetter>,
     dead_letters_filed: u64,
@@ -159,6 +162,7 @@ impl Model {
             tombstones: Vec::new(),
             sequences: Vec::new(),
             lanes: Vec::new(),
+            reclaimed: Vec::new(),
             dead_letters: Vec::new(),
             dead_letters_filed: 0,
             ready_numbers: 0,
@@ -187,6 +191,7 @@ impl Model {
         let request = match &command {
             Command::Push(push) => push.request.clone(),
             Command::Ack(ack) => ack.request.clone(),
+            Command::Nack(nack) => nack.ack.request.clone(),
             Command::Extend(extend) => extend.request.clone(),
             Command::ReplayDeadLetter(replay) => replay.request.clone(),
             Command::DeleteDeadLetter(delete) => delete.request.clone(),
@@ -217,7 +222,11 @@ impl Model {
             Command::Push(push) => self.push(push).unwrap_or_else(Reply::Refused),
             Command::Claim(claim) => self.claim(claim).unwrap_or_else(Reply::Refused),
             Command::Ack(ack) if self.is_held(ack.lane, &ack.group) => Reply::Refused(Refusal::BundlePending),
-            Command::Ack(ack) => Reply::Acked(self.ack(ack)),
+            Command::Ack(ack) => Reply::Acked(self.ack(ack, None)),
+            Command::Nack(nack) if self.is_held(nack.ack.lane, &nack.ack.group) => {
+                Reply::Refused(Refusal::BundlePending)
+            }
+            Command::Nack(nack) => Reply::Acked(self.ack(nack.ack, Some(&nack.context))),
             Command::Extend(extend) => Reply::Extended(self.extend(&extend)),
             Command::ReleaseClaim(release) => Reply::Released(self.release_claim(&release)),
             Command::ReplayDeadLetter(replay) => self.replay(&replay).unwrap_or_else(Reply::Refused),
@@ -231,9 +240,18 @@ impl Model {
             Command::Tick => Reply::Ticked,
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim),
+            Command::ReclaimLanes(reclaim) => self.reclaim(&reclaim.lanes),
+            Command::BundleV2(bundle) => self
+                .bundle(bundle.command, &bundle.contexts)
+                .unwrap_or_else(Reply::Refused),
+            Command::PrepareBundleV2(prepare) => self
+                .prepare_bundle(prepare.command, prepare.contexts)
+                .unwrap_or_else(Reply::Refused),
             Command::Seek(seek) => self.seek(&seek).unwrap_or_else(Reply::Refused),
-            Command::Bundle(bundle) => self.bundle(bundle).unwrap_or_else(Reply::Refused),
-            Command::PrepareBundle(prepare) => self.prepare_bundle(prepare).unwrap_or_else(Reply::Refused),
+            Command::Bundle(bundle) => self.bundle(bundle, &[]).unwrap_or_else(Reply::Refused),
+            Command::PrepareBundle(prepare) => self
+                .prepare_bundle(prepare, Vec::new())
+                .unwrap_or_else(Reply::Refused),
             Command::FinishBundle(finish) => self.finish_bundle(&finish).unwrap_or_else(Reply::Refused),
             Command::ForgetBundle(forget) => self.forget_bundle(forget.id),
         }

@@ -4,7 +4,7 @@
 //! retention has taken out of a leased batch is unresolvable and the rest of the target goes on, but for one case: the
 //! lowest signal is on it and asks to file it. Its payload is gone, so nothing moves, the lease stays, and all items are
 //! answered [`AckedItem::DeadLetterRejected`]: passing over it would lose a message that somebody wanted kept.
-//! Source: wire contract §2.3.1, with §5's choices that only the head message is filed, and what a lost one is answered.
+//! Source: wire contract §2.3.1, with §5's choices that no message above the head is filed, and what a lost one is answered.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use std::ops::Range;
 use super::PartitionMachine;
 use super::dead_letter::Filing;
 use super::index::GroupNumber;
-use crate::command::{Ack, AckItem, AckStatus};
+use crate::command::{Ack, AckItem, AckStatus, NackContext};
 use crate::ids::Offset;
 use crate::reply::{Acked, AckedItem, Effect, Outcome, Refusal, Reply, StoreChange};
 use crate::rows::Lease;
@@ -72,6 +72,8 @@ struct Verdict {
     ends_lease: bool,
     retries: Retries,
     files: Option<Signal>,
+    /// Messages that the cursor passes only because a later one failed.
+    unacked: Range<Offset>,
 }
 
 enum Retries {
@@ -84,11 +86,11 @@ enum Retries {
 }
 
 impl PartitionMachine {
-    pub(super) fn ack(&mut self, ack: &Ack) -> Outcome {
-        self.answered(ack.request.as_ref(), |machine| machine.ack_target(ack))
+    pub(super) fn ack(&mut self, ack: &Ack, context: Option<&NackContext>) -> Outcome {
+        self.answered(ack.request.as_ref(), |machine| machine.ack_target(ack, context))
     }
 
-    pub(super) fn ack_target(&mut self, ack: &Ack) -> Outcome {
+    pub(super) fn ack_target(&mut self, ack: &Ack, context: Option<&NackContext>) -> Outcome {
         let judgement = match self.judge_target(ack) {
             Ok(judgement) => judgement,
             Err(Unjudged::Held) => return Outcome::refused(Refusal::BundlePending),
@@ -107,7 +109,7 @@ impl PartitionMachine {
             items,
             lease_released: verdict.ends_lease,
         });
-        let (changes, effects) = self.carry_out(ack, group, &verdict);
+        let (changes, effects) = self.carry_out(ack, context, group, &verdict);
         if verdict.ends_lease {
             self.keep_settled(ack, &reply);
         }
@@ -215,6 +217,7 @@ impl PartitionMachine {
             ends_lease: true,
             retries: Retries::Reset,
             files: Some(signal),
+            unacked: before.cursor.max(self.tables.lanes[&ack.lane].head)..signal.offset,
         };
         match signal.status {
             AckStatus::Completed | AckStatus::Retry => Verdict {
@@ -239,13 +242,19 @@ impl PartitionMachine {
     fn carry_out(
         &mut self,
         ack: &Ack,
+        context: Option<&NackContext>,
         group: GroupNumber,
         verdict: &Verdict,
     ) -> (Vec<StoreChange>, Vec<Effect>) {
         let mut changes = Vec::new();
+        let retries_used = self.tables.lanes[&ack.lane].groups[group.at()].retries_used;
+        if let Some(context) = context.filter(|context| !context.conflated) {
+            for offset in (verdict.unacked.start.0..verdict.unacked.end.0).map(Offset) {
+                changes.push(self.file(Filing::unacked(ack, context, offset, retries_used)));
+            }
+        }
         if let Some(signal) = verdict.files {
-            let retries_used = self.tables.lanes[&ack.lane].groups[group.at()].retries_used;
-            changes.push(self.file(filing(ack, signal, retries_used)));
+            changes.push(self.file(filing(ack, context, signal, retries_used)));
         }
         let state = &self.tables.lanes[&ack.lane].groups[group.at()];
         let retired = verdict.cursor.0 - state.cursor.0;
@@ -330,6 +339,7 @@ fn prefix(items: &[AckItem], found: &[Found], cursor: Offset, end: Option<Offset
         ends_lease: false,
         retries: Retries::Same,
         files: None,
+        unacked: done_to..done_to,
     }
 }
 
@@ -350,7 +360,7 @@ fn answer(status: AckStatus, found: Found, filed: bool) -> AckedItem {
     }
 }
 
-fn filing(ack: &Ack, signal: Signal, retries_used: u32) -> Filing {
+fn filing(ack: &Ack, context: Option<&NackContext>, signal: Signal, retries_used: u32) -> Filing {
     let head = &ack.items[signal.item];
     let other = || ack.items.iter().find_map(|item| item.error.as_deref());
     Filing {
@@ -362,6 +372,7 @@ fn filing(ack: &Ack, signal: Signal, retries_used: u32) -> Filing {
             .error
             .as_deref()
             .or_else(other)
+            .or_else(|| context?.request_error.as_deref())
             .unwrap_or(REASON_DEFAULT)
             .to_owned(),
         retries_used,

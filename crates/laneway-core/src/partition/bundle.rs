@@ -11,10 +11,11 @@ use super::PartitionMachine;
 use super::ack::Unjudged;
 use super::index::GroupNumber;
 use super::push::PlannedPush;
-use crate::command::{Bundle, FinishBundle, ForgetBundle, PrepareBundle, PushItem, RequestKey};
+use crate::command::{Bundle, FinishBundle, ForgetBundle, NackContext, PrepareBundle, PushItem, RequestKey};
 use crate::ids::{BundleId, LaneId, LeaseId};
 use crate::reply::{Acked, AckedItem, BundleEnd, Bundled, Effect, Outcome, Refusal, Reply, StoreChange};
 use crate::rows::{BundleRow, BundleState, Held, Lease, Prepared, RowKey};
+use crate::settings::HIDDEN_QUEUE;
 use crate::time::LeaseTime;
 
 /// Lanes that prepared parts may bear in a slot beyond what it had room for when they were checked: more than fit their bytes.
@@ -25,14 +26,19 @@ const PREPARED_BYTES_GUESS: u64 = 1024;
 
 impl PartitionMachine {
     /// A transaction that concerns this partition alone.
-    pub(super) fn bundle(&mut self, bundle: &Bundle) -> Outcome {
+    pub(super) fn bundle(&mut self, bundle: &Bundle, contexts: Option<&[NackContext]>) -> Outcome {
         let mut effects = Vec::new();
         self.take_riders(bundle, &mut effects);
         let mut changes = Vec::new();
         let reply = match self.check_bundle(bundle, 0) {
-            Ok(()) => {
-                Reply::Bundled(self.carry_out_bundle(bundle, 0, &BTreeSet::new(), &mut changes, &mut effects))
-            }
+            Ok(()) => Reply::Bundled(self.carry_out_bundle(
+                bundle,
+                contexts,
+                0,
+                &BTreeSet::new(),
+                &mut changes,
+                &mut effects,
+            )),
             Err(refusal) => Reply::Refused(refusal),
         };
         Outcome {
@@ -42,11 +48,19 @@ impl PartitionMachine {
         }
     }
 
-    pub(super) fn prepare_bundle(&mut self, prepare: PrepareBundle) -> Outcome {
+    pub(super) fn prepare_bundle(
+        &mut self,
+        prepare: PrepareBundle,
+        contexts: Option<Vec<NackContext>>,
+    ) -> Outcome {
         let mut effects = Vec::new();
         self.take_riders(&prepare.bundle, &mut effects);
         let reply = match self.check_prepare(&prepare) {
             Ok(()) => {
+                if let Some(contexts) = contexts {
+                    self.touch(RowKey::NackContexts(prepare.id));
+                    self.tables.nack_contexts.insert(prepare.id, contexts);
+                }
                 self.hold_bundle(prepare, &mut effects);
                 Reply::BundlePrepared
             }
@@ -120,16 +134,18 @@ impl PartitionMachine {
     }
 
     /// Carries a checked bundle out. Targets that are `gone` went with their queue or group since.
+    /// `contexts` is `None` for the first version of the commands.
     fn carry_out_bundle(
         &mut self,
         bundle: &Bundle,
+        contexts: Option<&[NackContext]>,
         payload_at: u32,
         gone: &BTreeSet<(LaneId, &str)>,
         changes: &mut Vec<StoreChange>,
         effects: &mut Vec<Effect>,
     ) -> Bundled {
         let mut acks = Vec::with_capacity(bundle.acks.len());
-        for ack in &bundle.acks {
+        for (at, ack) in bundle.acks.iter().enumerate() {
             if gone.contains(&(ack.lane, ack.group.as_str())) {
                 acks.push(Acked {
                     items: vec![AckedItem::Done; ack.items.len()],
@@ -137,7 +153,7 @@ impl PartitionMachine {
                 });
                 continue;
             }
-            let outcome = self.ack_target(ack);
+            let outcome = self.ack_target(ack, contexts.and_then(|contexts| contexts.get(at)));
             changes.extend(outcome.changes);
             effects.extend(outcome.effects);
             let Reply::Acked(acked) = outcome.reply else {
@@ -151,7 +167,12 @@ impl PartitionMachine {
             let planned: Option<PlannedPush> = self.plan_push(push).ok();
             let mut block = push.block;
             block.at += payload_at;
-            pushes.push(planned.map(|planned| self.store(push, planned, block, changes, effects)));
+            let is_hidden = self
+                .queue(push.queue)
+                .is_some_and(|row| row.name.starts_with(HIDDEN_QUEUE));
+            let is_counted = !is_hidden || contexts.is_none();
+            pushes
+                .push(planned.map(|planned| self.store(push, planned, block, is_counted, changes, effects)));
         }
         Bundled { acks, pushes }
     }
@@ -286,12 +307,23 @@ impl PartitionMachine {
             return Outcome::refused(Refusal::PlanOutdated);
         }
         self.remove_bundle(finish.id);
+        let contexts = self.tables.nack_contexts.get(&finish.id).cloned();
+        if contexts.is_some() {
+            self.remove_row(RowKey::NackContexts(finish.id));
+        }
         let (mut changes, mut effects) = (Vec::new(), Vec::new());
         let gone = self.let_go(finish.id, &prepared.held, finish.commit, &mut effects);
         let end = if finish.commit {
             let payload_at = finish.block.at;
             let bundle = &prepared.bundle;
-            let bundled = self.carry_out_bundle(bundle, payload_at, &gone, &mut changes, &mut effects);
+            let bundled = self.carry_out_bundle(
+                bundle,
+                contexts.as_deref(),
+                payload_at,
+                &gone,
+                &mut changes,
+                &mut effects,
+            );
             self.note_decision(finish);
             BundleEnd::Committed(Some(bundled))
         } else {

@@ -67,6 +67,7 @@ impl PartitionMachine {
         let id = delete.queue;
         if let Some(index) = self.index.queues.remove(&id) {
             self.remove_row(RowKey::Queue(id));
+            self.remove_offset_floors(id);
             for number in index.order.iter() {
                 self.remove_row(RowKey::Group(id, number.0));
             }

@@ -1,7 +1,7 @@
 //! Dead letters: filing, replay, deletion.
 
 use super::PartitionMachine;
-use crate::command::{DeleteDeadLetter, ReplayDeadLetter};
+use crate::command::{Ack, DeleteDeadLetter, NackContext, REASON_UNACKED, ReplayDeadLetter};
 use crate::ids::{DeadLetterId, LaneId, Offset};
 use crate::reply::{DeadLetter, Outcome, Refusal, Replayed, Reply, StoreChange};
 use crate::rows::RowKey;
@@ -14,6 +14,23 @@ pub(super) struct Filing {
     pub(super) transaction_id: String,
     pub(super) reason: String,
     pub(super) retries_used: u32,
+}
+
+impl Filing {
+    /// For a message that the cursor passes because a later one failed.
+    pub(super) fn unacked(ack: &Ack, context: &NackContext, offset: Offset, retries_used: u32) -> Self {
+        let found = context
+            .unacked
+            .binary_search_by_key(&offset, |(offset, _)| *offset);
+        Self {
+            lane: ack.lane,
+            offset,
+            group: ack.group.clone(),
+            transaction_id: found.map(|at| context.unacked[at].1.clone()).unwrap_or_default(),
+            reason: REASON_UNACKED.to_owned(),
+            retries_used,
+        }
+    }
 }
 
 impl PartitionMachine {

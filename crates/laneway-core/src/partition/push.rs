@@ -47,7 +47,7 @@ impl PartitionMachine {
         if planned.lane.is_none() && !self.has_room_for_lane(push, 1, 0) {
             return Err(Refusal::LanesFull);
         }
-        Ok(self.store(push, planned, push.block, changes, effects))
+        Ok(self.store(push, planned, push.block, true, changes, effects))
     }
 
     /// Where the items of a push would be stored, or are.
@@ -56,7 +56,7 @@ impl PartitionMachine {
             return Err(Refusal::QueueGone);
         }
         let lane = self.lane_id(push.queue, &push.lane);
-        let tail = lane.map(|lane| self.tables.lanes[&lane].tail);
+        let tail = self.tail_or_floor(lane, push.queue, &push.lane);
         let items = plan(&push.items, tail, self.wall()).ok_or(Refusal::PlanOutdated)?;
         Ok(PlannedPush { lane, items })
     }
@@ -67,6 +67,7 @@ impl PartitionMachine {
         push: &Push,
         PlannedPush { lane, items }: PlannedPush,
         block: Block,
+        is_counted: bool,
         changes: &mut Vec<StoreChange>,
         effects: &mut Vec<Effect>,
     ) -> Pushed {
@@ -79,7 +80,9 @@ impl PartitionMachine {
         if stored > 0 {
             let count = u32::try_from(stored).expect("an entry holds fewer than 2^32 items");
             let offset_first = self.append(lane, count, effects);
-            self.meta_mut().pushed += u64::from(count);
+            if is_counted {
+                self.meta_mut().pushed += u64::from(count);
+            }
             let dedup = self.tables.queues[&push.queue].settings.dedup_window_seconds > 0;
             changes.push(StoreChange::Stored {
                 queue: push.queue,
@@ -112,6 +115,7 @@ impl PartitionMachine {
             },
         );
         let id = LaneId::new(slot, sequence);
+        let start = self.start_at_floor(queue, id);
         self.touch(RowKey::Lane(id));
         let index = self
             .index
@@ -123,11 +127,11 @@ impl PartitionMachine {
         let lane = LaneRow {
             queue,
             name: name.into(),
-            head: Offset(0),
-            tail: Offset(0),
+            head: start,
+            tail: start,
             newest: WallTime(0),
             unripe: None,
-            groups: vec![GroupState::at(Offset(0)); index.groups.len()].into(),
+            groups: vec![GroupState::at(start); index.groups.len()].into(),
         };
         self.tables.lanes.insert(id, lane);
         self.index.uncounted.insert(id);
@@ -163,9 +167,9 @@ impl PartitionMachine {
 }
 
 /// Where each item is stored, or was. `None` when an item names a message that is not there.
-fn plan(items: &[PushItem], tail: Option<Offset>, wall: WallTime) -> Option<Vec<PushedItem>> {
+fn plan(items: &[PushItem], tail: Offset, wall: WallTime) -> Option<Vec<PushedItem>> {
     let mut planned: Vec<PushedItem> = Vec::with_capacity(items.len());
-    let mut next = tail.unwrap_or_default();
+    let mut next = tail;
     for item in items {
         planned.push(match *item {
             PushItem::Store => {
@@ -178,7 +182,7 @@ fn plan(items: &[PushItem], tail: Option<Offset>, wall: WallTime) -> Option<Vec<
                 }
             }
             PushItem::DuplicateOf { offset, wall } | PushItem::StoredBefore { offset, wall } => {
-                if tail.is_none_or(|tail| offset >= tail) {
+                if offset >= tail {
                     return None;
                 }
                 PushedItem {

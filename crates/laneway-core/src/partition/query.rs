@@ -213,6 +213,12 @@ impl PartitionMachine {
             .map_or(0, |(from, end)| end.0 - from.0)
     }
 
+    /// The end of a lane's messages that no delay or window holds back at the last stamps.
+    pub fn deliverable_end(&self, lane: LaneId) -> Offset {
+        self.live_lane(lane)
+            .map_or(Offset(0), |row| self.holds(row.queue).ripe_end(row, self.wall()))
+    }
+
     /// The earliest deadline of a lease, lapsed or not: while there is one, entries must keep coming.
     pub fn next_lease_deadline(&self) -> Option<LeaseTime> {
         self.index

@@ -39,6 +39,7 @@ impl PartitionMachine {
                 self.remove_dead_letter(&row);
             } else {
                 self.drop_lane(lane);
+                self.dead_index(queue).lanes.remove(&lane);
                 changes.push(StoreChange::LaneDropped { lane });
             }
             if self.index.dead[&queue].is_swept() {
@@ -61,7 +62,8 @@ impl PartitionMachine {
         self.remove_row(RowKey::Tombstone(queue));
     }
 
-    fn drop_lane(&mut self, id: LaneId) {
+    /// Removes a lane, except from the index of its queue.
+    pub(super) fn drop_lane(&mut self, id: LaneId) {
         let lane = self.tables.lanes[&id].clone();
         for (at, state) in (0..).zip(&lane.groups) {
             let group = GroupNumber(at);
@@ -71,7 +73,9 @@ impl PartitionMachine {
             }
         }
         self.index.names.remove(&(name_hash(lane.queue, &lane.name), id));
-        self.dead_index(lane.queue).lanes.remove(&id);
+        if self.tables.lane_starts.contains_key(&id) {
+            self.remove_row(RowKey::LaneStart(id));
+        }
         self.remove_row(RowKey::Lane(id));
     }
 }

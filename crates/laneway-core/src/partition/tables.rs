@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::ids::{BundleId, DeadLetterId, LaneId, QueueId, Slot};
+use crate::command::NackContext;
+use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
 use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SettledRow, SlotRow, TombstoneRow};
 use crate::settings::{GroupRow, QueueRow};
@@ -23,6 +24,9 @@ pub(super) struct Tables {
     pub(super) requests: BTreeMap<u64, RequestRow>,
     pub(super) settled: BTreeMap<u64, SettledRow>,
     pub(super) bundles: BTreeMap<BundleId, BundleRow>,
+    pub(super) nack_contexts: BTreeMap<BundleId, Vec<NackContext>>,
+    pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
+    pub(super) lane_starts: BTreeMap<LaneId, Offset>,
 }
 
 impl Tables {
@@ -39,6 +43,9 @@ impl Tables {
             requests: BTreeMap::new(),
             settled: BTreeMap::new(),
             bundles: BTreeMap::new(),
+            nack_contexts: BTreeMap::new(),
+            offset_floors: BTreeMap::new(),
+            lane_starts: BTreeMap::new(),
         }
     }
 
@@ -54,6 +61,9 @@ impl Tables {
             RowKey::Request(number) => self.requests.contains_key(&number),
             RowKey::Settled(number) => self.settled.contains_key(&number),
             RowKey::Bundle(id) => self.bundles.contains_key(&id),
+            RowKey::NackContexts(id) => self.nack_contexts.contains_key(&id),
+            RowKey::OffsetFloor(queue, slot) => self.offset_floors.contains_key(&(queue, slot)),
+            RowKey::LaneStart(lane) => self.lane_starts.contains_key(&lane),
         }
     }
 
@@ -89,6 +99,13 @@ impl Tables {
                 .get(&id)
                 .cloned()
                 .map(|row| Row::Bundle(Box::new(row))),
+            RowKey::NackContexts(id) => self.nack_contexts.get(&id).cloned().map(Row::NackContexts),
+            RowKey::OffsetFloor(queue, slot) => self
+                .offset_floors
+                .get(&(queue, slot))
+                .copied()
+                .map(Row::OffsetFloor),
+            RowKey::LaneStart(lane) => self.lane_starts.get(&lane).copied().map(Row::LaneStart),
         }
     }
 
@@ -126,6 +143,15 @@ impl Tables {
             (RowKey::Bundle(id), Row::Bundle(row)) => {
                 self.bundles.insert(id, *row);
             }
+            (RowKey::NackContexts(id), Row::NackContexts(row)) => {
+                self.nack_contexts.insert(id, row);
+            }
+            (RowKey::OffsetFloor(queue, slot), Row::OffsetFloor(row)) => {
+                self.offset_floors.insert((queue, slot), row);
+            }
+            (RowKey::LaneStart(lane), Row::LaneStart(row)) => {
+                self.lane_starts.insert(lane, row);
+            }
             (_, _) => return false,
         }
         true
@@ -143,6 +169,9 @@ impl Tables {
             RowKey::Request(number) => drop(self.requests.remove(&number)),
             RowKey::Settled(number) => drop(self.settled.remove(&number)),
             RowKey::Bundle(id) => drop(self.bundles.remove(&id)),
+            RowKey::NackContexts(id) => drop(self.nack_contexts.remove(&id)),
+            RowKey::OffsetFloor(queue, slot) => drop(self.offset_floors.remove(&(queue, slot))),
+            RowKey::LaneStart(lane) => drop(self.lane_starts.remove(&lane)),
         }
     }
 
@@ -213,6 +242,33 @@ impl Tables {
                     None
                 }
             }))
+            .chain(self.side_keys_after(after))
+    }
+
+    /// The same for rows that extend a transaction, a queue or a lane.
+    fn side_keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
+        let floor = |(queue, slot)| RowKey::OffsetFloor(queue, slot);
+        beyond(&self.nack_contexts, after, RowKey::NackContexts, |key| {
+            if let RowKey::NackContexts(id) = key {
+                Some(id)
+            } else {
+                None
+            }
+        })
+        .chain(beyond(&self.offset_floors, after, floor, |key| {
+            if let RowKey::OffsetFloor(queue, slot) = key {
+                Some((queue, slot))
+            } else {
+                None
+            }
+        }))
+        .chain(beyond(&self.lane_starts, after, RowKey::LaneStart, |key| {
+            if let RowKey::LaneStart(lane) = key {
+                Some(lane)
+            } else {
+                None
+            }
+        }))
     }
 }
 

@@ -11,8 +11,11 @@ mod fuzz;
 mod holds;
 mod kept;
 mod lease;
+mod nack;
 mod push;
 mod query;
+mod reclaim;
+mod scan;
 mod seek;
 mod trim;
 

@@ -1,6 +1,6 @@
 //! Ack: the cursor arithmetic of the wire contract §2.3.1.
 
-use laneway_core::command::{Ack, AckItem, AckStatus};
+use laneway_core::command::{Ack, AckItem, AckStatus, NackContext, REASON_UNACKED};
 use laneway_core::ids::Offset;
 use laneway_core::reply::{Acked, AckedItem, DeadLetter, StoreChange};
 
@@ -24,7 +24,7 @@ struct HeadSignal {
 }
 
 impl Model {
-    pub(super) fn ack(&mut self, ack: Ack) -> Acked {
+    pub(super) fn ack(&mut self, ack: Ack, context: Option<&NackContext>) -> Acked {
         let refuse_all = |item| Acked {
             items: ack.items.iter().map(|_| item).collect(),
             lease_released: false,
@@ -58,7 +58,7 @@ impl Model {
             .collect();
         let acked = match lease {
             None => self.settle_without_lease(lane_at, group_at, &ack, &found),
-            Some(lease) => self.settle_batch(lane_at, group_at, lease, &ack, &found),
+            Some(lease) => self.settle_batch(lane_at, group_at, lease, &ack, context, &found),
         };
         if acked.lease_released
             && let Some(id) = ack.lease_id
@@ -120,6 +120,7 @@ impl Model {
         group_at: usize,
         lease: Lease,
         ack: &Ack,
+        context: Option<&NackContext>,
         found: &[Found],
     ) -> Acked {
         let head = head_signal(&ack.items, found);
@@ -160,8 +161,9 @@ impl Model {
                 if head.status == AckStatus::DeadLetter || head.status == AckStatus::Failed && spent =>
             {
                 files = head.status == AckStatus::DeadLetter || settings.keeps_dead_letters();
+                self.file_unacked(lane_at, group_at, completed, head.offset, context);
                 if files {
-                    self.file(lane_at, group_at, &head, ack);
+                    self.file_head(lane_at, group_at, &head, ack, context);
                 }
                 self.move_cursor(lane_at, group_at, head.offset.plus(1));
                 let group = &mut self.lanes[lane_at].groups[group_at];
@@ -194,27 +196,74 @@ impl Model {
         group.cursor = cursor;
     }
 
-    fn file(&mut self, lane_at: usize, group_at: usize, head: &HeadSignal, ack: &Ack) {
+    /// Files what is retained, unsettled and not `completed` below the `failed` message.
+    fn file_unacked(
+        &mut self,
+        lane_at: usize,
+        group_at: usize,
+        completed: Option<Offset>,
+        failed: Offset,
+        context: Option<&NackContext>,
+    ) {
+        let Some(context) = context.filter(|context| !context.conflated) else {
+            return;
+        };
+        let cursor = self.lanes[lane_at].groups[group_at].cursor;
+        for offset in (cursor.0..failed.0).map(Offset) {
+            if offset >= self.lanes[lane_at].head && completed.is_none_or(|end| offset >= end) {
+                let listed = context.unacked.iter().find(|(at, _)| *at == offset);
+                let id = listed.map(|(_, id)| id.clone());
+                self.file(lane_at, group_at, offset, id, REASON_UNACKED.to_owned());
+            }
+        }
+    }
+
+    fn file_head(
+        &mut self,
+        lane_at: usize,
+        group_at: usize,
+        head: &HeadSignal,
+        ack: &Ack,
+        context: Option<&NackContext>,
+    ) {
         let item = &ack.items[head.item];
         let any_error = ack.items.iter().find_map(|item| item.error.clone());
         let reason = item
             .error
             .clone()
             .or(any_error)
+            .or_else(|| context?.request_error.clone())
             .unwrap_or_else(|| "Retries exhausted".to_owned());
+        self.file(
+            lane_at,
+            group_at,
+            head.offset,
+            item.transaction_id.clone(),
+            reason,
+        );
+    }
+
+    fn file(
+        &mut self,
+        lane_at: usize,
+        group_at: usize,
+        offset: Offset,
+        transaction_id: Option<String>,
+        reason: String,
+    ) {
         let id = self.next_dead_letter_id();
         let lane = &self.lanes[lane_at];
         self.changes.push(StoreChange::Pinned {
             lane: lane.id,
-            offset: head.offset,
+            offset,
         });
         self.dead_letters.push(DeadLetter {
             id,
             queue: lane.queue,
             lane: lane.id,
-            offset: head.offset,
-            group: ack.group.clone(),
-            transaction_id: item.transaction_id.clone().unwrap_or_default(),
+            offset,
+            group: lane.groups[group_at].name.clone(),
+            transaction_id: transaction_id.unwrap_or_default(),
             reason,
             retries_used: lane.groups[group_at].retries_used,
             filed: self.stamps.wall,

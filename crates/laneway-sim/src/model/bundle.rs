@@ -1,7 +1,9 @@
 //! Transactions: each part is first tried on a copy of its lane.
 
-use laneway_core::command::{Ack, Bundle, FinishBundle, PrepareBundle, Push, PushItem, RequestKey};
-use laneway_core::ids::{BundleId, LaneId, LeaseId};
+use laneway_core::command::{
+    Ack, Bundle, FinishBundle, NackContext, PrepareBundle, Push, PushItem, RequestKey,
+};
+use laneway_core::ids::{BundleId, LaneId, LeaseId, QueueId};
 use laneway_core::reply::{Acked, AckedItem, BundleEnd, Bundled, Refusal, Reply};
 use laneway_core::time::LeaseTime;
 
@@ -25,6 +27,7 @@ pub(super) struct Open {
 #[derive(Clone, Debug)]
 struct Part {
     bundle: Bundle,
+    contexts: Vec<NackContext>,
     payload_bytes: usize,
     held: Vec<Held>,
 }
@@ -38,13 +41,13 @@ struct Held {
 }
 
 impl Model {
-    pub(super) fn bundle(&mut self, bundle: Bundle) -> Answer {
+    pub(super) fn bundle(&mut self, bundle: Bundle, contexts: &[NackContext]) -> Answer {
         self.take_riders(&bundle);
         self.check_bundle(&bundle)?;
-        Ok(Reply::Bundled(self.do_bundle(bundle, 0, &[])))
+        Ok(Reply::Bundled(self.do_bundle(bundle, contexts, 0, &[])))
     }
 
-    pub(super) fn prepare_bundle(&mut self, prepare: PrepareBundle) -> Answer {
+    pub(super) fn prepare_bundle(&mut self, prepare: PrepareBundle, contexts: Vec<NackContext>) -> Answer {
         self.take_riders(&prepare.bundle);
         let parts = self.open.iter().filter_map(|open| open.part.as_ref());
         let taken: u64 = parts.map(|part| part.payload_bytes as u64 + PART_BYTES).sum();
@@ -69,6 +72,7 @@ impl Model {
             id: prepare.id,
             part: Some(Part {
                 bundle: prepare.bundle,
+                contexts,
                 payload_bytes: prepare.payload.len(),
                 held,
             }),
@@ -106,7 +110,7 @@ impl Model {
                 let id = finish.id;
                 self.open.push(Open { id, part: None });
             }
-            let bundled = self.do_bundle(part.bundle, finish.block.at, &gone);
+            let bundled = self.do_bundle(part.bundle, &part.contexts, finish.block.at, &gone);
             BundleEnd::Committed(Some(bundled))
         } else {
             BundleEnd::Aborted
@@ -119,6 +123,13 @@ impl Model {
     pub(super) fn forget_bundle(&mut self, id: BundleId) -> Reply {
         self.open.retain(|open| open.id != id || open.part.is_some());
         Reply::BundleForgotten
+    }
+
+    pub(super) fn has_prepared_push(&self, queue: QueueId, lane: &str) -> bool {
+        let parts = self.open.iter().filter_map(|open| open.part.as_ref());
+        parts
+            .flat_map(|part| &part.bundle.pushes)
+            .any(|push| push.queue == queue && push.lane == lane)
     }
 
     fn take_riders(&mut self, bundle: &Bundle) {
@@ -188,7 +199,7 @@ impl Model {
             alone.queues = self.queue(lane.queue).cloned().into_iter().collect();
             alone.lanes = vec![lane];
         }
-        alone.ack(ack.clone())
+        alone.ack(ack.clone(), None)
     }
 
     fn check_pushes(&self, pushes: &[Push]) -> Result<(), Refusal> {
@@ -198,7 +209,7 @@ impl Model {
                 return Err(Refusal::QueueGone);
             }
             let lane = self.lane_named(push.queue, &push.lane);
-            let tail = lane.map(|at| self.lanes[at].tail());
+            let tail = self.next_offset(push.queue, &push.lane);
             if push.items.is_empty() || !plan_holds(&push.items, tail) {
                 return Err(Refusal::PlanOutdated);
             }
@@ -214,9 +225,15 @@ impl Model {
         Ok(())
     }
 
-    fn do_bundle(&mut self, bundle: Bundle, payload_at: u32, gone: &[(LaneId, String)]) -> Bundled {
+    fn do_bundle(
+        &mut self,
+        bundle: Bundle,
+        contexts: &[NackContext],
+        payload_at: u32,
+        gone: &[(LaneId, String)],
+    ) -> Bundled {
         let mut acks = Vec::new();
-        for ack in bundle.acks {
+        for (at, ack) in bundle.acks.into_iter().enumerate() {
             let is_gone = gone
                 .iter()
                 .any(|(lane, group)| *lane == ack.lane && *group == ack.group);
@@ -226,7 +243,7 @@ impl Model {
                     lease_released: true,
                 }
             } else {
-                self.ack(ack)
+                self.ack(ack, contexts.get(at))
             });
         }
         // There was room when it was checked.

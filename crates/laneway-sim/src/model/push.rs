@@ -4,6 +4,7 @@ use laneway_core::command::{Block, Push, PushItem};
 use laneway_core::ids::{LANE_SEQUENCE_MAX, LaneId, Offset, QueueId, Slot};
 use laneway_core::reply::{Pushed, PushedItem, Refusal, Reply, StoreChange};
 use laneway_core::settings::GroupStart;
+use laneway_core::time::WallTime;
 
 use super::{Answer, Group, Lane, Message, Model};
 
@@ -16,14 +17,13 @@ impl Model {
             return Err(Refusal::QueueGone);
         }
         let existing = self.lane_named(push.queue, &push.lane);
-        let tail = existing.map(|at| self.lanes[at].tail());
+        let tail = self.next_offset(push.queue, &push.lane);
         let stores = push.items.iter().filter(|item| **item == PushItem::Store).count();
         if push.items.is_empty() || !plan_holds(&push.items, tail) {
             return Err(Refusal::PlanOutdated);
         }
         let lane_at = match existing {
             Some(at) => at,
-            None if stores == 0 => return Err(Refusal::PlanOutdated),
             None => self.new_lane(push.queue, &push.lane)?,
         };
         let lane = self.lanes[lane_at].id;
@@ -80,17 +80,22 @@ impl Model {
         self.sequences.retain(|(at, _)| *at != slot);
         self.sequences.push((slot, sequence + 1));
         let id = LaneId::new(slot, sequence);
+        let start = self.next_offset(queue, name);
+        let unused = Message {
+            wall: WallTime(0),
+            delayed: false,
+        };
         let groups = &self.queue(queue).expect("checked by the caller").groups;
         let groups = groups
             .iter()
-            .map(|group| Group::new(&group.name, Offset(0)))
+            .map(|group| Group::new(&group.name, start))
             .collect();
         self.lanes.push(Lane {
             id,
             queue,
             name: name.to_owned(),
-            head: Offset(0),
-            messages: Vec::new(),
+            head: start,
+            messages: (0..start.0).map(|_| unused).collect(),
             groups,
         });
         self.lanes.sort_by_key(|lane| lane.id);
@@ -139,12 +144,10 @@ impl Model {
 }
 
 /// Whether the leader's dedup decisions name messages that are there.
-pub(super) fn plan_holds(items: &[PushItem], tail: Option<Offset>) -> bool {
+pub(super) fn plan_holds(items: &[PushItem], tail: Offset) -> bool {
     items.iter().enumerate().all(|(at, item)| match item {
         PushItem::Store => true,
-        PushItem::DuplicateOf { offset, .. } | PushItem::StoredBefore { offset, .. } => {
-            tail.is_some_and(|tail| *offset < tail)
-        }
+        PushItem::DuplicateOf { offset, .. } | PushItem::StoredBefore { offset, .. } => *offset < tail,
         PushItem::DuplicateOfItem(item) => (*item as usize) < at,
     })
 }

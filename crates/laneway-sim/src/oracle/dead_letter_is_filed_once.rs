@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use laneway_core::command::REASON_UNACKED;
+
 use super::Violation;
 use super::evidence::{AckFact, Evidence, GroupKey, LaneKey, PushFate, RowFact, violation};
 use super::history::AckStatus;
@@ -125,6 +127,16 @@ fn unjustified(evidence: &Evidence<'_>, fact: &RowFact<'_>, violations: &mut Vec
     let acks: Vec<&AckFact<'_>> = acks
         .filter(|ack| ack.invoked < fact.returned && !ack.all_refused())
         .collect();
+    if fact.row.reason == REASON_UNACKED {
+        if !acks.iter().any(|ack| may_fail_beyond(ack, offset)) {
+            let what = format!(
+                "row {} of {of:?} is unacknowledged, but no later message failed",
+                fact.row.id
+            );
+            violations.push(violation(17, &[fact.op], what));
+        }
+        return;
+    }
     let signals = |ack: &AckFact<'_>, status: AckStatus, here: bool| {
         let meant = |at: Option<u64>| !here || at.is_none_or(|at| at == offset);
         ack.items
@@ -165,7 +177,9 @@ fn unjustified(evidence: &Evidence<'_>, fact: &RowFact<'_>, violations: &mut Vec
             .filter_map(|item| item.item.error.as_deref())
             .peekable();
         let none = errors.peek().is_none();
-        none && fact.row.reason == "Retries exhausted" || errors.any(|error| error == fact.row.reason)
+        let is_fallback =
+            || fact.row.reason == "Retries exhausted" || request_has_error(evidence, ack, &fact.row.reason);
+        none && is_fallback() || errors.any(|error| error == fact.row.reason)
     };
     if !filing.into_iter().any(explains) {
         let what = format!(
@@ -174,6 +188,22 @@ fn unjustified(evidence: &Evidence<'_>, fact: &RowFact<'_>, violations: &mut Vec
         );
         violations.push(violation(17, &[fact.op], what));
     }
+}
+
+/// Whether the ack may have moved the cursor past `offset` by failing a later message.
+fn may_fail_beyond(ack: &AckFact<'_>, offset: u64) -> bool {
+    ack.settled_at_most > offset
+        && ack.head.is_some_and(|head| {
+            head.status != Some(AckStatus::Retry) && head.offset.is_none_or(|failed| failed > offset)
+        })
+}
+
+/// The lanes of one request are separate acks that were invoked at the same time.
+fn request_has_error(evidence: &Evidence<'_>, ack: &AckFact<'_>, error: &str) -> bool {
+    let same_request = evidence.acks.iter().filter(|other| other.invoked == ack.invoked);
+    same_request
+        .flat_map(|other| &other.items)
+        .any(|fact| fact.item.error.as_deref() == Some(error))
 }
 
 #[cfg(test)]

@@ -51,14 +51,14 @@ pub(super) struct Evidence<'a> {
     /// Positions in `deliveries`.
     pub(super) deliveries_to: BTreeMap<GroupKey<'a>, Vec<usize>>,
     /// The same by lease.
-    deliveries_under: HashMap<(GroupKey<'a>, &'a str), Vec<usize>>,
+    pub(super) deliveries_under: HashMap<(GroupKey<'a>, &'a str), Vec<usize>>,
     /// Pops under `auto_ack` with unknown outcome, by queue, group and the lane that they are pinned to.
     lost_pops: BTreeSet<(&'a str, &'a str, Option<&'a str>)>,
     pub(super) acks: Vec<AckFact<'a>>,
     /// Positions in `acks`.
     pub(super) acks_of: BTreeMap<GroupKey<'a>, Vec<usize>>,
     /// The same by lease; `None` for bare ones.
-    acks_under: HashMap<(GroupKey<'a>, Option<&'a str>), Vec<usize>>,
+    pub(super) acks_under: HashMap<(GroupKey<'a>, Option<&'a str>), Vec<usize>>,
     /// The same by lease and first transaction id, and by request id.
     acks_alike: HashMap<(GroupKey<'a>, Option<&'a str>, &'a str), Vec<usize>>,
     acks_requested: HashMap<&'a str, Vec<usize>>,

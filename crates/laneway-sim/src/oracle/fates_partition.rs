@@ -51,6 +51,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     }
     let mut violations = both(evidence, &dead);
     violations.extend(neither(evidence, &dead));
+    violations.extend(vanished(evidence, &dead));
     violations
 }
 
@@ -121,6 +122,45 @@ fn neither(evidence: &Evidence<'_>, dead: &Dead<'_>) -> Vec<Violation> {
     violations
 }
 
+/// A failure settles no other message: what it passes in its batch was completed, or is dead too.
+fn vanished(evidence: &Evidence<'_>, dead: &Dead<'_>) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for ack in evidence.acks.iter().filter(|ack| ack.filed) {
+        let failed = ack.head.and_then(|head| head.offset);
+        let batch = ack
+            .lease_id
+            .and_then(|lease| evidence.deliveries_under.get(&(ack.of, lease)));
+        let listing = evidence.last_listing(ack.of.lane.queue, ack.returned);
+        let (Some(failed), Some(batch), Some(listing)) = (failed, batch, listing) else {
+            continue;
+        };
+        if evidence.may_have_lost(ack.of) {
+            continue;
+        }
+        let may_be_completed = |offset: u64| {
+            let acks = [ack.lease_id, None]
+                .into_iter()
+                .filter_map(|lease| evidence.acks_under.get(&(ack.of, lease)));
+            acks.flatten()
+                .flat_map(|&at| &evidence.acks[at].items)
+                .any(|fact| {
+                    fact.item.status == AckStatus::Completed
+                        && fact.offset.is_none_or(|at| (offset..failed).contains(&at))
+                })
+        };
+        for offset in batch.iter().map(|&at| evidence.deliveries[at].message.offset) {
+            if offset < failed && !dead.contains_key(&(ack.of, offset)) && !may_be_completed(offset) {
+                let what = format!(
+                    "{offset} of {:?} vanished when {failed} was dead-lettered",
+                    ack.of
+                );
+                violations.push(violation(18, &[ack.op, listing], what));
+            }
+        }
+    }
+    violations
+}
+
 /// Of what the last seek left to the group.
 fn settled_at_most(evidence: &Evidence<'_>, of: GroupKey<'_>) -> u64 {
     let moves = evidence.moves_of(of);
@@ -175,6 +215,21 @@ mod tests {
             .pop("L3", &[0])
             .complete("L3", &["t0"]);
         story.listing(&[(0, "t0", 0)]);
+        assert_eq!(numbers(&story), [18]);
+    }
+
+    #[test]
+    fn a_message_that_vanishes_with_a_later_failure_is_found() {
+        let mut story = Story::new();
+        story
+            .push("t0", 0)
+            .push("t1", 1)
+            .pop("L1", &[0, 1])
+            .fail("L1", &["t1"]);
+        story
+            .pop("L2", &[0, 1])
+            .file("L2", &["t1"])
+            .listing(&[(1, "t1", 1)]);
         assert_eq!(numbers(&story), [18]);
     }
 

@@ -4,7 +4,7 @@ mod listings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use laneway_core::command::Command;
+use laneway_core::command::{Command, Nack};
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::journal::{Applied, Record};
 use laneway_core::reply::{Reply, StoreChange};
@@ -264,7 +264,7 @@ impl<'a> Replay<'a> {
 
     /// Claims in the log begin where the group is, which never goes back but by a seek.
     fn note_claims(&mut self, record: &Record, applied: &'a Applied, witness: &mut Witness<'a>) {
-        if let Command::Ack(ack) = &applied.command
+        if let Command::Ack(ack) | Command::Nack(Nack { ack, .. }) = &applied.command
             && self.follows
         {
             self.reach(ack.lane, &ack.group);

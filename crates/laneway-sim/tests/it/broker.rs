@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use laneway_core::command::{
-    Ack, AckItem, AckStatus, Block, Claim, Command, DeleteDeadLetter, Extend, Push, PushItem, PutQueue,
-    RegisterGroup, ReplayDeadLetter, RequestKey, Seek, SeekTo,
+    Ack, AckItem, AckStatus, Block, Claim, Command, DeleteDeadLetter, Extend, Nack, NackContext, Push,
+    PushItem, PutQueue, RegisterGroup, ReplayDeadLetter, RequestKey, Seek, SeekTo,
 };
 use laneway_core::ids::{
     CatalogVersion, DeadLetterId, LaneId, LeaseId, MessageId, Offset, PartitionId, QueueId,
@@ -447,7 +447,8 @@ impl Broker {
             items_hash: hash_of(items),
             items: items.iter().map(item).collect(),
         };
-        let Reply::Acked(acked) = self.apply(Command::Ack(ack)).reply else {
+        let context = NackContext::default();
+        let Reply::Acked(acked) = self.apply(Command::Nack(Nack { ack, context })).reply else {
             panic!("not acked")
         };
         let answer = |item: &AckedItem| {

@@ -131,6 +131,8 @@ pub(crate) enum Act {
     Sweep {
         rows: u8,
     },
+    /// Of every lane seen so far.
+    Reclaim,
     Trim {
         queue: Pick,
         completed_only: bool,
@@ -283,6 +285,7 @@ fn act() -> impl Strategy<Value = Act> {
         9 => transact(),
         5 => catalog(),
         1 => Just(Act::Tick),
+        2 => Just(Act::Reclaim),
         1 => (0..4_u8).prop_map(|rows| Act::Sweep { rows }),
         2 => (any::<Pick>(), any::<bool>(), vec((any::<Pick>(), 0..12_u8), 1..4))
             .prop_map(|(queue, completed_only, lanes)| Act::Trim { queue, completed_only, lanes }),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_core::command::Command;
+use laneway_core::command::{Command, REASON_UNACKED};
 use laneway_core::dump::StateDump;
 use laneway_core::ids::PartitionId;
 use laneway_core::reply::{AckedItem, BundleEnd, Refusal, Reply};
@@ -76,7 +76,20 @@ fn count(plan: &Plan, seen: &mut BTreeMap<String, u32>) {
             *seen.entry("commands".to_owned()).or_default() += 1;
             let is_seek = matches!(command, Command::Seek(_));
             let leases_before = leases(&model.dump());
-            let reply = model.apply(command).reply;
+            let is_reclaim = matches!(command, Command::ReclaimLanes(_));
+            let unacked = |model: &Model| {
+                model
+                    .dead_letters()
+                    .filter(|row| row.reason == REASON_UNACKED)
+                    .count()
+            };
+            let unacked_before = unacked(&model);
+            let outcome = model.apply(command);
+            let reply = outcome.reply;
+            *seen.entry("reclaimed".to_owned()).or_default() +=
+                u32::from(is_reclaim && !outcome.changes.is_empty());
+            *seen.entry("filed unacked".to_owned()).or_default() +=
+                u32::from(unacked(&model) > unacked_before);
             if is_seek && leases(&model.dump()) < leases_before {
                 *seen.entry("sought from a lease".to_owned()).or_default() += 1;
             }
@@ -119,6 +132,8 @@ fn random_plans_reach_every_answer() {
         "extended 2",
         "pushed, duplicate: false",
         "pushed, duplicate: true",
+        "reclaimed",
+        "filed unacked",
         "released 0",
         "released 1",
         "released 2",

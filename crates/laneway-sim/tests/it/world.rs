@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use laneway_core::command::{
     Ack, AckItem, Block, Bundle, Claim, Command, DeleteDeadLetter, DeleteGroup, DeleteQueue, Extend,
-    FinishBundle, ForgetBundle, PrepareBundle, Push, PushItem, PutQueue, RegisterGroup, ReleaseClaim,
-    ReplayDeadLetter, RequestKey, Seek, SeekTo, Sweep, Trim,
+    FinishBundle, ForgetBundle, Nack, NackContext, PrepareBundle, Push, PushItem, PutQueue, ReclaimLanes,
+    RegisterGroup, ReleaseClaim, ReplayDeadLetter, RequestKey, Seek, SeekTo, Sweep, Trim, WithNacks,
 };
 use laneway_core::dump::{LaneDump, StateDump};
 use laneway_core::ids::{
@@ -94,6 +94,16 @@ impl World {
 
     /// The command for an act as things are; `None` when there is nothing to do it to.
     pub(crate) fn command(&mut self, act: &Act, dump: &StateDump) -> Option<Command> {
+        let command = self.base_command(act, dump)?;
+        // Logs keep the first version of the commands, so it is tested too.
+        Some(if self.items_hash.is_multiple_of(4) {
+            command
+        } else {
+            with_nacks(command)
+        })
+    }
+
+    fn base_command(&mut self, act: &Act, dump: &StateDump) -> Option<Command> {
         match act.clone() {
             Act::Push {
                 queue,
@@ -191,6 +201,9 @@ impl World {
                 Some(self.register(queue, group, start_of(start, dump), starts.into_iter().collect()))
             }
             Act::CatalogAgain { which } => pick(&self.catalog_changes, which),
+            Act::Reclaim => Some(Command::ReclaimLanes(ReclaimLanes {
+                lanes: self.lanes_seen.clone(),
+            })),
             Act::Sweep { rows } => Some(Command::Sweep(Sweep {
                 rows_max: u32::from(rows),
             })),
@@ -323,7 +336,7 @@ impl World {
         let commands: Vec<Command> = acks
             .iter()
             .chain(&pushes)
-            .filter_map(|act| self.command(act, dump))
+            .filter_map(|act| self.base_command(act, dump))
             .collect();
         let mut bundle = Bundle::default();
         bundle.leases.extend(
@@ -569,6 +582,29 @@ impl World {
         let lane =
             |(at, offset): &(Pick, u8)| Some((pick(&self.lanes_seen, *at)?, Offset(u64::from(*offset))));
         lanes.iter().filter_map(lane).collect()
+    }
+}
+
+fn with_nacks(command: Command) -> Command {
+    let context = |ack: &Ack| NackContext {
+        unacked: (0..6).map(|at| (Offset(at), format!("u{at}"))).collect(),
+        conflated: ack.items_hash.is_multiple_of(7),
+        request_error: ack.items_hash.is_multiple_of(3).then(|| "other lane".to_owned()),
+    };
+    match command {
+        Command::Ack(ack) => Command::Nack(Nack {
+            context: context(&ack),
+            ack,
+        }),
+        Command::Bundle(command) => Command::BundleV2(WithNacks {
+            contexts: command.acks.iter().map(context).collect(),
+            command,
+        }),
+        Command::PrepareBundle(command) => Command::PrepareBundleV2(WithNacks {
+            contexts: command.bundle.acks.iter().map(context).collect(),
+            command,
+        }),
+        command => command,
     }
 }
 

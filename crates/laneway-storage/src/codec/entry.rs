@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use laneway_core::command::{Block, Bundle, Command, Entry};
+use laneway_core::command::{Block, Bundle, Command, Entry, WithNacks};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{DecodeError, decode_from, encode_into};
@@ -89,6 +89,10 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::Tick => {}
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
+        Command::Nack(nack) => encode_into(out, nack),
+        Command::BundleV2(bundle) => encode_into(out, bundle),
+        Command::PrepareBundleV2(prepare) => encode_into(out, prepare),
+        Command::ReclaimLanes(reclaim) => encode_into(out, reclaim),
         Command::Seek(seek) => encode_into(out, seek),
         Command::DeleteGroup(delete) => encode_into(out, delete),
         Command::Bundle(bundle) => encode_into(out, bundle),
@@ -120,6 +124,10 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         21 => Command::PrepareBundle(decode_from(bytes)?),
         22 => Command::FinishBundle(decode_from(bytes)?),
         23 => Command::ForgetBundle(decode_from(bytes)?),
+        40 => Command::Nack(decode_from(bytes)?),
+        41 => Command::BundleV2(decode_from(bytes)?),
+        42 => Command::PrepareBundleV2(decode_from(bytes)?),
+        43 => Command::ReclaimLanes(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }
@@ -133,8 +141,12 @@ fn check_block(command: &Command, blob_bytes: usize) -> Result<(), DecodeError> 
     let is_sound = match command {
         Command::Push(push) => fits(push.block, blob_bytes),
         Command::ReplayDeadLetter(replay) => fits(replay.block, blob_bytes),
-        Command::Bundle(bundle) => all_fit(bundle, blob_bytes),
-        Command::PrepareBundle(prepare) => all_fit(&prepare.bundle, prepare.payload.len()),
+        Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
+            all_fit(bundle, blob_bytes)
+        }
+        Command::PrepareBundle(prepare) | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => {
+            all_fit(&prepare.bundle, prepare.payload.len())
+        }
         Command::FinishBundle(finish) => fits(finish.block, blob_bytes),
         _ => true,
     };

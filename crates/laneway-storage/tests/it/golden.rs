@@ -375,6 +375,65 @@ fn entry_with_bundles_is_golden() {
     assert_eq!((found_origin, found), (origin(), entry));
 }
 
+#[test]
+fn nacks_and_lane_reclamation_are_golden() {
+    use laneway_core::ids::Slot;
+    use laneway_core::rows::{Row, RowKey};
+    use laneway_storage::codec::{decode, encode};
+
+    let context = NackContext {
+        unacked: vec![(Offset(1), "a".to_owned())],
+        conflated: false,
+        request_error: Some("boom".to_owned()),
+    };
+    let contexts = vec![context.clone()];
+    let bundle = Bundle {
+        acks: vec![ack()],
+        ..Bundle::default()
+    };
+    let prepare = PrepareBundle {
+        id: BundleId(7),
+        decider: PartitionId(1),
+        bundle: bundle.clone(),
+        payload: Bytes::new(),
+        keys: vec![],
+    };
+    let commands = vec![
+        Command::Nack(Nack { ack: ack(), context }),
+        Command::BundleV2(WithNacks {
+            command: bundle,
+            contexts: contexts.clone(),
+        }),
+        Command::PrepareBundleV2(WithNacks {
+            command: prepare,
+            contexts: contexts.clone(),
+        }),
+        Command::ReclaimLanes(ReclaimLanes {
+            lanes: vec![LaneId(9)],
+        }),
+    ];
+    let entry = Entry {
+        stamps: stamps(),
+        commands,
+        blob: Bytes::new(),
+    };
+    let kept = Bytes::from(golden(
+        "entry-nack-reclaim-v1.bin",
+        &encode_entry(origin(), &entry),
+    ));
+    assert_eq!(decode_entry(&kept).unwrap().1, entry);
+    let rows = vec![
+        (RowKey::NackContexts(BundleId(7)), Row::NackContexts(contexts)),
+        (
+            RowKey::OffsetFloor(QueueId(12), Slot(3)),
+            Row::OffsetFloor(Offset(40)),
+        ),
+        (RowKey::LaneStart(LaneId(9)), Row::LaneStart(Offset(30))),
+    ];
+    let kept = golden("rows-nack-reclaim-v1.bin", &encode(&rows));
+    assert_eq!(decode::<Vec<(RowKey, Row)>>(&kept).unwrap(), rows);
+}
+
 /// The deletion of a group, which came later than the other commands, in both logs.
 #[test]
 fn deletion_of_a_group_is_golden() {
