@@ -12,3 +12,4 @@ mod queen_client;
 mod queen_nodes;
 mod refusals;
 mod restart;
+mod upgrade;

@@ -1,0 +1,134 @@
+//! Data written by version 0.1 opens whole. `fixtures/write-v0.1.sh` wrote it.
+
+use std::path::Path;
+use std::process::Command;
+
+use laneway_client::wire::{AckStatus, PopResponse, PushStatus};
+use laneway_client::{Ack, Client, DeadLetterQuery, Pop, Push, download};
+use tempfile::TempDir;
+
+use crate::broker::{Broker, WAIT_MAX};
+
+/// The fixture has each queue twice: in a checkpoint, and in the unreplayed WAL alone.
+const PREFIXES: [&str; 2] = ["checkpoint", "wal"];
+
+fn unpack() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/v0.1.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.args(["-xpzf", archive, "-C"]).arg(dir.path());
+    assert!(tar.status().unwrap().success());
+    dir
+}
+
+fn start(dir: &Path) -> Broker {
+    let key = "07".repeat(32);
+    Broker::start_with(&dir.join("data"), &[("LANEWAY_ENCRYPTION_KEYS", &key)])
+}
+
+fn texts(response: &PopResponse) -> Vec<String> {
+    let payloads = response.messages.iter().map(|message| message.data.get());
+    payloads.map(|json| serde_json::from_str(json).unwrap()).collect()
+}
+
+async fn pop_texts(client: &Client, queue: &str) -> Vec<String> {
+    let response = client.pop(&Pop::new(queue)).await.unwrap();
+    response.as_ref().map(texts).unwrap_or_default()
+}
+
+async fn check_lease(client: &Client, prefix: &str, dir: &Path) {
+    let queue = format!("{prefix}-leased");
+    assert!(pop_texts(client, &queue).await.is_empty(), "{queue} is leased");
+    let saved = std::fs::read(dir.join(format!("{prefix}-lease.json"))).unwrap();
+    let leased: PopResponse = serde_json::from_slice(&saved).unwrap();
+    let ack = Ack::of(&leased.messages[1], AckStatus::Completed);
+    let acked = client.ack(&[ack]).await.unwrap();
+    assert!(acked[0].success && acked[0].lease_released, "{acked:?}");
+    assert_eq!(pop_texts(client, &queue).await, ["c"]);
+}
+
+/// Two of three retries are used.
+async fn check_retry_count(client: &Client, prefix: &str) {
+    let pop = Pop::new(&format!("{prefix}-retried"));
+    for dead_lettered in [false, true] {
+        let popped = client.pop(&pop).await.unwrap().unwrap();
+        let ack = Ack::of(&popped.messages[0], AckStatus::Failed);
+        assert_eq!(client.ack(&[ack]).await.unwrap()[0].dlq, dead_lettered);
+    }
+}
+
+async fn check_dead_letter(client: &Client, queue: &str, dead: &str, pending: &str) {
+    let query = DeadLetterQuery {
+        queue: Some(queue.to_owned()),
+        ..DeadLetterQuery::default()
+    };
+    let letters = client.dead_letters(&query).await.unwrap().messages;
+    assert_eq!(letters.len(), 1, "{queue}");
+    assert_eq!(letters[0].data.get(), format!("{dead:?}"));
+    assert_eq!(&*letters[0].error_message, "boom");
+    assert_eq!(pop_texts(client, queue).await, [pending]);
+}
+
+async fn check_dedup(client: &Client, prefix: &str) {
+    let queue = format!("{prefix}-dedup");
+    let pushes = ["a", "b", "c"].map(|id| Push::new(&queue, &id).unwrap().transaction_id(id));
+    let results = client.push(&pushes).await.unwrap();
+    let found: Vec<_> = results
+        .iter()
+        .map(|one| (one.status == PushStatus::Duplicate, one.offset))
+        .collect();
+    assert_eq!(found, [(true, Some(0)), (true, Some(1)), (false, Some(2))]);
+    assert_eq!(pop_texts(client, &queue).await, ["c"]);
+}
+
+/// The group keeps its cursor, and its subscription covers queues created before and after the upgrade.
+async fn check_namespace_group(client: &Client, prefix: &str) {
+    let push = Push::new(&format!("{prefix}.third"), &"third").unwrap();
+    client.push(&[push]).await.unwrap();
+    let url = format!(
+        "{}/api/v1/pop?namespace={prefix}&consumerGroup=audit&wait=true",
+        client.base()
+    );
+    let mut received = Vec::new();
+    while received.len() < 3 {
+        let body = download(&url, 1 << 20, WAIT_MAX).await.unwrap();
+        let batch = texts(&serde_json::from_slice(&body).unwrap());
+        assert!(!batch.is_empty(), "{prefix}: only {received:?}");
+        received.extend(batch);
+    }
+    received.sort();
+    assert_eq!(received, ["first", "second", "third"]);
+}
+
+async fn check_all(broker: &Broker, dir: &Path) {
+    let client = &Client::new(&broker.url).unwrap();
+    for prefix in PREFIXES {
+        check_lease(client, prefix, dir).await;
+        check_retry_count(client, prefix).await;
+        check_dead_letter(client, &format!("{prefix}-dead"), "a", "b").await;
+        // Version 0.1 settled `a` when `b` failed, and its log must replay to the same state.
+        check_dead_letter(client, &format!("{prefix}-mid-batch"), "b", "c").await;
+        check_dedup(client, prefix).await;
+        assert_eq!(
+            pop_texts(client, &format!("{prefix}-encrypted")).await,
+            ["top secret"]
+        );
+        check_namespace_group(client, prefix).await;
+    }
+    assert!(pop_texts(client, "large").await == vec!["x".repeat(400_000); 8]);
+}
+
+#[tokio::test]
+async fn released_data_opens_whole() {
+    let dir = unpack();
+    check_all(&start(dir.path()), dir.path()).await;
+}
+
+#[tokio::test]
+async fn released_data_survives_a_kill_after_the_upgrade() {
+    let dir = unpack();
+    let broker = start(dir.path());
+    Client::new(&broker.url).unwrap().queues().await.unwrap();
+    broker.kill();
+    check_all(&start(dir.path()), dir.path()).await;
+}
