@@ -36,6 +36,7 @@ use crate::machine::{Machine, Named};
 use crate::network::PeerNetwork;
 use crate::peer::{Peers, Registration};
 use crate::snapshot::{Receiver, SnapshotStore};
+use crate::timers::Timers;
 use crate::types::Types;
 
 /// Longest wait of [`Group::purge`] for the log to be purged on disk.
@@ -71,6 +72,14 @@ struct Inner {
     snapshots: Option<Arc<dyn SnapshotStore>>,
     /// Taken when the group ends: peers that call are told that it is not here.
     registration: Mutex<Option<Registration>>,
+    /// The timer task holds the Raft core, so it must end with the last handle.
+    timers: tokio::task::AbortHandle,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.timers.abort();
+    }
 }
 
 /// What the log and the machine show of themselves.
@@ -110,12 +119,13 @@ impl Reached {
         fsm: &mpsc::UnboundedSender<FsmMsg>,
         peers: Option<Peers>,
         snapshots: Option<Arc<dyn SnapshotStore>>,
+        timers: &Arc<Timers>,
     ) -> Self {
         let registration = peers.map(|peers| {
             let receiver = snapshots
                 .clone()
                 .map(|store| Receiver::new(partition, store, peers.clone(), fsm.clone()));
-            peers.register(partition, raft.clone(), receiver)
+            peers.register(partition, raft.clone(), receiver, Arc::clone(timers))
         });
         Self {
             registration,
@@ -223,7 +233,13 @@ impl Group {
             log.unsynced().durable(),
             snapshots.clone(),
         );
-        let network = PeerNetwork::new(options.partition, peers.clone(), snapshots.clone());
+        let timers = Timers::new(options);
+        let network = PeerNetwork::new(
+            options.partition,
+            peers.clone(),
+            snapshots.clone(),
+            Arc::clone(&timers),
+        );
         let build = Raft::build(options.node_id, config, network, log, machine);
         let raft = Box::pin(build).await.map_err(|fatal| OpenError::Replay {
             reason: fatal.to_string(),
@@ -235,8 +251,8 @@ impl Group {
             purged,
             unsynced,
         };
-        let reached = Reached::open(&raft, options.partition, &fsm, peers, snapshots);
-        Ok(Self::start(raft, &options, fsm, term, views, reached))
+        let reached = Reached::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
+        Ok(Self::start(raft, &options, fsm, term, views, reached, timers))
     }
 
     fn start(
@@ -246,6 +262,7 @@ impl Group {
         term: u64,
         views: Views,
         reached: Reached,
+        timers: Arc<Timers>,
     ) -> Self {
         let closing = Arc::new(AtomicBool::new(false));
         let (watcher, leadership) =
@@ -259,6 +276,7 @@ impl Group {
         tokio::spawn(watcher.run());
         tokio::spawn(proposer.run(proposed));
         tokio::spawn(reader.run(asked));
+        let timers = tokio::spawn(timers.run(raft.clone(), Weak::clone(&views.unsynced)));
         let partition = options.partition;
         let inner = Inner {
             raft,
@@ -271,6 +289,7 @@ impl Group {
             closing,
             snapshots: reached.snapshots,
             registration: Mutex::new(reached.registration),
+            timers: timers.abort_handle(),
         };
         Self {
             inner: Arc::new(inner),

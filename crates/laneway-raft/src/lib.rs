@@ -27,9 +27,11 @@ mod log_store;
 mod machine;
 mod network;
 mod node_id;
+mod offload;
 mod peer;
 mod responder;
 mod snapshot;
+mod timers;
 mod types;
 
 pub use blocking::{WorkLost, run_blocking};
@@ -40,6 +42,7 @@ pub use group::{
     ReadIndexError, TRANSFER_LAG_MAX, TransferError,
 };
 pub use node_id::{GENERATION_MAX, node_id, node_number};
+pub use offload::{offload, offload_future};
 pub use peer::{
     GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerListener, PeerOptions, PeerService, PeerStream,
     PeerTransport, PeerView, Peers, TcpTransport, check_peer_bytes,

@@ -186,9 +186,12 @@ impl LogReader {
     }
 
     fn read_wal(&self, range: &Range<u64>) -> Result<Vec<WalEntry>, io::Error> {
-        self.wal
-            .read(self.partition, range.clone(), READ_BYTES_MAX)
-            .map_err(io::Error::other)
+        let first = self.wal.locate(self.partition, range.start);
+        let bytes = first.map_or(0, |entry| entry.body_bytes as usize);
+        crate::offload(bytes, || {
+            self.wal.read(self.partition, range.clone(), READ_BYTES_MAX)
+        })
+        .map_err(io::Error::other)
     }
 
     /// The first entries of `range`, at least one unless it is empty.

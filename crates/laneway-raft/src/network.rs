@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 use laneway_core::ids::PartitionId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -27,6 +27,7 @@ use crate::peer::{
     time_for,
 };
 use crate::snapshot::SnapshotStore;
+use crate::timers::Timers;
 use crate::types::{LeaderId, LogId, Types, Vote};
 
 /// Appends of one group to one peer that wait for their answer.
@@ -34,9 +35,6 @@ const UNANSWERED_MAX: usize = 8;
 
 /// Longest wait for the answer to an append with entries, once it has arrived: the peer may have a slow disk, but not a dead one.
 const APPEND_MAX: Duration = Duration::from_secs(5);
-
-/// Longest wait for a vote: by then the election it was for is over.
-const VOTE_MAX: Duration = Duration::from_millis(500);
 
 type Failure = RPCError<Types>;
 type Appended = Result<StreamAppendResult<Types>, Failure>;
@@ -46,6 +44,7 @@ pub(crate) struct PeerNetwork {
     partition: PartitionId,
     peers: Option<Peers>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
+    timers: Arc<Timers>,
 }
 
 impl PeerNetwork {
@@ -53,11 +52,13 @@ impl PeerNetwork {
         partition: PartitionId,
         peers: Option<Peers>,
         snapshots: Option<Arc<dyn SnapshotStore>>,
+        timers: Arc<Timers>,
     ) -> Self {
         Self {
             partition,
             peers,
             snapshots,
+            timers,
         }
     }
 }
@@ -71,6 +72,7 @@ impl RaftNetworkFactory<Types> for PeerNetwork {
             peer,
             peers: self.peers.clone(),
             snapshots: self.snapshots.clone(),
+            timers: Arc::clone(&self.timers),
         }
     }
 }
@@ -82,6 +84,7 @@ pub(crate) struct PeerLink {
     pub(crate) peer: u64,
     peers: Option<Peers>,
     pub(crate) snapshots: Option<Arc<dyn SnapshotStore>>,
+    timers: Arc<Timers>,
 }
 
 /// Why a call went nowhere.
@@ -167,9 +170,16 @@ impl PeerLink {
         within: Duration,
     ) -> Result<AppendEntriesResponse<Types>, Failure> {
         let (term, prev) = (request.vote.leader_id.term, request.prev_log_id);
-        let answer = self
-            .call(within, Verb::Append, peer::encode_append(request))
-            .await?;
+        let body = peer::encode_append(request);
+        // openraft waits for the response before its next heartbeat. Repeating this one keeps the follower's election
+        // timer quiet over a slow link, or while the follower syncs.
+        let mut calls = FuturesUnordered::new();
+        let answer = loop {
+            calls.push(self.call(within, Verb::Append, body.clone()));
+            if let Ok(Some(answer)) = tokio::time::timeout(self.timers.heartbeat(), calls.next()).await {
+                break answer?;
+            }
+        };
         let response = decode_append_response(&answer).map_err(|error| self.malformed(&error))?;
         self.note(term, &response.clone().into_stream_result(prev, prev));
         Ok(response)
@@ -195,6 +205,7 @@ impl PeerLink {
         let (stream, answers) = self
             .peers()?
             .open(self.peer, self.partition)
+            .inspect_err(|_| self.timers.record_replication(self.peer, false))
             .map_err(|error| failure(&error))?;
         let (sent, expected) = mpsc::unbounded_channel();
         let term = first.vote.leader_id.term;
@@ -290,6 +301,9 @@ impl Pipeline {
         if let Ok(appended) = &appended {
             self.link.note(self.term, appended);
         }
+        self.link
+            .timers
+            .record_replication(self.link.peer, appended.is_ok());
         self.ended = !matches!(appended, Ok(Ok(_)));
         Some(appended)
     }
@@ -389,10 +403,10 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, Failure> {
         let answer = self
-            .call(VOTE_MAX, Verb::Vote, vec![peer::encode_vote(&request)])
+            .call(option.hard_ttl(), Verb::Vote, vec![peer::encode_vote(&request)])
             .await?;
         decode_voted(&answer).map_err(|error| self.malformed(&error))
     }
@@ -401,10 +415,14 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Types>, Failure> {
         let answer = self
-            .call(VOTE_MAX, Verb::PreVote, vec![peer::encode_vote(&request)])
+            .call(
+                option.hard_ttl(),
+                Verb::PreVote,
+                vec![peer::encode_vote(&request)],
+            )
             .await?;
         decode_voted(&answer).map_err(|error| self.malformed(&error))
     }
@@ -412,10 +430,10 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, Failure> {
         self.call(
-            VOTE_MAX,
+            option.hard_ttl(),
             Verb::TransferLeader,
             vec![peer::encode_transfer(&request)],
         )
@@ -430,6 +448,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.timers.record_replication(self.peer, true);
         self.send_snapshot(vote, snapshot.snapshot, cancel).await
     }
 }
@@ -460,6 +479,7 @@ mod tests {
             peer: 2,
             peers: None,
             snapshots: None,
+            timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1)),
         };
         let pipeline = Pipeline {
             link,

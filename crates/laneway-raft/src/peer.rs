@@ -53,6 +53,7 @@ pub(crate) use wire::WireStream;
 
 use crate::group::Raft;
 use crate::snapshot::Receiver;
+use crate::timers::Timers;
 
 type Answer = Result<Bytes, PeerCallError>;
 
@@ -105,6 +106,7 @@ struct Member {
     raft: Raft,
     /// `None`: it takes and sends no snapshots.
     receiver: Option<Arc<Receiver>>,
+    timers: Arc<Timers>,
 }
 
 /// Connections to all peers. Cheap to clone; they close at [`Peers::shutdown`].
@@ -310,10 +312,18 @@ impl Peers {
         partition: PartitionId,
         raft: Raft,
         receiver: Option<Receiver>,
+        timers: Arc<Timers>,
     ) -> Registration {
         let mut groups = self.inner.groups.write().unwrap_or_else(PoisonError::into_inner);
         let receiver = receiver.map(Arc::new);
-        groups.insert(partition, Member { raft, receiver });
+        groups.insert(
+            partition,
+            Member {
+                raft,
+                receiver,
+                timers,
+            },
+        );
         Registration {
             peers: self.clone(),
             partition,

@@ -6,13 +6,15 @@ use openraft::{Config, SnapshotPolicy};
 use super::error::OpenError;
 
 /// Default of [`GroupOptions::heartbeat_ms`].
-///
-/// openraft's timer goes off five times in between, in each group of each node.
 pub const HEARTBEAT_MS: u64 = 100;
 /// Default of [`GroupOptions::election_ms_min`].
 pub const ELECTION_MS_MIN: u64 = 200;
 /// Default of [`GroupOptions::election_ms_max`].
 pub const ELECTION_MS_MAX: u64 = 300;
+
+/// Multiples of `election_ms_max` added to RPC timeouts. Round trips up to `election_ms_max` must work, a leader's
+/// newest acknowledgment can be two of them old, and followers sync before they respond.
+const LATENCY_ALLOWANCE: u64 = 3;
 
 /// Options of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +62,19 @@ impl GroupOptions {
             allow_log_reversion: Some(true),
             ..Config::default()
         };
-        config.validate().map_err(|error| OpenError::InvalidOptions {
+        let config = config.validate().map_err(|error| OpenError::InvalidOptions {
             reason: error.to_string(),
+        })?;
+        // `Timers` keeps the configured pace. openraft is left to use these values as the timeout of a heartbeat, the
+        // timeout of a vote, and the time for which a leader accepts writes without hearing from a quorum.
+        let allowance = self.election_ms_max.saturating_mul(LATENCY_ALLOWANCE);
+        Ok(Config {
+            enable_heartbeat: false,
+            enable_elect: false,
+            heartbeat_interval: allowance.saturating_add(self.heartbeat_ms),
+            election_timeout_min: allowance.saturating_add(self.election_ms_min),
+            election_timeout_max: allowance.saturating_add(self.election_ms_max),
+            ..config
         })
     }
 }

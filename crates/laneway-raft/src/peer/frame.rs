@@ -17,6 +17,8 @@ use laneway_storage::codec::checksum;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::offload::offload;
+
 /// Bytes before a frame's body.
 pub(crate) const HEADER_BYTES: usize = 24;
 
@@ -148,7 +150,9 @@ impl Frame {
             .ok_or(FrameError::TooLarge { bytes, max })?;
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_u32_le(length);
-        header.put_u32_le(checksum(self.body.iter().map(|piece| &piece[..])));
+        header.put_u32_le(offload(bytes, || {
+            checksum(self.body.iter().map(|piece| &piece[..]))
+        }));
         header.put_u8(self.kind as u8);
         header.put_u8(0);
         header.put_u16_le(self.partition.0);
@@ -234,7 +238,7 @@ struct Header {
 
 impl Header {
     fn with_body(self, body: Bytes) -> Result<Received, FrameError> {
-        if checksum([&body[..]]) != self.of_body {
+        if offload(body.len(), || checksum([&body[..]])) != self.of_body {
             return Err(FrameError::Checksum);
         }
         Ok(Received {
@@ -283,7 +287,7 @@ async fn read_body<R: AsyncRead + Unpin>(input: &mut R, bytes: usize) -> io::Res
     let mut body = BytesMut::with_capacity(bytes.min(READ_STEP_BYTES));
     while body.len() < bytes {
         if body.len() == body.capacity() {
-            body.reserve(body.len().min(bytes - body.len()));
+            offload(body.len(), || body.reserve(body.len().min(bytes - body.len())));
         }
         let wanted = (bytes - body.len()).min(body.capacity() - body.len());
         if (&mut *input).take(wanted as u64).read_buf(&mut body).await? == 0 {

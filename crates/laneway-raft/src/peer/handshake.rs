@@ -12,7 +12,7 @@ use super::transport::PeerStream;
 use crate::node_id::node_number;
 
 /// Version of what is said after the handshake.
-pub(crate) const PROTOCOL_VERSION: u16 = 6;
+pub(crate) const PROTOCOL_VERSION: u16 = 7;
 
 /// First bytes of a handshake's body, so that a stray client of another protocol is told from a node.
 const MAGIC: [u8; 8] = *b"laneway\0";

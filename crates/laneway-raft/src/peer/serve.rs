@@ -21,6 +21,7 @@ use super::transport::PeerStream;
 use super::wire::{WithFrame, write_frames};
 use super::{Inner, Member};
 use crate::group::Raft;
+use crate::offload::offload_future;
 use crate::snapshot::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::types::Types;
 
@@ -346,13 +347,13 @@ async fn carry_out(
     body: Bytes,
 ) -> Result<Vec<Bytes>, String> {
     if verb == Verb::Node {
-        return inner.service.call(node, body).await;
+        return offload_future(body.len(), inner.service.call(node, body).as_mut()).await;
     }
     let member = inner.group(partition).ok_or_else(|| not_here(partition))?;
     if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
         return snapshot(&member, node, verb, body).await;
     }
-    let answer = timeout(RAFT_CALL_MAX, raft_call(&member.raft, verb, body)).await;
+    let answer = timeout(RAFT_CALL_MAX, raft_call(&member, verb, body)).await;
     answer.unwrap_or_else(|_| {
         let seconds = RAFT_CALL_MAX.as_secs();
         Err(format!("group {partition} has not answered for {seconds} s"))
@@ -360,20 +361,23 @@ async fn carry_out(
 }
 
 /// A call about votes, heartbeats or the lead.
-async fn raft_call(raft: &Raft, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
+async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, String> {
+    let Member { raft, timers, .. } = member;
     let malformed = |error: MessageError| error.to_string();
     let answer = match verb {
-        Verb::Vote => {
+        Verb::Vote | Verb::PreVote => {
             let request = message::decode_vote(&body).map_err(malformed)?;
-            raft.vote(request)
-                .await
-                .map(|voted| message::encode_voted(&voted))
-        }
-        Verb::PreVote => {
-            let request = message::decode_vote(&body).map_err(malformed)?;
-            raft.pre_vote(request)
-                .await
-                .map(|voted| message::encode_voted(&voted))
+            let voted = match timers.reject_during_lease(raft, &request).await {
+                Err(fatal) => return Err(fatal.to_string()),
+                Ok(Some(rejection)) => Ok(rejection),
+                Ok(None) if verb == Verb::PreVote => raft.pre_vote(request).await,
+                Ok(None) => raft.vote(request).await.inspect(|voted| {
+                    if voted.vote_granted {
+                        timers.expect_leader();
+                    }
+                }),
+            };
+            voted.map(|voted| message::encode_voted(&voted))
         }
         Verb::Append => {
             let request = message::decode_append(body).map_err(malformed)?;
@@ -383,6 +387,7 @@ async fn raft_call(raft: &Raft, verb: Verb, body: Bytes) -> Result<Vec<Bytes>, S
         }
         Verb::TransferLeader => {
             let request = message::decode_transfer(&body).map_err(malformed)?;
+            timers.expect_leader();
             let taken = raft.handle_transfer_leader(request).await;
             return match taken {
                 Ok(Ok(())) => Ok(Vec::new()),

@@ -21,7 +21,7 @@ const PARTITION: u16 = 2;
 const GENERATION: u64 = 0x2a;
 
 /// Answers with who asked and what.
-struct Echo;
+pub(crate) struct Echo;
 
 impl PeerService for Echo {
     fn call(&self, node: u16, body: Bytes) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {

@@ -7,10 +7,15 @@ mod full_disk;
 #[cfg(test)] // clippy's leave to unwrap goes by this
 mod harness;
 mod leadership;
+#[cfg(test)]
+mod links;
 mod membership;
+mod offload;
 mod propose;
 mod read;
 mod restart;
 mod sharing;
 #[cfg(test)]
 mod snapshot;
+#[cfg(test)]
+mod timing;

@@ -1,0 +1,187 @@
+//! When a replica sends heartbeats, starts an election, or steps down.
+//!
+//! openraft uses its heartbeat interval and election timeout as RPC timeouts too, so quick failure detection would rule
+//! out slow links. It therefore gets long timeouts with its timers off, and this module runs them at the configured pace.
+//! Only availability depends on this: reads are confirmed by a quorum, never by a lease.
+
+mod leader;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::{Instant as _, ServerState};
+use rand::Rng;
+use tokio::time::{Instant, sleep};
+
+use self::leader::CommitWatch;
+use crate::group::{GroupOptions, Raft};
+use crate::log_store::Unsynced;
+use crate::types::{LogId, Types, Vote};
+
+/// No replica has this id: node numbers start at 1.
+const NO_NODE: u64 = 0;
+
+/// The timers of one replica, and what the peer transport reports to them.
+pub(crate) struct Timers {
+    options: GroupOptions,
+    state: Mutex<State>,
+}
+
+struct State {
+    started: Instant,
+    /// The election timeout starts no earlier than this.
+    deferred_until: Instant,
+    /// Peers whose last append failed.
+    failing: BTreeSet<u64>,
+}
+
+/// The Raft state that the timers depend on.
+struct Status {
+    vote: Vote,
+    /// When the vote last changed or its leader was last heard.
+    contact: Instant,
+    last_log_id: Option<LogId>,
+    is_leader: bool,
+    is_only_voter: bool,
+}
+
+impl Status {
+    async fn of(raft: &Raft) -> Result<Self, Fatal<Types>> {
+        let id = *raft.node_id();
+        raft.with_raft_state(move |state| {
+            let now = Instant::now();
+            let silence = state
+                .vote_last_modified()
+                .map_or(Duration::ZERO, |at| at.elapsed());
+            Self {
+                vote: *state.vote_ref(),
+                contact: now - silence,
+                last_log_id: state.log_ids.last().copied(),
+                is_leader: state.server_state == ServerState::Leader,
+                is_only_voter: state.membership_state.effective().voter_ids().eq([id]),
+            }
+        })
+        .await
+    }
+}
+
+impl Timers {
+    pub(crate) fn new(options: GroupOptions) -> Arc<Self> {
+        let state = Mutex::new(State {
+            started: Instant::now(),
+            deferred_until: Instant::now(),
+            failing: BTreeSet::new(),
+        });
+        Arc::new(Self { options, state })
+    }
+
+    pub(crate) fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.options.heartbeat_ms)
+    }
+
+    /// How long a follower rejects other candidates after it heard its leader.
+    fn lease(&self) -> Duration {
+        Duration::from_millis(self.options.election_ms_max)
+    }
+
+    fn random_timeout(&self) -> Duration {
+        let range = self.options.election_ms_min..self.options.election_ms_max;
+        Duration::from_millis(rand::rng().random_range(range))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn defer_election(&self, by: Duration) {
+        let mut state = self.state();
+        state.deferred_until = state.deferred_until.max(Instant::now() + by);
+    }
+
+    /// Another replica is about to win an election, and needs a round trip to say so.
+    pub(crate) fn expect_leader(&self) {
+        self.defer_election(self.lease());
+    }
+
+    /// Records whether replication to `peer` works.
+    pub(crate) fn record_replication(&self, peer: u64, works: bool) {
+        let failing = &mut self.state().failing;
+        if works {
+            failing.remove(&peer);
+        } else {
+            failing.insert(peer);
+        }
+    }
+
+    /// A vote that was only read from disk carries no lease.
+    fn lease_end(&self, status: &Status) -> Instant {
+        if status.vote.committed && status.contact > self.state().started {
+            status.contact + self.lease()
+        } else {
+            status.contact
+        }
+    }
+
+    /// The rejection of a vote or pre-vote while this follower hears its leader. `None` leaves the decision to openraft.
+    pub(crate) async fn reject_during_lease(
+        &self,
+        raft: &Raft,
+        request: &VoteRequest<Types>,
+    ) -> Result<Option<VoteResponse<Types>>, Fatal<Types>> {
+        if request.leadership_transfer {
+            return Ok(None);
+        }
+        let status = Status::of(raft).await?;
+        if Instant::now() < self.lease_end(&status) {
+            return Ok(Some(VoteResponse::new(status.vote, status.last_log_id, false)));
+        }
+        end_openraft_lease(raft, status.vote).await?;
+        Ok(None)
+    }
+
+    /// Runs until the Raft core ends.
+    pub(crate) async fn run(self: Arc<Self>, raft: Raft, log: Weak<Unsynced>) -> Result<(), Fatal<Types>> {
+        self.state().started = Instant::now();
+        self.defer_election(Duration::ZERO);
+        let mut timeout = self.random_timeout();
+        let mut commits = CommitWatch::new();
+        if Status::of(&raft).await?.is_only_voter {
+            raft.trigger().elect(false).await?;
+        }
+        loop {
+            let status = Status::of(&raft).await?;
+            if status.is_leader {
+                raft.trigger().heartbeat().await?;
+                // Stepping down writes a vote, which would block the core until the disk has space.
+                let disk_full = log.upgrade().is_some_and(|log| log.waits_for_room());
+                if !status.is_only_voter && !disk_full && commits.is_stuck(&self, &raft, &status) {
+                    self.step_down(&raft, &status).await?;
+                }
+                sleep(self.heartbeat()).await;
+                continue;
+            }
+            let lease_end = self.lease_end(&status);
+            let due = lease_end.max(self.state().deferred_until) + timeout;
+            let left = due.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                end_openraft_lease(&raft, status.vote).await?;
+                raft.trigger().elect(true).await?;
+                // The core may be syncing a vote, which must not count against the next timeout.
+                Status::of(&raft).await?;
+                self.defer_election(Duration::ZERO);
+                timeout = self.random_timeout();
+            } else {
+                sleep(left.min(self.heartbeat())).await;
+            }
+        }
+    }
+}
+
+/// Turns off openraft's longer lease for the leader of `vote`, by announcing a transfer to no node.
+async fn end_openraft_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<Types>> {
+    let request = TransferLeaderRequest::new(vote, NO_NODE, None);
+    raft.handle_transfer_leader(request).await.map(drop)
+}

@@ -1,0 +1,77 @@
+//! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it.
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::raft::VoteRequest;
+use tokio::time::Instant;
+
+use super::{NO_NODE, Status, Timers};
+use crate::group::Raft;
+use crate::types::{Types, Vote};
+
+/// Election timeouts without progress before a leader steps down. Followers respond only after a sync, so this must
+/// outlast a burst of large writes.
+const STUCK_TIMEOUTS: u32 = 16;
+
+/// Election timeouts for which a former leader lets the others go first. Its longer log would win again.
+const YIELD_TIMEOUTS: u32 = 4;
+
+/// Tracks the progress of a leader's commit index.
+pub(super) struct CommitWatch {
+    committed: Option<u64>,
+    progressed: Instant,
+}
+
+impl CommitWatch {
+    pub(super) fn new() -> Self {
+        Self {
+            committed: None,
+            progressed: Instant::now(),
+        }
+    }
+
+    /// Whether no quorum responds, or one responds to heartbeats but cannot be sent entries.
+    ///
+    /// A slow commit alone does not count: an election would only restart a large transfer.
+    pub(super) fn is_stuck(&mut self, timers: &Timers, raft: &Raft, status: &Status) -> bool {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let failing = &mut timers.state().failing;
+        let committed = metrics.local_committed.map(|id| id.index);
+        let is_new_term = self.progressed < status.contact;
+        if is_new_term || committed != self.committed || committed == metrics.last_log_index {
+            self.committed = committed;
+            self.progressed = Instant::now();
+            failing.clear();
+        }
+        let limit = timers.lease() * STUCK_TIMEOUTS;
+        let no_quorum = metrics.last_quorum_acked.is_none_or(|at| at.elapsed() > limit);
+        let mut configs = metrics.membership_config.membership().get_joint_config().iter();
+        let cannot_replicate = self.progressed.elapsed() > limit
+            && configs.any(|voters| voters.difference(failing).count() * 2 <= voters.len());
+        status.contact.elapsed() > limit && (no_quorum || cannot_replicate)
+    }
+}
+
+impl Timers {
+    /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate of that
+    /// term has a higher vote, so a successor is not disturbed.
+    pub(super) async fn step_down(&self, raft: &Raft, status: &Status) -> Result<(), Fatal<Types>> {
+        let term = status.vote.leader_id.term;
+        let request = VoteRequest {
+            vote: Vote::new(term + 1, NO_NODE),
+            last_log_id: status.last_log_id,
+            leadership_transfer: true,
+        };
+        match raft.vote(request).await {
+            Ok(response) if response.vote_granted => {
+                tracing::warn!(partition = %self.options.partition, term, "leader cannot replicate to a quorum and steps down");
+                self.defer_election(self.lease() * YIELD_TIMEOUTS);
+                Ok(())
+            }
+            Ok(_) => Ok(()),
+            Err(error) => error.into_fatal().map_or(Ok(()), Err),
+        }
+    }
+}
