@@ -26,6 +26,7 @@ use laneway_core::ids::PartitionId;
 
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, BytesFile, FileError};
+use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
 
 pub(crate) use block::Block;
@@ -38,6 +39,15 @@ pub(crate) const BACKLOG_ENDING: &str = ".backlog";
 const MAGIC: &[u8; 4] = b"LWbl";
 const FOOTER_MAGIC: &[u8; 4] = b"lbWL";
 const VERSION: u8 = 1;
+
+pub(crate) const FORMAT: Format = Format {
+    magic: MAGIC,
+    version: VERSION,
+    header_bytes: |bytes| {
+        let body_bytes = Cursor::new(bytes.get(5..)?).u32().ok()?;
+        usize::try_from(HEADER_FIXED_BYTES + u64::from(body_bytes) + 4).ok()
+    },
+};
 
 /// Bytes of the header before its body.
 const HEADER_FIXED_BYTES: u64 = 9;

@@ -10,6 +10,7 @@
 //! **Deliberately absent**: when to make a checkpoint, and purging the log up to it; the node does both.
 
 mod file;
+mod inspect;
 mod manifest;
 
 use std::error::Error;
@@ -26,9 +27,11 @@ use crate::sealed::{self, FileError, number_of};
 use crate::vfs::Vfs;
 use crate::wal::LogPosition;
 
-pub(crate) use file::CHECKPOINT_ENDING;
+pub(crate) use file::{CHECKPOINT_ENDING, FILE_FORMAT};
 pub use file::{CheckpointFileName, check_checkpoint_bytes};
 use file::{FileKind, FileReader, FileWriter};
+pub(crate) use inspect::find_unknown_row;
+pub(crate) use manifest::MANIFEST_FORMAT;
 pub use manifest::{MANIFEST_NAME, Manifest, check_manifest_bytes};
 
 /// Deltas after which a checkpoint is written whole.

@@ -21,6 +21,7 @@ pub mod payload;
 pub mod rows;
 mod sealed;
 pub mod snapshot;
+mod version;
 pub mod vfs;
 pub mod wal;
 
@@ -28,3 +29,4 @@ pub use backlog::check_backlog_bytes;
 pub use damage::{DamagedFile, ScrubCursor};
 pub use log_limit::LogLimit;
 pub use sealed::FileError;
+pub use version::{TooNew, check_versions};

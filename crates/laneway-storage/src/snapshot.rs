@@ -24,6 +24,7 @@ mod outgoing;
 use std::io;
 use std::path::Path;
 
+pub(crate) use generation::CURRENT_FORMAT;
 pub use generation::{Generation, check_current_bytes};
 pub use incoming::IncomingSnapshot;
 pub use offer::{SNAPSHOT_FILES_MAX, SnapshotFile, SnapshotOffer};

@@ -61,6 +61,12 @@ pub trait Vfs: Send + Sync + fmt::Debug + 'static {
     /// Bytes that an unprivileged process may still allocate on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Removes the access of group and others to `path`, and if `recursive` to everything below it. What this file system
+    /// creates is private already. One without permissions does nothing.
+    fn make_private(&self, _path: &Path, _recursive: bool) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Whether calls may wait for a device. If not, they may be made on a thread that others wait for.
     fn blocks(&self) -> bool {
         true

@@ -15,6 +15,7 @@ mod drain;
 mod error;
 mod format;
 mod fuzz;
+mod inspect;
 mod log;
 mod newest;
 mod pool;
@@ -32,6 +33,7 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
@@ -44,6 +46,8 @@ use crate::vfs::Vfs;
 
 pub use error::{WalError, WalOpenError};
 pub use fuzz::fuzz_segment;
+pub(crate) use inspect::find_unknown;
+pub use inspect::newest_stamp;
 pub use stats::{LatencyHistogram, WalStats};
 pub use writer::{WalStep, WalWriter};
 
@@ -263,12 +267,23 @@ impl Wal {
         self.handle.shared.enqueue(done, |queue, log| {
             let ticket = queue.take_tickets(entries.len());
             log.append(partition, &entries, ticket)?;
+            let bytes = entries.iter().map(|entry| entry.body.len() as u64).sum();
+            self.handle
+                .shared
+                .counters
+                .bytes_queued
+                .fetch_add(bytes, Ordering::Relaxed);
             Ok(Op::Append {
                 partition,
                 entries,
                 ticket,
             })
         });
+    }
+
+    /// Bytes of all entries queued since the log was opened, written or not.
+    pub fn bytes_queued(&self) -> u64 {
+        self.handle.shared.counters.bytes_queued.load(Ordering::Relaxed)
     }
 
     /// Queues a vote; durable once `done` was told `Ok`. The newest one wins.

@@ -22,6 +22,7 @@ use crate::failpoint;
 use crate::payload::{CutRun, CutSection};
 use crate::sealed::cursor::{Cursor, Malformed, put_varint};
 use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
+use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
 
 /// Ending of a checkpoint file's name.
@@ -29,6 +30,13 @@ pub(crate) const CHECKPOINT_ENDING: &str = ".checkpoint";
 
 const MAGIC: &[u8; 4] = b"LWcp";
 const VERSION: u8 = 1;
+
+pub(crate) const FILE_FORMAT: Format = Format {
+    magic: MAGIC,
+    version: VERSION,
+    header_bytes: |_| usize::try_from(HEADER_BYTES).ok(),
+};
+
 const HEADER_BYTES: u64 = 28;
 const SECTION_HEADER_BYTES: u64 = 9;
 
@@ -231,7 +239,7 @@ impl FileReader {
         Ok(reader)
     }
 
-    fn begin(file: Arc<dyn VfsFile>, path: PathBuf) -> Result<(PartitionId, Self), FileError> {
+    pub(super) fn begin(file: Arc<dyn VfsFile>, path: PathBuf) -> Result<(PartitionId, Self), FileError> {
         let bytes = file.len().map_err(|error| FileError::io(&path, error))?;
         let header = sealed::read_within(&*file, &path, bytes, 0, HEADER_BYTES)?;
         let (partition, number, kind) =

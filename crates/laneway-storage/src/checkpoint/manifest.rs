@@ -18,6 +18,7 @@ use crate::failpoint;
 use crate::payload::WalPosition;
 use crate::sealed::cursor::{Cursor, Malformed, put_varint};
 use crate::sealed::{FileError, SealedWriter, decode_checked};
+use crate::version::Format;
 use crate::vfs::Vfs;
 use crate::wal::LogPosition;
 
@@ -26,6 +27,12 @@ pub const MANIFEST_NAME: &str = "manifest";
 
 const MAGIC: &[u8; 4] = b"LWmf";
 const VERSION: u8 = 1;
+
+pub(crate) const MANIFEST_FORMAT: Format = Format {
+    magic: MAGIC,
+    version: VERSION,
+    header_bytes: |bytes| Some(bytes.len()),
+};
 
 /// A complete checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use sled::Db;
 
 use super::{ROW_BATCH_MAX, RowChange, RowStore, RowStoreError, StoredRow};
+use crate::vfs::{RealVfs, Vfs};
 
 /// Bytes of pages that sled keeps in memory.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
@@ -64,11 +65,16 @@ impl SledRowStore {
         }
         state.generation += 1;
         let path = self.dir.join(state.generation.to_string());
+        // sled has no setting for file modes. The private directory protects the files that it creates later.
+        RealVfs.create_dir_all(&path)?;
         let config = sled::Config::new()
-            .path(path)
+            .path(&path)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
         state.db = Some(config.open().map_err(io::Error::from)?);
+        if let Err(error) = RealVfs.make_private(&path, true) {
+            tracing::debug!(file = %path.display(), %error, "cannot make the row store's files private");
+        }
         Ok(())
     }
 

@@ -11,12 +11,19 @@ use super::{OFFER_NAME, SnapshotOffer, is_replica_file};
 use crate::failpoint;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, FileError, SealedWriter, decode_checked};
+use crate::version::Format;
 use crate::vfs::Vfs;
 use crate::wal::LogPosition;
 
 const CURRENT_NAME: &str = "current";
 const MAGIC: &[u8; 4] = b"LWcu";
 const VERSION: u8 = 1;
+
+pub(crate) const CURRENT_FORMAT: Format = Format {
+    magic: MAGIC,
+    version: VERSION,
+    header_bytes: |bytes| Some(bytes.len()),
+};
 
 /// Beginning of the name of a folder that was received.
 const FOLDER_PREFIX: &str = "snapshot-";

@@ -1,9 +1,9 @@
 //! The operating system's files.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +13,11 @@ use super::{Vfs, VfsFile, VfsLock};
 
 /// Buffers that one `pwritev` takes (Linux's `IOV_MAX`).
 const WRITE_BUFFERS_MAX: usize = 1024;
+
+/// Data files hold users' messages, so only the owner has access.
+const FILE_MODE: u32 = 0o600;
+const DIR_MODE: u32 = 0o700;
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// The file system of the machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +29,7 @@ impl Vfs for RealVfs {
             .read(true)
             .write(true)
             .create_new(true)
+            .mode(FILE_MODE)
             .open(path)?;
         Ok(Arc::new(RealFile(file)))
     }
@@ -83,7 +89,7 @@ impl Vfs for RealVfs {
             missing.push(path.to_owned());
             at = path.parent();
         }
-        std::fs::create_dir_all(dir)?;
+        DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
         for path in missing.iter().rev() {
             if let Some(parent) = path.parent() {
                 self.sync_dir(if parent.as_os_str().is_empty() {
@@ -106,6 +112,7 @@ impl Vfs for RealVfs {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(FILE_MODE)
             .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock { _file: file })),
@@ -117,6 +124,24 @@ impl Vfs for RealVfs {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn make_private(&self, path: &Path, recursive: bool) -> io::Result<()> {
+        let metadata = std::fs::metadata(path)?;
+        let mode = metadata.permissions().mode();
+        if mode & GROUP_AND_OTHERS != 0 {
+            std::fs::set_permissions(path, Permissions::from_mode(mode & !GROUP_AND_OTHERS))?;
+        }
+        if recursive && metadata.is_dir() {
+            for entry in std::fs::read_dir(path)? {
+                let entry = entry?;
+                // A link may lead out of the data directory, and a mount point's `lost+found` belongs to root.
+                if !entry.file_type()?.is_symlink() && entry.file_name() != "lost+found" {
+                    self.make_private(&entry.path(), true)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn nonce(&self) -> u64 {

@@ -79,6 +79,12 @@ impl SegmentHeader {
         out
     }
 
+    /// The version of a segment that is newer than this program. No checksum covers the version, so any plausible one counts.
+    pub(crate) fn newer_version(bytes: &[u8]) -> Option<u32> {
+        let version = u32::from_le_bytes(*bytes.strip_prefix(MAGIC)?.first_chunk()?);
+        (SEGMENT_VERSION + 1..=255).contains(&version).then_some(version)
+    }
+
     /// `None` if these are not the bytes of a header, whatever the reason.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..SEGMENT_HEADER_BYTES)?;
@@ -194,14 +200,17 @@ impl RecordHeader {
         out
     }
 
+    /// Whether `bytes` begins with a header of this life whose checksum matches, of any version and kind.
+    pub(crate) fn is_intact(bytes: &[u8], life: u64) -> bool {
+        // The life first: it alone rejects nearly every position of a search.
+        bytes.get(..RECORD_HEADER_BYTES).is_some_and(|bytes| {
+            u64_at(bytes, LIFE_AT) == life && u32_at(bytes, 0) == crc32fast::hash(&bytes[4..])
+        })
+    }
+
     /// `None` if `bytes` does not begin with a header of this life.
     pub(crate) fn decode(bytes: &[u8], life: u64) -> Option<Self> {
-        let bytes = bytes.get(..RECORD_HEADER_BYTES)?;
-        // The life first: it alone rejects nearly every position of a search.
-        if u64_at(bytes, LIFE_AT) != life
-            || bytes[4] != RECORD_VERSION
-            || u32_at(bytes, 0) != crc32fast::hash(&bytes[4..])
-        {
+        if !Self::is_intact(bytes, life) || bytes[4] != RECORD_VERSION {
             return None;
         }
         Some(Self {

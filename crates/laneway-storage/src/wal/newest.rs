@@ -23,18 +23,25 @@ use super::format::{u32_at, u64_at};
 use super::log::Segment;
 use super::pool::UNFINISHED_SUFFIX;
 use crate::failpoint;
+use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile, is_full};
 
 /// Its name in the log's directory.
-const NAME: &str = "newest";
+pub(super) const NAME: &str = "newest";
 
 /// A slot shares no block of a disk with the other one, so that a torn write harms only one.
-const SLOT_BYTES: usize = 4096;
+pub(super) const SLOT_BYTES: usize = 4096;
 const FILE_BYTES: usize = 2 * SLOT_BYTES;
 const RECORD_BYTES: usize = 28;
 
 const MAGIC: &[u8; 4] = b"LWns";
 const VERSION: u8 = 1;
+
+pub(crate) const FORMAT: Format = Format {
+    magic: MAGIC,
+    version: VERSION,
+    header_bytes: |_| Some(RECORD_BYTES),
+};
 
 /// What the file says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -26,7 +26,7 @@ use crate::log_limit::LogLimit;
 use crate::vfs::{Vfs, VfsFile, VfsLock};
 
 /// No segment is longer: one body of the largest size, and room for the rest.
-const FILE_BYTES_MAX: u64 = 2 * SEGMENT_BYTES_MAX;
+pub(super) const FILE_BYTES_MAX: u64 = 2 * SEGMENT_BYTES_MAX;
 
 const LOCK_NAME: &str = "lock";
 

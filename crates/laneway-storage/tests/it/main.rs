@@ -5,5 +5,6 @@
 mod codec;
 mod golden;
 mod store;
+mod version;
 mod vfs;
 mod wal;

@@ -1,0 +1,96 @@
+//! Read-only checks of a WAL that is not open yet.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use laneway_core::ids::PartitionId;
+use laneway_core::time::WallTime;
+
+use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::newest;
+use super::reader::scan_segment;
+use super::recover::FILE_BYTES_MAX;
+use super::shared::segment_id;
+use crate::codec::{decode_catalog_entry, decode_entry};
+use crate::vfs::Vfs;
+
+/// The entry kind under which Raft stores commands.
+const ENTRY_KIND_COMMANDS: u8 = 1;
+
+/// The highest entry kind that Raft stores.
+const ENTRY_KIND_MAX: u8 = 2;
+
+/// What this version does not know in one file of the WAL. Entries up to `checkpointed` are skipped.
+pub(crate) fn find_unknown(
+    vfs: &dyn Vfs,
+    file: &Path,
+    name: &str,
+    checkpointed: &BTreeMap<PartitionId, u64>,
+) -> Option<String> {
+    let is_read = name == newest::NAME || segment_id(name).is_some();
+    if !is_read || vfs.open_read(file).ok()?.len().ok()? > FILE_BYTES_MAX {
+        return None;
+    }
+    let bytes = Bytes::from(vfs.read(file).ok()?);
+    if name == newest::NAME {
+        return bytes
+            .chunks(newest::SLOT_BYTES)
+            .find_map(|slot| newest::FORMAT.find_unknown(slot));
+    }
+    if let Some(version) = SegmentHeader::newer_version(&bytes) {
+        return Some(format!("format version {version}"));
+    }
+    let life = SegmentHeader::decode(&bytes)?.life;
+    let mut at = SEGMENT_HEADER_BYTES;
+    while let Some(record) = RecordHeader::decode(&bytes[at..], life) {
+        let end = at.checked_add(record.record_bytes())?;
+        let body = bytes.slice_ref(bytes.get(at + RECORD_HEADER_BYTES..end)?);
+        if record.kind == RecordKind::Entry
+            && Some(&record.index) > checkpointed.get(&record.partition)
+            && let Some(what) = find_unknown_in_entry(&record, &body)
+            && crc32fast::hash(&body) == record.body_crc
+        {
+            return Some(format!(
+                "entry {} of partition {}: {what}",
+                record.index, record.partition
+            ));
+        }
+        at = end;
+    }
+    // Recovery would cut such a record off as a torn write.
+    RecordHeader::is_intact(&bytes[at..], life).then(|| format!("unknown record at byte {at}"))
+}
+
+fn find_unknown_in_entry(record: &RecordHeader, body: &Bytes) -> Option<String> {
+    let error = match record.entry_kind {
+        ENTRY_KIND_COMMANDS if record.partition == PartitionId::CATALOG => decode_catalog_entry(body).err(),
+        ENTRY_KIND_COMMANDS => decode_entry(body).err(),
+        kind => return (kind > ENTRY_KIND_MAX).then(|| format!("entry kind {kind} is unknown")),
+    };
+    error.map(|error| error.to_string())
+}
+
+/// The latest wall stamp in the newest segment that has any, purged entries included. Blocking.
+pub fn newest_stamp(vfs: &dyn Vfs, dir: &Path) -> Option<WallTime> {
+    let names = vfs.list(dir).ok()?;
+    names
+        .iter()
+        .rev()
+        .filter(|name| segment_id(name).is_some())
+        .find_map(|name| {
+            let bytes = Bytes::from(vfs.read(&dir.join(name)).ok()?);
+            let mut newest = None;
+            let scan = scan_segment(&bytes, |record, body| {
+                if record.kind == RecordKind::Entry && record.entry_kind == ENTRY_KIND_COMMANDS {
+                    let body = bytes.slice(body);
+                    let stamps = decode_entry(&body)
+                        .map(|(_, entry, _)| entry.stamps)
+                        .or_else(|_| decode_catalog_entry(&body).map(|(_, entry)| entry.stamps));
+                    newest = newest.max(stamps.ok().map(|stamps| stamps.wall));
+                }
+                Ok(())
+            });
+            scan.ok().and(newest)
+        })
+}
