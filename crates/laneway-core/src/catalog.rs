@@ -8,6 +8,7 @@
 
 mod checkpoint;
 mod discovery;
+mod messages;
 mod patch;
 #[cfg(test)]
 mod tests;
@@ -17,14 +18,17 @@ pub use checkpoint::{
     GroupTombstoneRow,
 };
 pub use discovery::Discovery;
+pub use messages::MessageCatalog;
 pub use patch::{Patch, SettingsPatch};
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue};
 use crate::ids::{CatalogVersion, QueueId};
+use crate::messages::{AdminCommand, AdminError, AdminReply, Queue};
 use crate::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use crate::time::{Stamps, WallTime};
 use crate::tracker::Tracker;
@@ -108,6 +112,8 @@ pub enum CatalogCommand {
         /// Where it starts.
         start: GroupStart,
     },
+    /// 20: changes a message queue.
+    Messages(Box<AdminCommand>),
 }
 
 impl CatalogCommand {
@@ -123,6 +129,7 @@ impl CatalogCommand {
             Self::DeleteGroup { .. } => 7,
             Self::SetGroupStart { .. } => 8,
             Self::RegisterConflatingGroup { .. } => 9,
+            Self::Messages(_) => 20,
         }
     }
 
@@ -169,6 +176,8 @@ pub enum CatalogReply {
     Refused(CatalogRefusal),
     /// Of the deletion of a group: the queue that it was on, if it was.
     GroupDeleted(Option<QueueId>),
+    /// Of a message queue command.
+    Messages(Result<AdminReply, AdminError>),
 }
 
 /// Why a command changed nothing.
@@ -196,6 +205,8 @@ pub enum CatalogChange {
     },
     /// A group was deleted.
     DeleteGroup(DeleteGroup),
+    /// A message queue was made or changed.
+    PutMessageQueue(Arc<Queue>),
 }
 
 impl CatalogChange {
@@ -203,6 +214,7 @@ impl CatalogChange {
     pub fn version(&self) -> CatalogVersion {
         match self {
             Self::PutQueue(put) => put.version,
+            Self::PutMessageQueue(queue) => queue.version,
             Self::DeleteQueue(delete) => delete.version,
             Self::RegisterGroup { group, .. } => group.version,
             Self::DeleteGroup(delete) => delete.version,
@@ -238,6 +250,7 @@ enum Changed {
     Group(QueueId),
     Tombstone(QueueId),
     GroupTombstone,
+    MessageQueue(QueueId),
 }
 
 /// The pure machine of the catalog.
@@ -294,6 +307,7 @@ impl CatalogMachine {
                 self.register(&queue, &group, start, true)
             }
             CatalogCommand::ForgetTombstones { up_to } => self.forget_tombstones(up_to),
+            CatalogCommand::Messages(command) => CatalogReply::Messages(self.apply_admin_command(*command)),
             CatalogCommand::Tick => CatalogReply::Done,
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {
@@ -358,6 +372,9 @@ impl CatalogMachine {
                 row: self.tables.queues[&id].clone(),
                 version,
             }),
+            Changed::MessageQueue(id) => CatalogChange::PutMessageQueue(Arc::clone(
+                self.messages().queue(id).expect("a listed change has its row"),
+            )),
             Changed::Tombstone(queue) => CatalogChange::DeleteQueue(DeleteQueue { queue, version }),
             Changed::Group(id) => CatalogChange::RegisterGroup {
                 queue: self.tables.queues[&id].clone(),
@@ -521,6 +538,7 @@ impl CatalogMachine {
                 | CatalogReply::Deleted { .. }
                 | CatalogReply::Group { .. }
                 | CatalogReply::GroupDeleted(_)
+                | CatalogReply::Messages(_)
                 | CatalogReply::Done) => return refused,
             },
         };

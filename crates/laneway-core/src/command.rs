@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId};
+use crate::messages::MessageCommand;
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::{Stamps, WallTime};
 
@@ -72,6 +73,8 @@ pub enum Command {
     PrepareBundleV2(WithNacks<PrepareBundle>),
     /// 43
     ReclaimLanes(ReclaimLanes),
+    /// 24
+    Messages(MessageCommand),
 }
 
 impl Command {
@@ -97,6 +100,7 @@ impl Command {
             Self::PrepareBundle(_) => 21,
             Self::FinishBundle(_) => 22,
             Self::ForgetBundle(_) => 23,
+            Self::Messages(_) => 24,
             Self::Nack(_) => 40,
             Self::BundleV2(_) => 41,
             Self::PrepareBundleV2(_) => 42,
@@ -114,6 +118,7 @@ impl Command {
             Self::DeleteDeadLetter(delete) => delete.request.as_ref(),
             Self::Seek(seek) => seek.request.as_ref(),
             Self::Claim(_)
+            | Self::Messages(_)
             | Self::ReleaseClaim(_)
             | Self::PutQueue(_)
             | Self::DeleteQueue(_)

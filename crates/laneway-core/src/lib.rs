@@ -19,6 +19,7 @@ mod digest;
 pub mod dump;
 pub mod ids;
 pub mod journal;
+pub mod messages;
 pub mod mutant;
 pub mod partition;
 pub mod reply;

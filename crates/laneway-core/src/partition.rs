@@ -19,6 +19,7 @@ mod holds;
 mod index;
 mod kept;
 mod lease;
+mod messages;
 mod push;
 mod query;
 mod reclaim;
@@ -32,6 +33,7 @@ mod trim;
 
 pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
+pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
 pub use scan::{LaneScan, Visit};
 
@@ -127,6 +129,7 @@ impl PartitionMachine {
         let mut effects = Vec::new();
         self.expire(&mut effects);
         self.ripen(&mut effects);
+        self.pass_message_deadlines(&mut effects);
         self.drop_old_answers();
         self.count_lanes();
         effects
@@ -152,6 +155,7 @@ impl PartitionMachine {
             Command::PutQueue(put) => self.put_queue(&put),
             Command::DeleteQueue(delete) => self.delete_queue(&delete),
             Command::RegisterGroup(register) => self.register_group(&register),
+            Command::Messages(command) => self.apply_message_command(command),
             Command::Tick => Outcome::reply(Reply::Ticked),
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Block;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
+use crate::messages::MessageReply;
 use crate::time::WallTime;
 
 /// What applying one command yields.
@@ -73,6 +74,8 @@ pub enum Reply {
     BundleFinished(BundleEnd),
     /// Of its last step.
     BundleForgotten,
+    /// Of a message queue command.
+    Messages(MessageReply),
 }
 
 /// Why a command changed nothing.
@@ -305,6 +308,14 @@ pub enum StoreChange {
         /// The lane.
         lane: LaneId,
     },
+    /// A message queue records a dedup id or an idempotency key.
+    DedupRow {
+        queue: QueueId,
+        key: u128,
+        offset: Offset,
+        wall: WallTime,
+        window_seconds: u64,
+    },
 }
 
 /// A hint to the leader.
@@ -324,4 +335,6 @@ pub enum Effect {
         /// The incarnation.
         queue: QueueId,
     },
+    /// The number of messages that a message queue can deliver may have changed.
+    MessagesReady { queue: QueueId },
 }

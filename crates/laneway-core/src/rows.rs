@@ -12,6 +12,7 @@ use crate::command::{Bundle, NackContext, RequestKey};
 use crate::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
+use crate::messages::{MessageKey, MessageRow};
 use crate::reply::{DeadLetter, Reply};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::{LeaseTime, Stamps, WallTime};
@@ -45,6 +46,8 @@ pub enum RowKey {
     OffsetFloor(QueueId, Slot),
     /// The first offset of a lane that did not start at 0.
     LaneStart(LaneId),
+    /// A row of the message queues.
+    Messages(MessageKey),
 }
 
 /// A row.
@@ -76,6 +79,8 @@ pub enum Row {
     OffsetFloor(Offset),
     /// Of [`RowKey::LaneStart`].
     LaneStart(Offset),
+    /// Of [`RowKey::Messages`].
+    Messages(MessageRow),
 }
 
 /// Counters and stamps of the whole partition.

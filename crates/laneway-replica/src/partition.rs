@@ -5,6 +5,7 @@ mod ask;
 mod bundle;
 mod checkpoint;
 mod leadership;
+mod messages;
 mod open;
 mod overlay;
 mod plan;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, RegisterGroup};
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use laneway_core::messages::MessageCommand;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
@@ -67,6 +68,7 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
         }
         commands.push(match change {
             CatalogChange::PutQueue(put) => Command::PutQueue(put),
+            CatalogChange::PutMessageQueue(queue) => Command::Messages(MessageCommand::PutQueue(queue)),
             CatalogChange::DeleteQueue(delete) => Command::DeleteQueue(delete),
             CatalogChange::RegisterGroup { queue, group } => {
                 let register = register(partition, queue, group).await?;

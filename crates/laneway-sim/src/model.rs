@@ -238,6 +238,7 @@ impl Model {
             Command::RegisterGroup(register) => self.register_group(register),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick => Reply::Ticked,
+            Command::Messages(_) => unreachable!("this model covers lane queues only"),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim),
             Command::ReclaimLanes(reclaim) => self.reclaim(&reclaim.lanes),

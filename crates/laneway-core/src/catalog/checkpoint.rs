@@ -5,9 +5,10 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CatalogMachine, Changed};
+use super::{CatalogMachine, Changed, MessageCatalog};
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
+use crate::messages::{AdminKey, AdminRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::Stamps;
 use crate::tracker::CheckpointStep;
@@ -27,6 +28,8 @@ pub enum CatalogRowKey {
     GroupTombstone(CatalogVersion),
     /// Groups of a live queue that get only the newest message of each lane; none without such.
     Conflating(QueueId),
+    /// A row of the message queues.
+    Messages(AdminKey),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -44,6 +47,8 @@ pub enum CatalogRow {
     GroupTombstone(GroupTombstoneRow),
     /// Of [`CatalogRowKey::Conflating`].
     Conflating(ConflatingRow),
+    /// Of [`CatalogRowKey::Messages`].
+    Messages(AdminRow),
 }
 
 /// Stamps and version.
@@ -107,6 +112,7 @@ pub(super) struct CatalogTables {
     pub(super) tombstones: BTreeMap<QueueId, CatalogTombstoneRow>,
     pub(super) group_tombstones: BTreeMap<CatalogVersion, GroupTombstoneRow>,
     pub(super) conflating: BTreeMap<QueueId, ConflatingRow>,
+    pub(super) messages: MessageCatalog,
     has_meta: bool,
 }
 
@@ -119,6 +125,7 @@ impl CatalogTables {
             CatalogRowKey::Tombstone(queue) => self.tombstones.contains_key(&queue),
             CatalogRowKey::GroupTombstone(version) => self.group_tombstones.contains_key(&version),
             CatalogRowKey::Conflating(queue) => self.conflating.contains_key(&queue),
+            CatalogRowKey::Messages(key) => self.messages.row(key).is_some(),
         }
     }
 
@@ -143,6 +150,7 @@ impl CatalogTables {
             CatalogRowKey::Conflating(queue) => {
                 self.conflating.get(&queue).cloned().map(CatalogRow::Conflating)
             }
+            CatalogRowKey::Messages(key) => self.messages.row(key).cloned().map(CatalogRow::Messages),
         }
     }
 
@@ -168,6 +176,7 @@ impl CatalogTables {
             (CatalogRowKey::Conflating(queue), CatalogRow::Conflating(row)) => {
                 self.conflating.insert(queue, row);
             }
+            (CatalogRowKey::Messages(key), CatalogRow::Messages(row)) => return self.messages.put(key, row),
             (_, _) => return false,
         }
         true
@@ -181,6 +190,7 @@ impl CatalogTables {
             CatalogRowKey::Tombstone(queue) => drop(self.tombstones.remove(&queue)),
             CatalogRowKey::GroupTombstone(version) => drop(self.group_tombstones.remove(&version)),
             CatalogRowKey::Conflating(queue) => drop(self.conflating.remove(&queue)),
+            CatalogRowKey::Messages(key) => self.messages.remove(key),
         }
     }
 
@@ -198,7 +208,8 @@ impl CatalogTables {
                 | CatalogRowKey::Group(..)
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
-                | CatalogRowKey::Conflating(_),
+                | CatalogRowKey::Conflating(_)
+                | CatalogRowKey::Messages(_),
             )
             | None => QueueId(0),
         };
@@ -209,7 +220,8 @@ impl CatalogTables {
                 | CatalogRowKey::Queue(_)
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
-                | CatalogRowKey::Conflating(_),
+                | CatalogRowKey::Conflating(_)
+                | CatalogRowKey::Messages(_),
             )
             | None => (QueueId(0), CatalogVersion(0)),
         };
@@ -233,6 +245,7 @@ impl CatalogTables {
             .chain(tombstones)
             .chain(group_tombstones.map(CatalogRowKey::GroupTombstone))
             .chain(conflating.map(CatalogRowKey::Conflating))
+            .chain(self.messages.keys_after(after))
             .filter(beyond)
     }
 }
@@ -319,6 +332,9 @@ impl CatalogMachine {
         }
         for (&version, row) in &self.tables.group_tombstones {
             versions.push((version, Changed::GroupTombstone, row.queue));
+        }
+        for row in self.messages().queues() {
+            versions.push((row.version, Changed::MessageQueue(row.queue_id()), row.queue_id()));
         }
         for (version, changed, queue) in versions {
             let clash = self.changes.insert(version, changed);

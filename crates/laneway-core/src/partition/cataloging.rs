@@ -65,6 +65,7 @@ impl PartitionMachine {
             return outcome;
         }
         let id = delete.queue;
+        self.delete_message_queue(id);
         if let Some(index) = self.index.queues.remove(&id) {
             self.remove_row(RowKey::Queue(id));
             self.remove_offset_floors(id);
@@ -203,7 +204,7 @@ impl PartitionMachine {
     }
 
     /// Notes a catalog change; false when it was taken before.
-    fn advance(&mut self, version: CatalogVersion) -> bool {
+    pub(super) fn advance(&mut self, version: CatalogVersion) -> bool {
         let is_new = version > self.tables.meta.catalog_version;
         if is_new {
             self.meta_mut().catalog_version = version;

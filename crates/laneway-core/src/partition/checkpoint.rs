@@ -120,6 +120,7 @@ impl PartitionMachine {
         self.index_lanes()?;
         self.index_dead_letters()?;
         self.index_kept()?;
+        self.tables.messages.finish_load()?;
         for row in self.tables.bundles.values() {
             self.index.add_bundle(row);
         }

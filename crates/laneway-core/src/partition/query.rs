@@ -288,14 +288,22 @@ impl PartitionMachine {
             .map(|pin| &self.tables.dead_letters[&pin.2])
     }
 
-    /// Offsets of live lanes that dead letters hold, ascending; one that several hold comes several times.
+    /// Offsets of live lanes that dead letters or message queues hold; one that several hold comes several times.
     pub fn pins(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
-        self.index.pins.iter().map(|pin| (pin.0, pin.1))
+        self.index
+            .pins
+            .iter()
+            .map(|pin| (pin.0, pin.1))
+            .chain(self.messages().pins())
     }
 
     /// Every lane with its head, ascending, those that await a sweep included: what stores must still know of.
     pub fn heads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
-        self.tables.lanes.iter().map(|(id, lane)| (*id, lane.head))
+        self.tables
+            .lanes
+            .iter()
+            .map(|(id, lane)| (*id, lane.head))
+            .chain(self.messages().heads())
     }
 
     /// Everything that a client can observe.

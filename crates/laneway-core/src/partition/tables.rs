@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::MessageTables;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
@@ -27,6 +28,7 @@ pub(super) struct Tables {
     pub(super) nack_contexts: BTreeMap<BundleId, Vec<NackContext>>,
     pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
     pub(super) lane_starts: BTreeMap<LaneId, Offset>,
+    pub(super) messages: MessageTables,
 }
 
 impl Tables {
@@ -46,6 +48,7 @@ impl Tables {
             nack_contexts: BTreeMap::new(),
             offset_floors: BTreeMap::new(),
             lane_starts: BTreeMap::new(),
+            messages: MessageTables::default(),
         }
     }
 
@@ -64,6 +67,7 @@ impl Tables {
             RowKey::NackContexts(id) => self.nack_contexts.contains_key(&id),
             RowKey::OffsetFloor(queue, slot) => self.offset_floors.contains_key(&(queue, slot)),
             RowKey::LaneStart(lane) => self.lane_starts.contains_key(&lane),
+            RowKey::Messages(key) => self.messages.contains(key),
         }
     }
 
@@ -106,6 +110,7 @@ impl Tables {
                 .copied()
                 .map(Row::OffsetFloor),
             RowKey::LaneStart(lane) => self.lane_starts.get(&lane).copied().map(Row::LaneStart),
+            RowKey::Messages(key) => self.messages.row(key).map(Row::Messages),
         }
     }
 
@@ -152,6 +157,7 @@ impl Tables {
             (RowKey::LaneStart(lane), Row::LaneStart(row)) => {
                 self.lane_starts.insert(lane, row);
             }
+            (RowKey::Messages(key), Row::Messages(row)) => return self.messages.put(key, row),
             (_, _) => return false,
         }
         true
@@ -172,6 +178,7 @@ impl Tables {
             RowKey::NackContexts(id) => drop(self.nack_contexts.remove(&id)),
             RowKey::OffsetFloor(queue, slot) => drop(self.offset_floors.remove(&(queue, slot))),
             RowKey::LaneStart(lane) => drop(self.lane_starts.remove(&lane)),
+            RowKey::Messages(key) => self.messages.remove(key),
         }
     }
 
@@ -243,6 +250,7 @@ impl Tables {
                 }
             }))
             .chain(self.side_keys_after(after))
+            .chain(self.messages.keys_after(after))
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.
@@ -273,7 +281,7 @@ impl Tables {
 }
 
 /// Keys of one table beyond `after`; `own` finds the table's own key in a row key.
-fn beyond<'a, K: Copy + Ord, V>(
+pub(super) fn beyond<'a, K: Copy + Ord, V>(
     table: &'a BTreeMap<K, V>,
     after: Option<RowKey>,
     row_key: impl Fn(K) -> RowKey + 'a,

@@ -9,7 +9,7 @@ use laneway_core::reply::{Effect, Outcome, Reply, StoreChange};
 use laneway_core::time::Stamps;
 use laneway_raft::{CommittedEntry, CommittedPayload};
 use laneway_storage::codec;
-use laneway_storage::dedup::DedupStore;
+use laneway_storage::dedup::{DedupKey, DedupStore};
 use laneway_storage::payload::WalBlock;
 use laneway_storage::wal::EntryLocation;
 use tokio::sync::oneshot;
@@ -207,6 +207,16 @@ impl Running {
                     self.store_dedup_rows(queue, lane, offset_first, stamps, &frames);
                 }
             }
+            StoreChange::DedupRow {
+                queue,
+                key,
+                offset,
+                wall,
+                window_seconds,
+            } => self
+                .stores
+                .dedup
+                .insert_for(queue, DedupKey(key), offset, wall, window_seconds),
             StoreChange::HeadMoved { lane, head } => payloads.head_moved(lane, head),
             StoreChange::Pinned { lane, offset } => payloads.pinned(lane, offset),
             StoreChange::Unpinned { lane, offset } => payloads.unpinned(lane, offset),
@@ -249,6 +259,7 @@ impl Running {
                         Arc::clone(&self.parking).ready(&(queue, group.into()), self.id, &name);
                     }
                 }
+                Effect::MessagesReady { .. } => {}
                 // Every gateway sees it in its own replica.
                 Effect::QueueGone { queue } => self.parking.queue_gone(queue),
             }

@@ -35,6 +35,7 @@ impl Running {
         match ask {
             Ask::Push(push) => self.plan_push(push, draft),
             Ask::Claim(claim) => self.plan_claim(&claim, draft),
+            Ask::Command(Command::Messages(command), blob) => self.plan_messages(command, &blob, draft),
             Ask::Command(command, blob) => self.plan_command(command, &blob, draft),
             Ask::Bundle(bundle) => self.plan_bundle(bundle, draft),
             Ask::Changes(_) => unreachable!("changes are drafted as a whole"),
@@ -258,7 +259,11 @@ impl Running {
     }
 
     /// What is stored under a key, in entries that are applied.
-    fn row(&self, key: DedupKey, not_before: WallTime) -> Result<Option<(Offset, WallTime)>, RequestError> {
+    pub(super) fn row(
+        &self,
+        key: DedupKey,
+        not_before: WallTime,
+    ) -> Result<Option<(Offset, WallTime)>, RequestError> {
         self.stores.dedup.get(key, not_before).map_err(|error| {
             tracing::error!(partition = %self.id, %error, "dedup rows are not readable");
             RequestError::of(
@@ -356,7 +361,7 @@ pub(super) fn dedup_full(bound: DedupBound) -> RequestError {
 }
 
 /// Messages stamped earlier make no duplicates of those stamped `wall`.
-fn window_start(wall: WallTime, window_seconds: u64) -> WallTime {
+pub(super) fn window_start(wall: WallTime, window_seconds: u64) -> WallTime {
     WallTime(wall.0.saturating_sub(window_seconds.saturating_mul(1_000_000)))
 }
 

@@ -69,7 +69,13 @@ impl Running {
             return Some(0);
         }
         let now = self.now();
-        let deadline = self.machine.next_lease_deadline();
+        let deadline = [
+            self.machine.next_lease_deadline(),
+            self.machine.messages().next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min();
         let lease = deadline.map(|deadline| deadline.0.saturating_sub(now.lease.0));
         let ripe = self
             .machine

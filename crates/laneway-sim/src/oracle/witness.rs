@@ -326,6 +326,7 @@ fn stored_by(change: &StoreChange) -> usize {
         StoreChange::HeadMoved { .. }
         | StoreChange::Pinned { .. }
         | StoreChange::Unpinned { .. }
+        | StoreChange::DedupRow { .. }
         | StoreChange::LaneDropped { .. } => 0,
     }
 }

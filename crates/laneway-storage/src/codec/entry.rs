@@ -57,8 +57,8 @@ pub fn decode_entry(body: &Bytes) -> Result<(Origin, Entry, u32), DecodeError> {
     let blob = body.slice(header.blob_at..);
     let mut commands = Vec::new();
     for_each_command(&body[ENTRY_HEADER_BYTES..header.blob_at], |tag, bytes| {
-        let command = decode_command(tag, bytes)?;
-        check_block(&command, blob.len())?;
+        let mut command = decode_command(tag, bytes)?;
+        check_block(&mut command, blob.len())?;
         commands.push(command);
         Ok(())
     })?;
@@ -87,6 +87,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::DeleteQueue(delete) => encode_into(out, delete),
         Command::RegisterGroup(register) => encode_into(out, register),
         Command::Tick => {}
+        Command::Messages(command) => encode_into(out, command),
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
         Command::Nack(nack) => encode_into(out, nack),
@@ -124,6 +125,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         21 => Command::PrepareBundle(decode_from(bytes)?),
         22 => Command::FinishBundle(decode_from(bytes)?),
         23 => Command::ForgetBundle(decode_from(bytes)?),
+        24 => Command::Messages(decode_from(bytes)?),
         40 => Command::Nack(decode_from(bytes)?),
         41 => Command::BundleV2(decode_from(bytes)?),
         42 => Command::PrepareBundleV2(decode_from(bytes)?),
@@ -132,7 +134,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
     })
 }
 
-fn check_block(command: &Command, blob_bytes: usize) -> Result<(), DecodeError> {
+fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeError> {
     let fits = |block: Block, bytes: usize| {
         let end = u64::from(block.at) + u64::from(block.bytes);
         usize::try_from(end).is_ok_and(|end| end <= bytes)
@@ -148,6 +150,10 @@ fn check_block(command: &Command, blob_bytes: usize) -> Result<(), DecodeError> 
             all_fit(&prepare.bundle, prepare.payload.len())
         }
         Command::FinishBundle(finish) => fits(finish.block, blob_bytes),
+        Command::Messages(command) => command
+            .blocks_mut()
+            .into_iter()
+            .all(|block| fits(*block, blob_bytes)),
         _ => true,
     };
     if is_sound { Ok(()) } else { Err(DecodeError::Block) }

@@ -1,0 +1,181 @@
+use super::AdminResult;
+use crate::catalog::{CatalogLimits, CatalogMachine};
+use crate::ids::{CatalogVersion, QueueId};
+use crate::messages::*;
+
+struct Driver(CatalogMachine);
+
+fn dead_letter_to(name: &str) -> QueuePatch {
+    QueuePatch {
+        dead_letter: Some(Some((QueueKey::parse(name), 3))),
+        ..QueuePatch::default()
+    }
+}
+
+fn named(name: &str) -> NewQueue {
+    NewQueue {
+        name: name.into(),
+        ..NewQueue::default()
+    }
+}
+
+impl Driver {
+    /// `a` dead-letters to `b`, and `b` to `c`.
+    fn new() -> Self {
+        let mut driver = Self(CatalogMachine::new(CatalogLimits::default()));
+        driver.create(named("c")).unwrap();
+        driver
+            .create(NewQueue {
+                settings: dead_letter_to("c"),
+                ..named("b")
+            })
+            .unwrap();
+        driver
+            .create(NewQueue {
+                settings: dead_letter_to("b"),
+                ..named("a")
+            })
+            .unwrap();
+        driver
+            .create(NewQueue {
+                queue_type: QueueType::Fifo,
+                ..named("fifo")
+            })
+            .unwrap();
+        driver
+            .create(NewQueue {
+                project: "other".into(),
+                ..named("foreign")
+            })
+            .unwrap();
+        driver
+    }
+
+    /// Continues on a machine restored from a checkpoint.
+    fn apply(&mut self, idempotency: Option<Idempotency>, action: AdminAction) -> AdminResult {
+        let result = self.0.apply_admin_command(AdminCommand { idempotency, action });
+        let mut restored = CatalogMachine::new(CatalogLimits::default());
+        self.0.begin_checkpoint(true);
+        while let Some((key, row)) = self.0.checkpoint_step(1).rows.pop() {
+            restored.load_row(key, row);
+        }
+        restored.finish_load().unwrap();
+        assert_eq!(
+            restored.changes_since(CatalogVersion(0)),
+            self.0.changes_since(CatalogVersion(0))
+        );
+        self.0 = restored;
+        result
+    }
+
+    fn create(&mut self, new: NewQueue) -> AdminResult {
+        self.apply(None, AdminAction::Create(new))
+    }
+
+    fn id(&self, name: &str) -> QueueId {
+        self.0
+            .messages()
+            .find("", &QueueKey::parse(name))
+            .unwrap()
+            .queue_id()
+    }
+
+    fn change(&mut self, name: &str, action: QueueAction) -> AdminResult {
+        self.apply(None, AdminAction::Change(self.id(name), action))
+    }
+}
+
+#[test]
+fn invalid_settings_are_rejected() {
+    let mut driver = Driver::new();
+    let queue_scope = QueuePatch {
+        dedup_scope: Some(DedupScope::Queue),
+        ..QueuePatch::default()
+    };
+    for (name, patch, error) in [
+        ("c", dead_letter_to("a"), AdminError::Cycle),
+        ("c", dead_letter_to("c"), AdminError::SelfTarget),
+        ("c", dead_letter_to("fifo"), AdminError::TypeMismatch),
+        (
+            "c",
+            dead_letter_to("foreign"),
+            AdminError::DeadLetterQueueNotFound,
+        ),
+        ("c", queue_scope.clone(), AdminError::FifoOnly),
+        ("fifo", queue_scope, AdminError::ScopeFixed),
+    ] {
+        assert_eq!(driver.change(name, QueueAction::Update(patch)), Err(error));
+    }
+    assert_eq!(driver.0.queues().count(), 0, "lane queues are separate");
+}
+
+#[test]
+fn creating_again_compares_settings_or_replays_the_key() {
+    let mut driver = Driver::new();
+    assert_eq!(driver.create(named("a")), Err(AdminError::QueueExists));
+    assert!(matches!(
+        driver.create(NewQueue {
+            compare_given_only: true,
+            ..named("a")
+        }),
+        Ok(AdminReply::Queue { created: false, .. })
+    ));
+    let mut create = |content| {
+        driver.apply(
+            Some(Idempotency { key: 1, content }),
+            AdminAction::Create(named("new")),
+        )
+    };
+    let first = create(1).unwrap();
+    assert_eq!(create(1), Ok(first));
+    assert_eq!(create(2), Err(AdminError::IdempotencyMismatch));
+}
+
+#[test]
+fn dead_letter_queue_is_deleted_only_by_force_and_rebound_by_name() {
+    let mut driver = Driver::new();
+    assert_eq!(
+        driver.change("b", QueueAction::Delete { force: false }),
+        Err(AdminError::QueueInUse("a".into()))
+    );
+    driver
+        .change("b", QueueAction::Subscribe(NewSubscription::default()))
+        .unwrap();
+    driver.change("b", QueueAction::Delete { force: true }).unwrap();
+    driver.create(named("b")).unwrap();
+    let catalog = driver.0.messages();
+    assert_eq!(catalog.sources(catalog.queue(driver.id("b")).unwrap()).count(), 1);
+    assert_eq!(catalog.all_subscriptions().count(), 0);
+}
+
+#[test]
+fn redrive_is_exclusive_and_fails_without_its_destination() {
+    let mut driver = Driver::new();
+    let new = NewRedrive {
+        destination: Some(QueueKey::parse("a")),
+        ..NewRedrive::default()
+    };
+    let start = QueueAction::StartRedrive(new, RedriveEstimate::default());
+    assert_eq!(
+        driver.change("a", start.clone()),
+        Err(AdminError::NotADeadLetterQueue)
+    );
+    let Ok(AdminReply::Redrive(redrive)) = driver.change("c", start.clone()) else {
+        panic!("not started")
+    };
+    assert_eq!(
+        driver.change("c", start),
+        Err(AdminError::RedriveActive(redrive.id))
+    );
+    assert_eq!(
+        driver.change("a", QueueAction::Delete { force: false }),
+        Err(AdminError::QueueInUse("c".into()))
+    );
+    driver.change("a", QueueAction::Delete { force: true }).unwrap();
+    let finished = driver.change(
+        "c",
+        QueueAction::FinishRedrive(redrive.id, RedriveCounts::default()),
+    );
+    assert!(matches!(finished, Ok(AdminReply::Redrive(redrive)) if redrive.status == RedriveStatus::Failed));
+    assert_eq!(driver.0.messages().redriving().count(), 0);
+}

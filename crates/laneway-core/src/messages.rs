@@ -1,0 +1,34 @@
+//! Data of message queues, whose messages are received and settled one by one.
+//!
+//! The machines that use it are `partition::messages` and `catalog::messages`. Every serializable type here is stored:
+//! structs never gain a field, and enums only gain variants at the end.
+
+mod catalog;
+mod command;
+mod queue;
+mod redrive;
+mod reply;
+mod rows;
+
+pub use catalog::*;
+pub use command::*;
+pub use queue::*;
+pub use redrive::*;
+pub use reply::*;
+pub use rows::*;
+
+/// How long a dedup id suppresses later messages.
+pub const DEDUP_WINDOW_SECONDS: u64 = 300;
+
+/// How long an idempotency key, or a successful ack, is remembered.
+pub const IDEMPOTENCY_WINDOW_SECONDS: u64 = 600;
+
+/// The longest a message can stay in flight after one receive.
+pub const VISIBILITY_SECONDS_MAX: u32 = 43_200;
+
+/// Messages in one send, receive or settle.
+pub const BATCH_MESSAGES_MAX: u32 = 100;
+
+/// Messages with a [`Delivery`] record, per queue and partition. At this limit the queue rejects delayed sends, stops
+/// delivering unread messages and accepts no dead letters.
+pub const TRACKED_MESSAGES_MAX: u64 = 2_000_000;

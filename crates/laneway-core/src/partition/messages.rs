@@ -1,0 +1,188 @@
+//! Message queues in a partition.
+//!
+//! They share the log, the stamps, the checkpoints and the payload store with lane queues, but have their own tables
+//! and lane ids, so no lane command can reach them.
+//!
+//! **Invariants.** Unread messages have no rows. [`Engine::edit_page`] is the only way to change a delivery record, and
+//! [`Engine::refresh`] follows every change of a lane. Indexes are a function of the rows alone.
+
+mod checkpoint;
+mod dead_letter;
+mod edit;
+mod expiring;
+mod index;
+mod query;
+mod queues;
+mod receive;
+mod redrive;
+mod send;
+mod settle;
+#[cfg(test)]
+mod tests;
+mod trim;
+
+pub use index::MessageCounts;
+pub use query::MessageView;
+
+use std::collections::BTreeMap;
+
+use super::{Limits, PartitionMachine};
+use crate::ids::{LaneId, QueueId};
+use crate::messages::{
+    Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
+    Position, QueueState, Rejection,
+};
+use crate::reply::{Effect, Outcome, Reply, StoreChange};
+use crate::rows::{Row, RowKey};
+use crate::time::{LeaseTime, Stamps};
+use crate::tracker::Tracker;
+use expiring::Expiring;
+use index::Index;
+
+/// The state of a partition's message queues.
+#[derive(Debug, Default)]
+pub struct MessageTables {
+    lanes_created: u64,
+    queues: BTreeMap<QueueId, QueueState>,
+    lanes: BTreeMap<LaneId, MessageLane>,
+    pages: BTreeMap<Position, Vec<Delivery>>,
+    acks: Expiring<u128>,
+    replies: Expiring<MessageReply>,
+    index: Index,
+}
+
+/// Write access to the tables for one command.
+struct Engine<'a> {
+    tables: &'a mut MessageTables,
+    tracker: &'a mut Tracker<RowKey, Row>,
+    limits: &'a Limits,
+    now: Stamps,
+    changes: Vec<StoreChange>,
+    effects: Vec<Effect>,
+}
+
+impl PartitionMachine {
+    /// The message queues, for queries.
+    pub fn messages(&self) -> &MessageTables {
+        &self.tables.messages
+    }
+
+    pub(super) fn apply_message_command(&mut self, command: MessageCommand) -> Outcome {
+        if let MessageCommand::PutQueue(queue) = &command
+            && !self.advance(queue.version)
+        {
+            return Outcome::reply(Reply::Messages(MessageReply::Done));
+        }
+        let mut engine = self.message_engine();
+        let reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        Outcome {
+            reply: Reply::Messages(reply),
+            changes: engine.changes,
+            effects: engine.effects,
+        }
+    }
+
+    /// Ends visibility timeouts and delays at the head of an entry.
+    pub(super) fn pass_message_deadlines(&mut self, effects: &mut Vec<Effect>) {
+        let mut engine = self.message_engine();
+        engine.pass_deadlines();
+        engine.forget_old_replies();
+        debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
+        effects.append(&mut engine.effects);
+    }
+
+    pub(super) fn delete_message_queue(&mut self, queue: QueueId) {
+        self.message_engine().delete_queue(queue);
+    }
+
+    fn message_engine(&mut self) -> Engine<'_> {
+        Engine {
+            now: self.tables.meta.stamps,
+            tables: &mut self.tables.messages,
+            tracker: &mut self.tracker,
+            limits: &self.limits,
+            changes: Vec::new(),
+            effects: Vec::new(),
+        }
+    }
+}
+
+impl Engine<'_> {
+    fn apply(&mut self, command: MessageCommand) -> Result<MessageReply, Rejection> {
+        match command {
+            MessageCommand::PutQueue(queue) => self.put_queue(queue),
+            MessageCommand::Trim => self.trim(),
+            MessageCommand::Queue {
+                queue,
+                replay_key,
+                operation,
+            } => {
+                self.tables.queue(queue).ok_or(Rejection::QueueGone)?;
+                return match replay_key {
+                    Some(key) => self.run_once(key, queue, operation),
+                    None => self.run(queue, operation),
+                };
+            }
+        }
+        Ok(MessageReply::Done)
+    }
+
+    fn run(&mut self, queue: QueueId, operation: Operation) -> Result<MessageReply, Rejection> {
+        match operation {
+            Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
+            Operation::Receive(receive) => return self.receive(queue, receive).map(MessageReply::Received),
+            Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
+            Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),
+            Operation::Import(import) => return self.import(queue, import).map(MessageReply::Imported),
+            Operation::Expire(prefixes) => self.expire(queue, &prefixes),
+            Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
+            Operation::Hold { redrive, through } => self.hold(queue, redrive, through)?,
+            Operation::FinishBatch(finish) => self.finish_batch(queue, finish)?,
+        }
+        Ok(MessageReply::Done)
+    }
+
+    fn run_once(
+        &mut self,
+        key: u128,
+        queue: QueueId,
+        operation: Operation,
+    ) -> Result<MessageReply, Rejection> {
+        if let Some(reply) = self.tables.recorded_reply(key, self.now.lease) {
+            return Ok(reply.clone());
+        }
+        if self.tables.replies.len() >= self.limits.kept_answers_max as usize {
+            return Err(Rejection::IdempotencyFull);
+        }
+        let reply = self.run(queue, operation)?;
+        // A long poll repeats its receive under one key until it gets something.
+        if !matches!(&reply, MessageReply::Received(received) if received.messages.is_empty()) {
+            self.touch(MessageKey::Reply(key));
+            self.tables
+                .replies
+                .insert(key, self.replay_deadline(), reply.clone());
+        }
+        Ok(reply)
+    }
+
+    fn replay_deadline(&self) -> LeaseTime {
+        self.now.lease.plus_ms(IDEMPOTENCY_WINDOW_SECONDS * 1000)
+    }
+
+    fn forget_old_replies(&mut self) {
+        while let Some(key) = self.tables.replies.evictable(self.now.lease, usize::MAX) {
+            self.remove_row(MessageKey::Reply(key));
+        }
+        while let Some(key) = self
+            .tables
+            .acks
+            .evictable(self.now.lease, self.limits.kept_answers_max as usize)
+        {
+            self.remove_row(MessageKey::Acks(key));
+        }
+    }
+}
+
+fn plus_seconds(time: LeaseTime, seconds: u32) -> LeaseTime {
+    time.plus_ms(u64::from(seconds) * 1000)
+}

@@ -1,0 +1,175 @@
+//! The tables as checkpoint rows, and rebuilding the indexes from them.
+
+use super::MessageTables;
+use super::index::{Index, PageSummary, QueueIndex};
+use super::send::lane_id;
+use crate::ids::{LaneId, Offset, SLOTS};
+use crate::messages::{DeliveryState, MessageKey, MessageLane, MessageRow, Position};
+use crate::partition::LoadError;
+use crate::partition::tables::beyond;
+use crate::rows::RowKey;
+
+impl MessageTables {
+    pub(crate) fn contains(&self, key: MessageKey) -> bool {
+        match key {
+            MessageKey::LaneCounter => self.lanes_created > 0,
+            MessageKey::Queue(id) => self.queues.contains_key(&id),
+            MessageKey::Lane(id) => self.lanes.contains_key(&id),
+            MessageKey::Page(page) => self.pages.contains_key(&page),
+            MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
+            MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
+        }
+    }
+
+    pub(crate) fn row(&self, key: MessageKey) -> Option<MessageRow> {
+        self.contains(key).then(|| match key {
+            MessageKey::LaneCounter => MessageRow::LaneCounter(self.lanes_created),
+            MessageKey::Queue(id) => MessageRow::Queue(Box::new(self.queues[&id].clone())),
+            MessageKey::Lane(id) => MessageRow::Lane(Box::new(self.lanes[&id].clone())),
+            MessageKey::Page(page) => MessageRow::Page(self.pages[&page].clone()),
+            MessageKey::Acks(key) => {
+                let (expires, acked) = self.acks.rows()[&key];
+                MessageRow::Acks(expires, acked)
+            }
+            MessageKey::Reply(key) => {
+                let (expires, reply) = self.replies.rows()[&key].clone();
+                MessageRow::Reply(expires, reply)
+            }
+        })
+    }
+
+    /// Loads a row. Returns false if it does not fit its key.
+    pub(crate) fn put(&mut self, key: MessageKey, row: MessageRow) -> bool {
+        match (key, row) {
+            (MessageKey::LaneCounter, MessageRow::LaneCounter(count)) if count < 1 << 53 => {
+                self.lanes_created = count
+            }
+            (MessageKey::Queue(id), MessageRow::Queue(state)) if id == state.queue.queue_id() => {
+                self.queues.insert(id, *state);
+            }
+            (MessageKey::Lane(id), MessageRow::Lane(lane)) if lane.name.slot.0 < SLOTS => {
+                self.lanes.insert(id, *lane);
+            }
+            (MessageKey::Page(page), MessageRow::Page(records))
+                if !records.is_empty()
+                    && records.is_sorted_by(|a, b| a.offset < b.offset)
+                    && records.iter().all(|record| {
+                        Position {
+                            offset: record.offset,
+                            ..page
+                        }
+                        .page()
+                            == page
+                    }) =>
+            {
+                self.pages.insert(page, records);
+            }
+            (MessageKey::Acks(key), MessageRow::Acks(expires, acked)) => {
+                self.acks.insert(key, expires, acked)
+            }
+            (MessageKey::Reply(key), MessageRow::Reply(expires, reply)) => {
+                self.replies.insert(key, expires, reply)
+            }
+            (_, _) => return false,
+        }
+        true
+    }
+
+    pub(crate) fn remove(&mut self, key: MessageKey) {
+        match key {
+            MessageKey::LaneCounter => self.lanes_created = 0,
+            MessageKey::Queue(id) => drop(self.queues.remove(&id)),
+            MessageKey::Lane(id) => drop(self.lanes.remove(&id)),
+            MessageKey::Page(page) => drop(self.pages.remove(&page)),
+            MessageKey::Acks(key) => self.acks.remove(key),
+            MessageKey::Reply(key) => self.replies.remove(key),
+        }
+    }
+
+    /// Keys of all rows after the given one, ascending.
+    pub(crate) fn keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
+        macro_rules! keys {
+            ($table:expr, $variant:path) => {
+                beyond(
+                    $table,
+                    after,
+                    |key| RowKey::Messages($variant(key)),
+                    |key| {
+                        let RowKey::Messages($variant(key)) = key else {
+                            return None;
+                        };
+                        Some(key)
+                    },
+                )
+            };
+        }
+        let counter = Some(RowKey::Messages(MessageKey::LaneCounter));
+        counter
+            .filter(|_| self.lanes_created > 0 && after < counter)
+            .into_iter()
+            .chain(keys!(&self.queues, MessageKey::Queue))
+            .chain(keys!(&self.lanes, MessageKey::Lane))
+            .chain(keys!(&self.pages, MessageKey::Page))
+            .chain(keys!(self.acks.rows(), MessageKey::Acks))
+            .chain(keys!(self.replies.rows(), MessageKey::Reply))
+    }
+
+    pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
+        let queues = self
+            .queues
+            .keys()
+            .map(|id| (*id, QueueIndex::default()))
+            .collect();
+        self.index = Index {
+            queues,
+            ..Index::default()
+        };
+        if let Some(orphan) = self
+            .pages
+            .keys()
+            .find(|page| !self.lanes.contains_key(&page.lane))
+        {
+            return Err(LoadError::Lane { lane: orphan.lane });
+        }
+        for id in self.lanes.keys().copied().collect::<Vec<_>>() {
+            let lane = &self.lanes[&id];
+            if self.live_lane(id).is_none() {
+                self.index
+                    .dead
+                    .entry((lane.queue, lane.generation))
+                    .or_default()
+                    .insert(id);
+                continue;
+            }
+            if !self.is_consistent(id, lane) {
+                return Err(LoadError::Lane { lane: id });
+            }
+            self.index.add_lane(id, lane);
+            for (page, records) in self.pages.range(Position::start_of(id)..=Position::end_of(id)) {
+                self.index
+                    .update_page(lane, *page, PageSummary::default(), PageSummary::of(records));
+            }
+            if lane.turn.is_some() != self.classify(id) {
+                return Err(LoadError::Lane { lane: id });
+            }
+        }
+        Ok(())
+    }
+
+    fn is_consistent(&self, id: LaneId, lane: &MessageLane) -> bool {
+        let untracked = |offset: Offset, end: Offset| {
+            let records = self
+                .records_from(Position { lane: id, offset })
+                .take_while(|record| record.offset < end);
+            end.0.checked_sub(offset.0)?.checked_sub(records.count() as u64)
+        };
+        id < lane_id(lane.name.slot, self.lanes_created)
+            && !self.index.queues[&lane.queue].names.contains_key(&lane.name)
+            && untracked(lane.head, lane.next) == Some(lane.garbage)
+            && untracked(lane.next, lane.tail) == Some(lane.unread)
+            && self.records_from(Position::start_of(id)).all(|record| {
+                let is_ahead = lane.next < record.offset && record.offset < lane.tail;
+                is_ahead || record.offset < lane.next && record.state != DeliveryState::Done
+            })
+    }
+}

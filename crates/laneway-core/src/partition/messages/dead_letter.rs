@@ -1,0 +1,67 @@
+//! Moving exhausted messages to the dead-letter queue.
+//!
+//! The leader reads the payloads and proposes copies. A copy stays in its source's slot, so one command removes and
+//! appends it.
+
+use super::index::pages_of;
+use super::{Engine, MessageTables, MessageView};
+use crate::ids::QueueId;
+use crate::messages::{DeadLetterCopy, DeliveryState, LaneName, Position, Rejection, TRACKED_MESSAGES_MAX};
+
+impl MessageTables {
+    /// The queue's dead-letter queue, if it exists and has room.
+    pub fn dead_letter_target(&self, queue: QueueId) -> Option<QueueId> {
+        let target = self.queue(queue)?.settings.dead_letter.as_ref()?.queue.queue_id();
+        (self.index.queues.get(&target)?.counts.tracked < TRACKED_MESSAGES_MAX).then_some(target)
+    }
+
+    pub fn has_dead_letters_due(&self, queue: QueueId) -> bool {
+        self.dead_letter_target(queue).is_some() && !self.index.queues[&queue].movable.is_empty()
+    }
+
+    /// Exhausted messages that can move now. In a FIFO group only the leading ones can, which keeps their order.
+    pub fn dead_letters_due(&self, queue: QueueId, messages_max: usize) -> Vec<MessageView<'_>> {
+        if !self.has_dead_letters_due(queue) {
+            return Vec::new();
+        }
+        let index = &self.index.queues[&queue];
+        let lanes = index.movable.iter().copied();
+        if self.queues[&queue].queue.is_fifo() {
+            let leading = |lane| {
+                self.messages_from(Position::start_of(lane))
+                    .take_while(|message| message.state() == DeliveryState::Exhausted)
+            };
+            return lanes.flat_map(leading).take(messages_max).collect();
+        }
+        let pages = lanes.flat_map(|lane| pages_of(&index.exhausted_pages, lane));
+        self.in_state(pages, DeliveryState::Exhausted)
+            .take(messages_max)
+            .collect()
+    }
+}
+
+impl Engine<'_> {
+    pub(super) fn dead_letter(
+        &mut self,
+        queue: QueueId,
+        target: QueueId,
+        copies: &[DeadLetterCopy],
+    ) -> Result<(), Rejection> {
+        if self.tables.dead_letter_target(queue) != Some(target) {
+            return Err(Rejection::Outdated);
+        }
+        for copy in copies {
+            if self.tables.state_at(queue, copy.from) != Some(DeliveryState::Exhausted) {
+                continue;
+            }
+            let name = LaneName {
+                source: Some(queue),
+                ..self.tables.lanes[&copy.from.lane].name.clone()
+            };
+            self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
+            self.append_moved(target, name, copy.age, copy.block);
+            self.queue_mut(queue).dead_lettered += 1;
+        }
+        Ok(())
+    }
+}

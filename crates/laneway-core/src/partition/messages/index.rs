@@ -1,0 +1,211 @@
+//! Indexes and counts derived from the rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::MessageTables;
+use crate::ids::{LaneId, QueueId};
+use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position};
+use crate::time::{LeaseTime, WallTime};
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Index {
+    pub(super) queues: BTreeMap<QueueId, QueueIndex>,
+    /// Lanes of purged or deleted queues, by queue and generation.
+    pub(super) dead: BTreeMap<(QueueId, u64), BTreeSet<LaneId>>,
+    /// The earliest deadline of each queue.
+    pub(super) deadlines: BTreeSet<(LeaseTime, QueueId)>,
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct QueueIndex {
+    pub(super) lanes: BTreeSet<LaneId>,
+    pub(super) names: BTreeMap<LaneName, LaneId>,
+    pub(super) lanes_by_age: BTreeSet<(WallTime, LaneId)>,
+    /// Lanes with a message to deliver, by turn.
+    pub(super) ready: BTreeSet<(u64, LaneId)>,
+    /// Lanes with a message to dead-letter.
+    pub(super) movable: BTreeSet<LaneId>,
+    pub(super) trimmable: BTreeSet<LaneId>,
+    /// Pages by their earliest deadline.
+    pub(super) deadlines: BTreeSet<(LeaseTime, Position)>,
+    /// Pages by their oldest moved message.
+    pub(super) moved_pages: BTreeSet<(Age, Position)>,
+    pub(super) visible_pages: BTreeSet<Position>,
+    pub(super) exhausted_pages: BTreeSet<Position>,
+    pub(super) counts: MessageCounts,
+    /// Counts of dead letters, by the queue they came from.
+    pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
+}
+
+/// Messages by state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessageCounts {
+    pub visible: u64,
+    pub in_flight: u64,
+    pub delayed: u64,
+    /// Exhausted, or held by a redrive.
+    pub moving: u64,
+    /// Delivery records, in any state.
+    pub tracked: u64,
+}
+
+impl MessageCounts {
+    pub fn total(self) -> u64 {
+        self.visible + self.in_flight + self.delayed + self.moving
+    }
+
+    pub(super) fn unread(visible: u64) -> Self {
+        Self {
+            visible,
+            ..Self::default()
+        }
+    }
+
+    fn replace(&mut self, old: Self, new: Self) {
+        self.visible = self.visible + new.visible - old.visible;
+        self.in_flight = self.in_flight + new.in_flight - old.in_flight;
+        self.delayed = self.delayed + new.delayed - old.delayed;
+        self.moving = self.moving + new.moving - old.moving;
+        self.tracked = self.tracked + new.tracked - old.tracked;
+    }
+}
+
+/// What a page contributes to the indexes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PageSummary {
+    counts: MessageCounts,
+    exhausted: bool,
+    deadline: Option<LeaseTime>,
+    age: Option<Age>,
+}
+
+impl PageSummary {
+    pub(super) fn of(records: &[Delivery]) -> Self {
+        let mut summary = Self::default();
+        summary.counts.tracked = records.len() as u64;
+        for record in records {
+            match record.state {
+                DeliveryState::Visible => summary.counts.visible += 1,
+                DeliveryState::InFlight(_) => summary.counts.in_flight += 1,
+                DeliveryState::Delayed(_) => summary.counts.delayed += 1,
+                DeliveryState::Exhausted | DeliveryState::Held => summary.counts.moving += 1,
+                DeliveryState::Done => continue,
+            }
+            summary.exhausted |= record.state == DeliveryState::Exhausted;
+            if let DeliveryState::InFlight(until) | DeliveryState::Delayed(until) = record.state {
+                summary.deadline = Some(summary.deadline.map_or(until, |other| other.min(until)));
+            }
+            if let Some(age) = record.age {
+                summary.age = Some(summary.age.map_or(age, |other| other.min(age)));
+            }
+        }
+        summary
+    }
+}
+
+impl Index {
+    pub(super) fn queue_mut(&mut self, queue: QueueId) -> &mut QueueIndex {
+        self.queues.get_mut(&queue).expect("a live queue has an index")
+    }
+
+    pub(super) fn add_lane(&mut self, id: LaneId, lane: &MessageLane) {
+        let index = self.queue_mut(lane.queue);
+        index.lanes.insert(id);
+        index.names.insert(lane.name.clone(), id);
+        index.lanes_by_age.insert((lane.oldest, id));
+        rekey(&mut index.ready, id, None, lane.turn);
+        index.recount(lane, MessageCounts::default(), MessageCounts::unread(lane.unread));
+    }
+
+    pub(super) fn update_page(
+        &mut self,
+        lane: &MessageLane,
+        page: Position,
+        old: PageSummary,
+        new: PageSummary,
+    ) {
+        let index = self.queue_mut(lane.queue);
+        let old_deadline = index.next_deadline();
+        index.recount(lane, old.counts, new.counts);
+        rekey(&mut index.deadlines, page, old.deadline, new.deadline);
+        rekey(&mut index.moved_pages, page, old.age, new.age);
+        set_member(&mut index.visible_pages, page, new.counts.visible > 0);
+        set_member(&mut index.exhausted_pages, page, new.exhausted);
+        let new_deadline = index.next_deadline();
+        rekey(&mut self.deadlines, lane.queue, old_deadline, new_deadline);
+    }
+}
+
+impl QueueIndex {
+    pub(super) fn next_deadline(&self) -> Option<LeaseTime> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn recount(&mut self, lane: &MessageLane, old: MessageCounts, new: MessageCounts) {
+        self.counts.replace(old, new);
+        if let Some(source) = lane.name.source {
+            let counts = self.by_source.entry(source).or_default();
+            counts.replace(old, new);
+            if *counts == MessageCounts::default() {
+                self.by_source.remove(&source);
+            }
+        }
+    }
+}
+
+impl MessageTables {
+    /// Updates which background work a live lane needs, and returns whether it has a message to deliver.
+    pub(super) fn classify(&mut self, id: LaneId) -> bool {
+        let lane = &self.lanes[&id];
+        let first = self
+            .messages_from(Position::start_of(id))
+            .next()
+            .map(|message| message.state());
+        let trimmable = first.is_none() || self.can_advance_head(id, lane);
+        let index = self.index.queue_mut(lane.queue);
+        let (ready, movable) = if self.queues[&lane.queue].queue.is_fifo() {
+            (
+                first == Some(DeliveryState::Visible),
+                first == Some(DeliveryState::Exhausted),
+            )
+        } else {
+            let any = |pages| pages_of(pages, id).next().is_some();
+            (
+                lane.unread > 0 || any(&index.visible_pages),
+                any(&index.exhausted_pages),
+            )
+        };
+        set_member(&mut index.movable, id, movable);
+        set_member(&mut index.trimmable, id, trimmable);
+        ready
+    }
+}
+
+pub(super) fn pages_of(pages: &BTreeSet<Position>, lane: LaneId) -> impl Iterator<Item = Position> + '_ {
+    pages
+        .range(Position::start_of(lane)..=Position::end_of(lane))
+        .copied()
+}
+
+/// Moves `item` from one sort key to another. `None` means that it is not in the set.
+pub(super) fn rekey<K: Ord, T: Ord + Copy>(
+    set: &mut BTreeSet<(K, T)>,
+    item: T,
+    old: Option<K>,
+    new: Option<K>,
+) {
+    if old != new {
+        if let Some(old) = old {
+            set.remove(&(old, item));
+        }
+        set.extend(new.map(|new| (new, item)));
+    }
+}
+
+fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
+    if is_member {
+        set.insert(item);
+    } else {
+        set.remove(&item);
+    }
+}

@@ -1,0 +1,89 @@
+//! Creating, changing, purging and deleting a queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Engine;
+use super::index::{QueueIndex, rekey};
+use crate::ids::{Offset, QueueId};
+use crate::messages::{
+    DeliveryState, MessageKey, Position, Queue, QueueState, RedriveCounts, RedriveProgress,
+};
+
+impl Engine<'_> {
+    pub(super) fn put_queue(&mut self, queue: Arc<Queue>) {
+        let id = queue.queue_id();
+        self.touch(MessageKey::Queue(id));
+        let total = self.tables.index.queues.entry(id).or_default().counts.total();
+        let state = self.tables.queues.entry(id).or_insert_with(|| QueueState {
+            queue: Arc::clone(&queue),
+            generation: 0,
+            tail_max: Offset(0),
+            turn_next: 0,
+            dead_lettered: 0,
+            redrive: None,
+        });
+        let old = std::mem::replace(&mut state.queue, Arc::clone(&queue));
+        let redrive_id = |queue: &Queue| queue.redrive.map(|redrive| redrive.id);
+        if state.redrive.is_none() || redrive_id(&old) != redrive_id(&queue) {
+            state.redrive = queue.redrive.map(|_| RedriveProgress {
+                counts: RedriveCounts::starting(total),
+                cursor: Position::MIN,
+                batch: 0,
+                held: Vec::new(),
+                imports: BTreeMap::new(),
+            });
+        }
+        if old.settings.dead_letter != queue.settings.dead_letter {
+            self.revive_exhausted(&queue);
+        }
+        self.notify(id);
+    }
+
+    /// Makes exhausted messages visible again if the new policy allows more receives.
+    fn revive_exhausted(&mut self, queue: &Queue) {
+        for page in self.tables.index.queues[&queue.queue_id()]
+            .exhausted_pages
+            .clone()
+        {
+            self.edit_page(page, |records| {
+                for record in records {
+                    if record.state == DeliveryState::Exhausted
+                        && !queue.settings.is_exhausted(record.receive_count)
+                    {
+                        record.state = DeliveryState::Visible;
+                    }
+                }
+            });
+            self.refresh(page.lane);
+        }
+    }
+
+    pub(super) fn purge(&mut self, queue: QueueId) -> u64 {
+        let purged = self.tables.counts(queue).total();
+        self.retire_lanes(queue);
+        self.tables.index.queues.insert(queue, QueueIndex::default());
+        self.queue_mut(queue).generation += 1;
+        purged
+    }
+
+    pub(super) fn delete_queue(&mut self, queue: QueueId) {
+        if self.tables.queues.contains_key(&queue) {
+            self.retire_lanes(queue);
+            self.remove_row(MessageKey::Queue(queue));
+        }
+    }
+
+    /// Leaves the lanes to later trims, so that a large queue does not stall the partition.
+    fn retire_lanes(&mut self, queue: QueueId) {
+        self.notify(queue);
+        let index = &mut self.tables.index;
+        let retired = index.queues.remove(&queue).expect("a live queue has an index");
+        rekey(&mut index.deadlines, queue, retired.next_deadline(), None);
+        if !retired.lanes.is_empty() {
+            index
+                .dead
+                .insert((queue, self.tables.queues[&queue].generation), retired.lanes);
+        }
+    }
+}

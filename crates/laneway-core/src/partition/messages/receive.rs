@@ -1,0 +1,115 @@
+//! Leasing visible messages.
+
+use std::sync::Arc;
+
+use super::index::pages_of;
+use super::{Engine, MessageTables, plus_seconds};
+use crate::ids::{LaneId, QueueId};
+use crate::messages::{
+    BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
+    Rejection, TRACKED_MESSAGES_MAX,
+};
+
+/// Bounds a receive that keeps meeting exhausted messages.
+const LANE_VISITS_MAX: usize = 256;
+
+impl Engine<'_> {
+    pub(super) fn receive(&mut self, id: QueueId, receive: Receive) -> Result<Received, Rejection> {
+        let queue = Arc::clone(&self.tables.queues[&id].queue);
+        let settings = &queue.settings;
+        let seconds = receive.visibility_seconds.unwrap_or(settings.visibility_seconds);
+        let room = receive
+            .in_flight_max
+            .saturating_sub(self.tables.counts(id).in_flight);
+        if room == 0 && self.tables.is_receivable(id) {
+            return Err(Rejection::InFlightFull);
+        }
+        let wanted = room.min(u64::from(receive.messages_max.min(BATCH_MESSAGES_MAX)));
+        let wanted = usize::try_from(wanted).expect("at most one batch");
+        let now = self.now;
+        let mut messages = Vec::new();
+        let mut found_any = false;
+        for _ in 0..LANE_VISITS_MAX {
+            let first = self.tables.index.queues[&id].ready.first();
+            let Some(&(_, lane)) = first.filter(|_| !settings.paused && messages.len() < wanted) else {
+                break;
+            };
+            let positions = self.tables.deliverable(&queue, lane, wanted - messages.len());
+            found_any |= !positions.is_empty();
+            self.edit_messages(&positions, |position, record| {
+                if settings.is_exhausted(record.receive_count) {
+                    record.state = DeliveryState::Exhausted;
+                    return;
+                }
+                if record.receive_count == 0 {
+                    record.first_received = now.wall;
+                }
+                record.receive_count = record.receive_count.saturating_add(1);
+                record.last_received = now.lease;
+                record.nonce = receive.nonce & !NONCE_INDEX_MASK | messages.len() as u64;
+                record.state = DeliveryState::InFlight(plus_seconds(now.lease, seconds));
+                messages.push(Leased {
+                    receipt: Receipt {
+                        position,
+                        nonce: record.nonce,
+                    },
+                    receive_count: record.receive_count,
+                    first_received: record.first_received,
+                });
+            });
+            if self.tables.lanes[&lane].turn.is_some() {
+                self.set_ready(lane, true);
+            }
+        }
+        let more = self.tables.is_receivable(id);
+        if more && !found_any && wanted > 0 {
+            return Err(Rejection::TrackedFull);
+        }
+        Ok(Received {
+            messages,
+            visible_at: now.wall.plus_seconds(u64::from(seconds)),
+            retention_cutoff: settings.retention_cutoff(now.wall),
+            dead_letters_due: self.tables.has_dead_letters_due(id),
+            more,
+        })
+    }
+}
+
+impl MessageTables {
+    /// The next visible messages of a ready lane.
+    fn deliverable(&self, queue: &Queue, lane: LaneId, messages_max: usize) -> Vec<Position> {
+        let index = &self.index.queues[&queue.queue_id()];
+        let may_track_more = index.counts.tracked < TRACKED_MESSAGES_MAX;
+        if queue.is_fifo() {
+            let mut positions = Vec::new();
+            let mut behind_exhausted = false;
+            for message in self.messages_from(Position::start_of(lane)).take(messages_max) {
+                let exhausted = queue.settings.is_exhausted(message.receive_count());
+                let blocked = behind_exhausted && !exhausted || message.record.is_none() && !may_track_more;
+                if blocked || message.state() != DeliveryState::Visible {
+                    break;
+                }
+                behind_exhausted = exhausted;
+                positions.push(message.position);
+            }
+            return positions;
+        }
+        let returned = self.in_state(pages_of(&index.visible_pages, lane), DeliveryState::Visible);
+        let row = &self.lanes[&lane];
+        let unread_max = if may_track_more {
+            usize::try_from(row.unread).unwrap_or(usize::MAX)
+        } else {
+            0
+        };
+        let unread = self.messages_from(Position {
+            lane,
+            offset: row.next,
+        });
+        let unread = unread.filter(|message| message.record.is_none()).take(unread_max);
+        returned
+            .chain(unread)
+            .take(messages_max)
+            .map(|message| message.position)
+            .collect()
+    }
+}

@@ -1,0 +1,162 @@
+//! How a delivery ends: by ack, nack, release or its deadline.
+
+use std::sync::Arc;
+
+use super::edit::search;
+use super::{Engine, plus_seconds};
+use crate::ids::QueueId;
+use crate::messages::{
+    Delivery, DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Receipt, ReceiptError, Settings,
+    Settle, SettleAction, VISIBILITY_SECONDS_MAX,
+};
+use crate::time::LeaseTime;
+
+type SettleResult = Result<(), ReceiptError>;
+
+impl Engine<'_> {
+    pub(super) fn settle(&mut self, id: QueueId, settle: &Settle) -> MessageReply {
+        let queue = Arc::clone(&self.tables.queues[&id].queue);
+        let now = self.now.lease;
+        let mut results = Vec::with_capacity(settle.receipts.len());
+        for receipts in settle
+            .receipts
+            .chunk_by(|a, b| a.0.position.page() == b.0.position.page())
+        {
+            let page = receipts[0].0.position.page();
+            if self.tables.lane(id, page.lane).is_none() {
+                results.extend(receipts.iter().map(|_| Err(ReceiptError::Gone)));
+                continue;
+            }
+            self.edit_page(page, |records| {
+                results.extend(receipts.iter().map(|(receipt, action)| {
+                    let record = find_delivery(records, *receipt, settle.lenient, now)?;
+                    apply_action(record, action, &queue.settings, now)
+                }));
+            });
+            self.refresh(page.lane);
+        }
+        self.record_acks(id, settle, &mut results);
+        MessageReply::Settled {
+            results,
+            dead_letters_due: self.tables.has_dead_letters_due(id),
+        }
+    }
+
+    /// Remembers successful acks, and turns a repeat of one into a success.
+    fn record_acks(&mut self, queue: QueueId, settle: &Settle, results: &mut [SettleResult]) {
+        let key_of =
+            |receipt: Receipt| u128::from(queue.0) << 64 | u128::from(receipt.nonce & !NONCE_INDEX_MASK);
+        let mut results = results.iter_mut();
+        for receipts in settle.receipts.chunk_by(|a, b| key_of(a.0) == key_of(b.0)) {
+            let key = key_of(receipts[0].0);
+            let before = self.tables.acks.rows().get(&key).map_or(0, |(_, acked)| *acked);
+            let mut acked = before;
+            for ((receipt, action), result) in receipts.iter().zip(&mut results) {
+                let bit = 1 << (receipt.nonce & NONCE_INDEX_MASK);
+                let is_repeat = *result == Err(ReceiptError::Gone) && acked & bit != 0;
+                if *action == SettleAction::Ack && (result.is_ok() || is_repeat) {
+                    acked |= bit;
+                    *result = Ok(());
+                }
+            }
+            if acked != before {
+                self.touch(MessageKey::Acks(key));
+                self.tables.acks.insert(key, self.replay_deadline(), acked);
+            }
+        }
+    }
+
+    /// Handles at most `expire_max` pages. A receipt past its deadline is dead even before its page's turn comes.
+    pub(super) fn pass_deadlines(&mut self) {
+        let now = self.now.lease;
+        for _ in 0..self.limits.expire_max {
+            let Some(&(_, id)) = self.tables.index.deadlines.first().filter(|first| first.0 <= now) else {
+                return;
+            };
+            let &(_, page) = self.tables.index.queues[&id]
+                .deadlines
+                .first()
+                .expect("the queue has a deadline");
+            let queue = Arc::clone(&self.tables.queues[&id].queue);
+            self.edit_page(page, |records| {
+                for record in records {
+                    if let DeliveryState::InFlight(deadline) = record.state
+                        && deadline <= now
+                    {
+                        fail(record, None, &queue.settings, deadline);
+                    }
+                    if matches!(record.state, DeliveryState::Delayed(until) if until <= now) {
+                        record.state = DeliveryState::Visible;
+                    }
+                }
+            });
+            self.refresh(page.lane);
+        }
+    }
+}
+
+fn find_delivery(
+    records: &mut [Delivery],
+    receipt: Receipt,
+    lenient: bool,
+    now: LeaseTime,
+) -> Result<&mut Delivery, ReceiptError> {
+    let at = search(records, receipt.position.offset).map_err(|_| ReceiptError::Gone)?;
+    let record = &mut records[at];
+    if matches!(record.state, DeliveryState::Done | DeliveryState::Held) {
+        return Err(ReceiptError::Gone);
+    }
+    if record.nonce != receipt.nonce {
+        return Err(ReceiptError::Superseded);
+    }
+    let is_live = matches!(record.state, DeliveryState::InFlight(deadline) if now < deadline);
+    if is_live || lenient && record.receive_count > 0 {
+        Ok(record)
+    } else {
+        Err(ReceiptError::Expired)
+    }
+}
+
+fn apply_action(
+    record: &mut Delivery,
+    action: &SettleAction,
+    settings: &Settings,
+    now: LeaseTime,
+) -> SettleResult {
+    match action {
+        SettleAction::Ack => record.state = DeliveryState::Done,
+        SettleAction::Nack { delay_seconds, error } => {
+            if let Some(error) = error {
+                record.last_error = Some(error.as_str().into());
+            }
+            fail(record, *delay_seconds, settings, now);
+        }
+        SettleAction::Release => {
+            record.receive_count = record.receive_count.saturating_sub(1);
+            record.state = DeliveryState::Visible;
+        }
+        SettleAction::Visibility { seconds: 0 } => fail(record, Some(0), settings, now),
+        SettleAction::Visibility { seconds } => {
+            let deadline = plus_seconds(now, *seconds);
+            if deadline > plus_seconds(record.last_received, VISIBILITY_SECONDS_MAX) {
+                return Err(ReceiptError::PastVisibilityLimit);
+            }
+            record.state = DeliveryState::InFlight(deadline);
+        }
+    }
+    Ok(())
+}
+
+/// Ends a receive that failed at `time`.
+fn fail(record: &mut Delivery, delay_seconds: Option<u32>, settings: &Settings, time: LeaseTime) {
+    let backoff = || {
+        settings
+            .retry
+            .map_or(0, |retry| retry.delay_after(record.receive_count))
+    };
+    record.state = match delay_seconds.unwrap_or_else(backoff) {
+        _ if settings.is_exhausted(record.receive_count) => DeliveryState::Exhausted,
+        0 => DeliveryState::Visible,
+        seconds => DeliveryState::Delayed(plus_seconds(time, seconds)),
+    };
+}

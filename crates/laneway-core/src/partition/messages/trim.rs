@@ -1,0 +1,213 @@
+//! Retention, and freeing what settled messages leave behind.
+
+use super::index::rekey;
+use super::{Engine, MessageTables};
+use crate::ids::{LaneId, QueueId};
+use crate::messages::{DeliveryState, ExpiredPrefix, MessageKey, MessageLane, Position};
+use crate::reply::StoreChange;
+use crate::time::WallTime;
+
+/// Lanes, pages and records that one command visits.
+const STEPS_MAX: usize = 8_192;
+
+/// So few unsettled messages are pinned however little that frees.
+const CHEAP_PINS_MAX: u64 = 64;
+
+impl MessageTables {
+    /// Whether a `Trim` would free something.
+    pub fn needs_trim(&self) -> bool {
+        !self.index.dead.is_empty()
+            || self
+                .index
+                .queues
+                .values()
+                .any(|index| !index.trimmable.is_empty())
+    }
+
+    /// Whether the queue may hold messages older than `cutoff`.
+    pub fn needs_expiry(&self, queue: QueueId, cutoff: WallTime) -> bool {
+        self.index.queues.get(&queue).is_some_and(|index| {
+            index
+                .lanes_by_age
+                .first()
+                .is_some_and(|(oldest, _)| *oldest < cutoff)
+                || index
+                    .moved_pages
+                    .first()
+                    .is_some_and(|(age, _)| age.since < cutoff)
+        })
+    }
+
+    pub(super) fn can_advance_head(&self, id: LaneId, lane: &MessageLane) -> bool {
+        lane.garbage > 0
+            && (is_worth_pinning(lane)
+                || self
+                    .record(Position {
+                        lane: id,
+                        offset: lane.head,
+                    })
+                    .is_none())
+    }
+}
+
+/// A pin takes more memory than a record, so a dense run of unsettled messages stays above the head.
+fn is_worth_pinning(lane: &MessageLane) -> bool {
+    let unsettled = lane.next.0 - lane.head.0 - lane.garbage;
+    lane.garbage > 0 && unsettled <= lane.garbage.max(CHEAP_PINS_MAX)
+}
+
+impl Engine<'_> {
+    pub(super) fn trim(&mut self) {
+        let mut steps = STEPS_MAX;
+        while steps > 0 && self.sweep_one() {
+            steps -= 1;
+        }
+        let trimmable = self
+            .tables
+            .index
+            .queues
+            .values()
+            .flat_map(|index| &index.trimmable);
+        for id in trimmable.take(steps).copied().collect::<Vec<_>>() {
+            if self.tables.messages_from(Position::start_of(id)).next().is_none() {
+                self.drop_empty_lane(id);
+            } else {
+                self.advance_head(id, &mut steps);
+            }
+        }
+    }
+
+    /// Removes one row of a purged or deleted queue, if there is any.
+    fn sweep_one(&mut self) -> bool {
+        let Some(mut dead) = self.tables.index.dead.first_entry() else {
+            return false;
+        };
+        let lane = *dead.get().first().expect("empty sets are removed");
+        if let Some((&page, _)) = self
+            .tables
+            .pages
+            .range(Position::start_of(lane)..=Position::end_of(lane))
+            .next()
+        {
+            self.remove_row(MessageKey::Page(page));
+            return true;
+        }
+        dead.get_mut().remove(&lane);
+        if dead.get().is_empty() {
+            dead.remove();
+        }
+        self.drop_lane(lane);
+        true
+    }
+
+    fn drop_empty_lane(&mut self, id: LaneId) {
+        let lane = &self.tables.lanes[&id];
+        let index = self.tables.index.queue_mut(lane.queue);
+        index.lanes.remove(&id);
+        index.names.remove(&lane.name);
+        index.lanes_by_age.remove(&(lane.oldest, id));
+        index.trimmable.remove(&id);
+        self.drop_lane(id);
+    }
+
+    fn drop_lane(&mut self, lane: LaneId) {
+        self.remove_row(MessageKey::Lane(lane));
+        self.changes.push(StoreChange::LaneDropped { lane });
+    }
+
+    fn advance_head(&mut self, id: LaneId, steps: &mut usize) {
+        loop {
+            let lane = &self.tables.lanes[&id];
+            let first = self
+                .tables
+                .records_from(Position {
+                    lane: id,
+                    offset: lane.head,
+                })
+                .next();
+            let offset = first.map_or(lane.next, |record| record.offset.min(lane.next));
+            let lane = self.lane_mut(id);
+            lane.garbage -= offset.0 - lane.head.0;
+            lane.head = offset;
+            if *steps == 0 || !is_worth_pinning(lane) {
+                self.changes.push(StoreChange::HeadMoved {
+                    lane: id,
+                    head: offset,
+                });
+                return self.refresh(id);
+            }
+            lane.head = offset.plus(1);
+            self.changes.push(StoreChange::Pinned { lane: id, offset });
+            *steps -= 1;
+        }
+    }
+
+    pub(super) fn expire(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
+        let cutoff = self.tables.queues[&queue]
+            .queue
+            .settings
+            .retention_cutoff(self.now.wall);
+        let mut steps = STEPS_MAX;
+        for prefix in prefixes {
+            // Retention may have been raised since the leader chose the prefix.
+            if self.tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff {
+                self.expire_prefix(queue, prefix, &mut steps);
+                self.refresh(prefix.lane);
+            }
+        }
+        for _ in 0..steps {
+            let oldest = self.tables.index.queues[&queue].moved_pages.first();
+            let Some(&(_, page)) = oldest.filter(|(age, _)| age.since < cutoff) else {
+                break;
+            };
+            self.edit_page(page, |records| {
+                for record in records
+                    .iter_mut()
+                    .filter(|record| record.age.is_some_and(|age| age.since < cutoff))
+                {
+                    record.state = DeliveryState::Done;
+                }
+            });
+            self.refresh(page.lane);
+        }
+    }
+
+    fn expire_prefix(&mut self, queue: QueueId, prefix: &ExpiredPrefix, steps: &mut usize) {
+        let id = prefix.lane;
+        let end = prefix.end.min(self.tables.lanes[&id].tail);
+        while *steps > 0 {
+            *steps -= 1;
+            let next = self.tables.lanes[&id].next;
+            let first_record = self.tables.records_from(Position::start_of(id)).next();
+            let stop = first_record.map_or(end, |record| record.offset.min(end));
+            if next < stop {
+                let lane = self.lane_mut(id);
+                lane.next = stop;
+                lane.garbage += stop.0 - next.0;
+                self.adjust_unread(id, 0, stop.0 - next.0);
+                self.advance_next(id);
+            } else if stop < end {
+                self.edit_page(
+                    Position {
+                        lane: id,
+                        offset: stop,
+                    }
+                    .page(),
+                    |records| {
+                        for record in records.iter_mut().filter(|record| record.offset < end) {
+                            record.state = DeliveryState::Done;
+                        }
+                    },
+                );
+            } else {
+                let old = std::mem::replace(&mut self.lane_mut(id).oldest, prefix.oldest);
+                return rekey(
+                    &mut self.tables.index.queue_mut(queue).lanes_by_age,
+                    id,
+                    Some(old),
+                    Some(prefix.oldest),
+                );
+            }
+        }
+    }
+}

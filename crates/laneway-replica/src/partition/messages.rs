@@ -1,0 +1,178 @@
+//! Planning the commands of message queues: dedup lookups, and placing payloads in the entry.
+
+use bytes::Bytes;
+use laneway_core::command::{Block, Command};
+use laneway_core::ids::{Offset, QueueId};
+use laneway_core::messages::{
+    DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
+    Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
+};
+use laneway_core::reply::Reply;
+use laneway_core::time::WallTime;
+use laneway_storage::codec;
+use laneway_storage::dedup::DedupKey;
+
+use super::plan::{Plan, dedup_full, window_start};
+use super::running::{Draft, Running};
+use crate::error::RequestError;
+
+/// Estimated size in an entry of one item, receipt or moved message.
+const ITEM_BYTES: usize = 48;
+
+impl Running {
+    /// The command's blocks are ranges of `blob`.
+    pub(super) fn plan_messages(
+        &mut self,
+        mut command: MessageCommand,
+        blob: &Bytes,
+        draft: &mut Draft,
+    ) -> Plan {
+        let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
+        match &mut command {
+            MessageCommand::Queue {
+                operation: Operation::Send(send),
+                ..
+            } => match self.deduplicate(send, draft.stamps.wall) {
+                Ok(None) => send
+                    .lanes
+                    .iter_mut()
+                    .for_each(|lane| place_new_frames(lane, blob, draft)),
+                Ok(Some(rejection)) => return respond(MessageReply::Rejected(rejection)),
+                Err(error) => return Plan::Answer(Err(error)),
+            },
+            // Polling an idle queue writes nothing to the log.
+            MessageCommand::Queue {
+                queue,
+                replay_key,
+                operation: Operation::Receive(_),
+            } if !self.receive_has_work(*queue, *replay_key) => {
+                return respond(MessageReply::Received(Received::default()));
+            }
+            MessageCommand::Queue {
+                operation: Operation::Settle(settle),
+                ..
+            } => {
+                for (_, action) in &settle.receipts {
+                    draft.bytes += ITEM_BYTES;
+                    if let SettleAction::Nack {
+                        error: Some(error), ..
+                    } = action
+                    {
+                        draft.bytes += error.len();
+                    }
+                }
+            }
+            other => {
+                for block in other.blocks_mut() {
+                    *block = draft.put_block(&slice(blob, *block));
+                    draft.bytes += ITEM_BYTES;
+                }
+            }
+        }
+        Plan::Propose(Command::Messages(command))
+    }
+
+    /// Whether a receive proposed now could have any other reply than an empty one.
+    pub fn receive_has_work(&self, queue: QueueId, replay_key: Option<u128>) -> bool {
+        let (tables, now) = (self.machine.messages(), self.now().lease);
+        tables.queue(queue).is_none()
+            || tables.is_receivable(queue)
+            || tables.has_deadline_due(queue, now)
+            || tables.has_dead_letters_due(queue)
+            || replay_key.is_some_and(|key| tables.recorded_reply(key, now).is_some())
+    }
+
+    /// Marks the items that are already stored. A key is used once per entry, so no lookup depends on uncommitted state.
+    fn deduplicate(
+        &mut self,
+        send: &mut SendBatch,
+        now: WallTime,
+    ) -> Result<Option<Rejection>, RequestError> {
+        let items = send.lanes.iter().flat_map(|lane| &lane.items);
+        let keys = items
+            .flat_map(|item| [item.dedup_key, item.retry_key])
+            .chain([send.idempotency.map(|given| given.key)]);
+        let keys: Vec<_> = keys.flatten().map(DedupKey).collect();
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        if let Some(bound) = self.stores.dedup.full() {
+            return Err(dedup_full(bound));
+        }
+        if keys.iter().any(|key| self.overlay.stored(*key).is_some()) {
+            return Ok(Some(Rejection::KeyPending));
+        }
+        if let Some(given) = send.idempotency
+            && let Some((fingerprint, _)) =
+                self.dedup_row(Some(given.key), now, IDEMPOTENCY_WINDOW_SECONDS)?
+        {
+            if fingerprint != given.fingerprint() {
+                return Ok(Some(Rejection::IdempotencyMismatch));
+            }
+            send.idempotency = None;
+        }
+        for item in send.lanes.iter_mut().flat_map(|lane| &mut lane.items) {
+            item.known = self.stored_result(item, now)?;
+        }
+        for key in keys {
+            self.overlay.add_key(key, None);
+        }
+        Ok(None)
+    }
+
+    fn stored_result(&self, item: &SendItem, now: WallTime) -> Result<Option<Sent>, RequestError> {
+        let retried = |duplicate| {
+            (
+                item.result_key(duplicate),
+                SendItem::result_window_seconds(duplicate),
+                duplicate,
+            )
+        };
+        for (key, window_seconds, duplicate) in [
+            retried(false),
+            retried(true),
+            (item.dedup_key, DEDUP_WINDOW_SECONDS, true),
+        ] {
+            if let Some((offset, wall)) = self.dedup_row(key, now, window_seconds)? {
+                return Ok(Some(Sent {
+                    offset,
+                    wall,
+                    duplicate,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn dedup_row(
+        &self,
+        key: Option<u128>,
+        now: WallTime,
+        window_seconds: u64,
+    ) -> Result<Option<(Offset, WallTime)>, RequestError> {
+        key.map_or(Ok(None), |key| {
+            self.row(DedupKey(key), window_start(now, window_seconds))
+        })
+    }
+}
+
+fn place_new_frames(lane: &mut SendLane, blob: &Bytes, draft: &mut Draft) {
+    let frames = slice(blob, lane.block);
+    draft.bytes += ITEM_BYTES * lane.items.len();
+    if lane.items.iter().all(|item| item.known.is_none()) {
+        lane.block = draft.put_block(&frames);
+        return;
+    }
+    lane.block = draft.put_block(&[]);
+    let mut rest = frames.clone();
+    for (item, frame) in lane.items.iter().zip(codec::frames(&frames).flatten()) {
+        let frame = rest.split_to(frame.bytes as usize);
+        if item.known.is_none() {
+            lane.block.bytes += draft.put_block(&frame).bytes;
+        }
+    }
+}
+
+fn slice(blob: &Bytes, block: Block) -> Bytes {
+    blob.slice(block.at as usize..block.at as usize + block.bytes as usize)
+}
