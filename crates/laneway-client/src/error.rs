@@ -4,7 +4,7 @@
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The base address is no `http` address.
-    #[error("{url} is no address such as http://127.0.0.1:6632")]
+    #[error("{url} is not an address such as http://127.0.0.1:6632")]
     BadUrl {
         /// As given.
         url: String,
@@ -24,7 +24,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The connection ended, or the time ran out, after something was sent.
-    #[error("no answer from {url}: {reason}")]
+    #[error("no response from {url}: {reason}")]
     NoAnswer {
         /// The base address.
         url: String,
@@ -35,7 +35,7 @@ pub enum ClientError {
     #[error("{0}")]
     Refused(Refusal),
     /// The broker's answer is none that this client knows.
-    #[error("answer with status {status} is not readable: {reason}")]
+    #[error("unusable response with status {status}: {reason}")]
     BadAnswer {
         /// HTTP status.
         status: u16,

@@ -9,6 +9,7 @@
 mod ack;
 mod cluster;
 mod configure;
+mod download;
 mod error;
 mod extend;
 mod journal;
@@ -22,10 +23,11 @@ mod transport;
 
 pub use ack::Ack;
 pub use cluster::ClusterChange;
+pub use download::{Downloader, download};
 pub use error::{ClientError, Refusal};
 pub use journal::JournalDump;
 pub use laneway_wire as wire;
 pub use pop::{Pop, Start};
 pub use push::Push;
 pub use redrive::{DeadLetter, DeadLetterQuery};
-pub use transport::{Client, download};
+pub use transport::Client;

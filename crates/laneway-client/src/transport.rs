@@ -32,16 +32,23 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the node at `base`, such as `http://127.0.0.1:6632`. Connects with the first call.
+    /// A client of the node at `base`, such as `http://127.0.0.1:6632` or `localhost:6632`. Connects with the first call.
     pub fn new(base: &str) -> Result<Self, ClientError> {
         let bad = || ClientError::BadUrl { url: base.to_owned() };
-        let trimmed = base.trim_end_matches('/');
-        let url = reqwest::Url::parse(trimmed).map_err(|_| bad())?;
+        let mut trimmed = base.trim().trim_end_matches('/').to_owned();
+        let has_port = trimmed
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        if has_port && !trimmed.contains('/') {
+            trimmed.insert_str(0, "http://");
+        }
+        let url = reqwest::Url::parse(&trimmed).map_err(|_| bad())?;
         if url.scheme() != "http" || url.host_str().is_none() {
             return Err(bad());
         }
         let builder = reqwest::Client::builder()
             .connect_timeout(CONNECT_WAIT)
+            .tls_built_in_native_certs(false)
             .no_proxy();
         let http = builder.build().map_err(|_| bad())?;
         Ok(Self {
@@ -120,6 +127,7 @@ impl Client {
         let builder = reqwest::Client::builder()
             .connect_timeout(CONNECT_WAIT)
             .read_timeout(self.answer_wait)
+            .tls_built_in_native_certs(false)
             .no_proxy();
         let failed = |error: &reqwest::Error| self.failed(error);
         let http = builder.build().map_err(|error| failed(&error))?;
@@ -184,34 +192,6 @@ impl Client {
     }
 }
 
-/// Fetches a document from any server, over HTTP or HTTPS (with the certificate authorities that browsers trust).
-///
-/// It has at most `bytes_max` bytes and comes within `wait`, or the call fails.
-pub async fn download(url: &str, bytes_max: usize, wait: Duration) -> Result<Vec<u8>, ClientError> {
-    let no_answer = |error: reqwest::Error| ClientError::NoAnswer {
-        url: url.to_owned(),
-        reason: innermost(&error),
-    };
-    let client = reqwest::Client::builder()
-        .timeout(wait)
-        .build()
-        .map_err(no_answer)?;
-    let mut response = client.get(url).send().await.map_err(no_answer)?;
-    let status = response.status().as_u16();
-    let unusable = |reason: String| ClientError::BadAnswer { status, reason };
-    if !response.status().is_success() {
-        return Err(unusable(format!("{url} does not have it")));
-    }
-    let mut document = Vec::new();
-    while let Some(piece) = response.chunk().await.map_err(no_answer)? {
-        document.extend_from_slice(&piece);
-        if document.len() > bytes_max {
-            return Err(unusable(format!("{url} gives more than {bytes_max} bytes")));
-        }
-    }
-    Ok(document)
-}
-
 struct Answer {
     status: StatusCode,
     body: Vec<u8>,
@@ -255,7 +235,7 @@ fn retry_after(response: &Response) -> Option<u64> {
 }
 
 /// What the system says, without the layers above it.
-fn innermost(error: &reqwest::Error) -> String {
+pub(crate) fn innermost(error: &reqwest::Error) -> String {
     let mut innermost: &dyn std::error::Error = error;
     while let Some(source) = innermost.source() {
         innermost = source;

@@ -12,6 +12,7 @@
 
 mod admin;
 mod auth;
+mod browser;
 mod error;
 mod fuzz;
 mod gateway;
@@ -23,7 +24,8 @@ mod query;
 mod server;
 mod stamp;
 
-pub use auth::{Auth, TokenRules};
+pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
+pub use browser::Origin;
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
 pub use options::{HttpOptions, HttpSettings};
 pub use server::listener::{serve, serve_with};

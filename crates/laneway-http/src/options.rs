@@ -5,6 +5,7 @@ use std::time::Duration;
 use laneway_core::settings::GroupStart;
 
 use crate::auth::Auth;
+use crate::browser::Origin;
 
 /// What the gateway is started with.
 #[derive(Clone, Debug)]
@@ -49,12 +50,15 @@ impl Default for HttpOptions {
 pub struct HttpSettings {
     /// Bytes of all responses that are being built or sent at one time. Default 256 MiB.
     pub responses_bytes_max: usize,
+    /// Origins whose pages may call the node from a browser. Default: none.
+    pub allowed_origins: Vec<Origin>,
 }
 
 impl Default for HttpSettings {
     fn default() -> Self {
         Self {
             responses_bytes_max: 256 * 1024 * 1024,
+            allowed_origins: Vec::new(),
         }
     }
 }

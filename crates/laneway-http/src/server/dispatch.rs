@@ -10,15 +10,23 @@ use tracing::{Instrument, debug_span};
 use super::body::discard;
 use super::guard;
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
+use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::names::only_value;
 
 pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
-    let (label, response) = match router::find(&mut request) {
+    let cors = Cors::of(&request, &gateway.settings.allowed_origins);
+    if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
+        return preflight;
+    }
+    let (label, mut response) = match router::find(&mut request) {
         Ok(route) => (route.label, run(&gateway, route, request).await),
         Err(miss) => (UNROUTED_LABEL, unrouted(miss, request).await),
     };
+    if let Some(cors) = cors {
+        cors.allow(&mut response);
+    }
     gateway.counts.answered(label, response.status().as_u16());
     if let Some(failure) = response.extensions().get::<Failure>() {
         gateway.failures.note(label, failure);

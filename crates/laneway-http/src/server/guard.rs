@@ -1,34 +1,80 @@
 //! Decides whether a request may reach its handler.
 
 use axum::extract::Request;
-use axum::http::Method;
+use axum::http::{HeaderMap, header};
 
 use super::router::Route;
-pub(crate) use crate::auth::Right as Permission;
 use crate::auth::Sender;
+use crate::browser;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 
 /// Checks the route's permission and records the caller in the request's extensions.
 pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Request) -> Result<(), ApiError> {
+    if route.permission == Permission::Public {
+        return Ok(());
+    }
     // A browser never adds a bearer token by itself, so a token makes the origin check unnecessary.
-    if let Some(auth) = &gateway.options.auth {
-        if let Some(sender) = auth.check(request, route.permission)? {
-            request.extensions_mut().insert(Sender(sender));
-        }
-    } else if is_of_foreign_page(request, route.label) {
-        return Err(ApiError::forbidden(
-            "a page of another site asked a browser for this; nothing was done",
-        ));
+    let Some(auth) = &gateway.options.auth else {
+        let changes_state = route.operation.method != "get" || route.label == "pop";
+        return browser::check(
+            request.headers(),
+            changes_state,
+            &gateway.settings.allowed_origins,
+        );
+    };
+    let token = bearer_token(request.headers())?;
+    let claims = auth.verify(token).await?;
+    let roles: Vec<&str> = claims.roles.iter().map(String::as_str).collect();
+    if !roles.iter().any(|role| route.permission.is_given_to(role)) {
+        return Err(ApiError::insufficient(route.permission.name(), &roles));
+    }
+    if let Some(subject) = claims.subject {
+        request.extensions_mut().insert(Sender(subject));
     }
     Ok(())
 }
 
-/// Whether a browser sends it on behalf of a page that has nothing to do with this broker, and it would change something. The page cannot
-/// read the answer, but any page could so empty the queues of a broker on its visitor's machine. Browsers say so at loopback addresses and
-/// over HTTPS only.
-fn is_of_foreign_page(request: &Request, verb: &str) -> bool {
-    let site = request.headers().get("sec-fetch-site");
-    let only_reads = matches!(*request.method(), Method::GET | Method::HEAD) && verb != "pop";
-    site.is_some_and(|site| site == "cross-site") && !only_reads
+fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
+    let value = headers
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    match value.and_then(|value| value.split_once(' ')) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(token.trim()),
+        _ => Err(ApiError::unauthenticated(
+            "send the header Authorization: Bearer <token>",
+        )),
+    }
+}
+
+/// What a route needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Permission {
+    Public,
+    Read,
+    Write,
+    ReadAndWrite,
+    Admin,
+}
+
+impl Permission {
+    fn is_given_to(self, role: &str) -> bool {
+        match role {
+            "admin" => true,
+            "read-write" => self != Self::Admin,
+            "read-only" => self == Self::Read,
+            "write-only" => self == Self::Write,
+            _ => false,
+        }
+    }
+
+    /// The least role that has it.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Public | Self::Read => "read-only",
+            Self::Write => "write-only",
+            Self::ReadAndWrite => "read-write",
+            Self::Admin => "admin",
+        }
+    }
 }

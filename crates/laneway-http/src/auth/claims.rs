@@ -1,0 +1,57 @@
+//! Reads the subject and the roles of a verified token.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::invalid;
+use crate::error::ApiError;
+
+/// The claims that hold roles unless others are configured.
+pub const ROLE_CLAIMS_DEFAULT: [&str; 2] = ["role", "roles"];
+
+/// Longest `sub`. It is stored with every message that the token pushes.
+const SUBJECT_BYTES_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct Claims {
+    pub(crate) subject: Option<Arc<str>>,
+    pub(crate) roles: Vec<String>,
+}
+
+impl Claims {
+    pub(super) fn read(claims: &Value, role_claims: &[String]) -> Result<Self, ApiError> {
+        let subject = match &claims["sub"] {
+            Value::Null => None,
+            Value::String(subject) if subject.len() <= SUBJECT_BYTES_MAX => Some(subject.as_str().into()),
+            _ => {
+                return Err(invalid(&format!(
+                    "sub must be a string of at most {SUBJECT_BYTES_MAX} bytes"
+                )));
+            }
+        };
+        let mut roles = Vec::new();
+        for name in role_claims {
+            match find(claims, name) {
+                // Only scopes are space-separated. The role "billing admin" must not grant "admin".
+                Some(Value::String(scopes)) if matches!(name.as_str(), "scope" | "scp") => {
+                    roles.extend(scopes.split_whitespace().map(str::to_owned));
+                }
+                Some(Value::String(role)) => roles.push(role.clone()),
+                Some(Value::Array(list)) => {
+                    roles.extend(list.iter().filter_map(Value::as_str).map(str::to_owned))
+                }
+                _ => {}
+            }
+        }
+        Ok(Self { subject, roles })
+    }
+}
+
+/// Follows a dotted path. Claim names may contain dots themselves, as in `https://example.com/roles`.
+fn find<'a>(claims: &'a Value, path: &str) -> Option<&'a Value> {
+    claims.get(path).or_else(|| {
+        path.match_indices('.')
+            .find_map(|(dot, _)| find(claims.get(&path[..dot])?, &path[dot + 1..]))
+    })
+}
