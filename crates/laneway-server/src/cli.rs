@@ -9,13 +9,14 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
-use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT};
+use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup};
 use crate::ctl::{self, CtlArgs};
 use crate::dev::{self, DEV_NODES_MAX, DevNodes};
+use crate::flags;
 use crate::logging::{self, LogFormat};
 use crate::run::{self, absolute};
 
-/// A message broker in one binary: ordered lanes, leased work, a retry budget, dead letters.
+/// A replicated message broker with ordered lanes, leases, retries and dead letters.
 #[derive(Debug, Parser)]
 #[command(name = "laneway", version)]
 pub struct Cli {
@@ -25,34 +26,36 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs one node, or several on this machine, with default settings, for development.
+    /// Run a node or a local cluster with default settings.
     Dev(DevArgs),
-    /// Runs one node as its configuration file says.
+    /// Run a node from a configuration file. SIGHUP reloads keys and the log level.
     Serve(ServeArgs),
-    /// Reads and checks a configuration; starts nothing.
+    /// Validate a configuration without starting a node.
     CheckConfig {
         /// The node's TOML file.
+        #[arg(value_parser = flags::path())]
         file: PathBuf,
     },
-    /// Asks a running node.
+    /// Inspect and manage a running cluster.
     Ctl(CtlArgs),
 }
 
 #[derive(Debug, Args)]
 struct DevArgs {
-    /// Number of nodes of a cluster of processes on this machine; one that dies is started again after 2 s. Node 1 takes
-    /// the port of --listen, the others the ports after it; each takes another port, 1000 above, for the other nodes. Each
-    /// has a folder of its own, node-1 and so on, in that of --data.
+    /// Run a local cluster of N processes.
+    ///
+    /// Nodes use consecutive HTTP ports from --listen, peer ports 1000 higher, and the directories node-1, node-2, ... under
+    /// --data. A node that exits is restarted after 2 s.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(DEV_NODES_MAX)))]
     nodes: Option<u16>,
-    /// Folder of the data; made when missing.
-    #[arg(long, value_name = "DIR", default_value = DATA_DIR_DEFAULT)]
+    /// Data directory, created if missing.
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR_DEFAULT, value_parser = flags::path())]
     data: PathBuf,
-    /// Number of partitions of new data [default: 4, or what the data was made with].
+    /// Number of partitions [default: 4, or that of the existing data].
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=1024))]
     partitions: Option<u16>,
-    /// Address for HTTP; port 0 takes a free one and the log says which.
-    #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = listen_address)]
+    /// HTTP address. Port 0 picks a free port and logs it.
+    #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = flags::listen_address)]
     listen: SocketAddr,
     #[command(flatten)]
     log: LogArgs,
@@ -61,7 +64,7 @@ struct DevArgs {
 #[derive(Debug, Args)]
 struct ServeArgs {
     /// The node's TOML file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = flags::path())]
     config: PathBuf,
     /// Stops when standard input ends, so that the node does not outlive the process at the other end.
     #[arg(long, hide = true)]
@@ -72,8 +75,8 @@ struct ServeArgs {
 
 #[derive(Debug, Args)]
 struct LogArgs {
-    /// Form of the log lines on standard error. The environment variable LANEWAY_LOG filters them.
-    #[arg(long, value_enum, default_value_t = LogFormat::Text)]
+    /// Format of the log on standard error. Set the level with LANEWAY_LOG.
+    #[arg(long, value_enum, ignore_case = true, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
 }
 
@@ -87,14 +90,16 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Dev(args) => dev(args),
         Command::Serve(args) => {
             logging::install(args.log.log_format)?;
-            let config = Config::load(&args.config)?;
-            run::run(config, args.until_input_ends)
+            let setup = Setup::load(&args.config)?;
+            logging::set_level(&setup.log_level)?;
+            run::run_setup(setup, args.until_input_ends)
         }
         Command::CheckConfig { file } => {
             // It may have something to warn of.
             logging::install(LogFormat::Text)?;
-            let config = Config::load(&file)?;
-            write!(io::stdout(), "{}: {}", file.display(), summary(&config))?;
+            let setup = Setup::load(&file)?;
+            write!(io::stdout(), "{}: {}", file.display(), summary(&setup.config))?;
+            writeln!(io::stdout(), "  authentication: {}", setup.authentication())?;
             Ok(())
         }
         Command::Ctl(args) => ctl::run(args),
@@ -121,11 +126,6 @@ fn dev(args: DevArgs) -> Result<()> {
     dev::refuse_data_of_several(&data)?;
     logging::install(log_format)?;
     run::run(Config::dev(data, partitions.unwrap_or(0), listen), false)
-}
-
-fn listen_address(text: &str) -> Result<SocketAddr, String> {
-    let wanted = format!("an IP address and a port up to 65535 are wanted, such as {LISTEN_DEFAULT}");
-    text.parse().map_err(|_| wanted)
 }
 
 /// What a checked configuration means, for people: one line, and more about the other nodes.

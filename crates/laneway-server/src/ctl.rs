@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use laneway_client::wire::{
-    DeadLetterList, DeleteDeadLettersResponse, GroupStatus, PurgeDeadLettersResponse, QueueDetail, QueueList,
-    ReplayDestination, ReplayResponse, StatusResponse, Text,
+    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, QueueDetail, QueueList,
+    ReplayDestination, ReplayResponse, Text,
 };
 use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery};
 use serde::Serialize;
@@ -19,6 +19,7 @@ use table::{Table, masked};
 
 mod cluster;
 mod debug;
+mod status;
 mod table;
 
 /// Node asked unless told otherwise.
@@ -39,16 +40,16 @@ const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
 /// Arguments of `laneway ctl`.
 #[derive(Debug, Args)]
 pub struct CtlArgs {
-    /// HTTP address of the node to ask.
+    /// Address of a node, as host:port or an http:// URL.
     #[arg(long, global = true, env = URL_VARIABLE, default_value = URL_DEFAULT)]
     url: String,
-    /// Token with the role admin, for a broker that asks for one.
+    /// API key or JWT, if authentication is on.
     #[arg(long, global = true, env = "LANEWAY_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// Longest wait for an answer, in seconds. A change of the cluster takes what it takes once the node has shown that it answers.
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = TIMEOUT_SECONDS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// Response timeout, in seconds or with a unit (30s, 2m). Membership changes may take longer.
+    #[arg(long, global = true, value_name = "DURATION", default_value_t = TIMEOUT_SECONDS_DEFAULT, value_parser = crate::flags::timeout_seconds)]
     timeout: u64,
-    /// Print the node's answer as JSON.
+    /// Print the response as JSON.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -57,18 +58,18 @@ pub struct CtlArgs {
 
 #[derive(Debug, Subcommand)]
 enum CtlCommand {
-    /// Shows the node, its partitions and its storage.
+    /// Show the node, its partitions and storage. Exits 1 if the node is not ready or has no quorum.
     Status,
-    /// Queues.
+    /// Manage queues.
     #[command(subcommand)]
     Queue(QueueCommand),
-    /// Dead letters.
+    /// Manage the dead letters of lane queues.
     #[command(subcommand)]
     Dlq(DlqCommand),
-    /// Nodes and their replicas.
+    /// Manage nodes and replicas.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// For finding faults.
+    /// Debugging tools.
     #[command(subcommand)]
     Debug(DebugCommand),
 }
@@ -86,14 +87,14 @@ impl CtlCommand {
 
 #[derive(Debug, Subcommand)]
 enum QueueCommand {
-    /// Lists queues with their counters.
+    /// List queues with their counters.
     List,
-    /// Shows one queue with its lanes.
+    /// Show a queue and its lanes.
     Get {
         /// Queue name.
         name: String,
     },
-    /// Deletes a queue with its messages, consumer groups and dead letters.
+    /// Delete a queue with its messages, consumer groups and dead letters.
     Delete {
         /// Queue name.
         name: String,
@@ -102,24 +103,24 @@ enum QueueCommand {
 
 #[derive(Debug, Subcommand)]
 enum DlqCommand {
-    /// Lists dead letters, newest first; says so when there are more.
+    /// List dead letters, newest first.
     List(ListArgs),
-    /// Puts a dead letter back at its lane's tail and removes its row, in one step; or sends it to another queue or lane, or with another payload.
+    /// Move a dead letter to the end of its lane, or to another queue or lane.
     Retry(RetryArgs),
-    /// Deletes all dead letters of a message, whichever groups they are of.
+    /// Delete a message's dead letters in all consumer groups.
     Delete {
-        /// Lane id, as `dlq list` shows it.
+        /// Lane id from `dlq list`.
         #[arg(value_name = "LANE_ID")]
         lane: String,
         /// Transaction id.
         transaction: String,
     },
-    /// Deletes the dead letters that a queue has now, or one consumer group on it.
+    /// Delete a queue's dead letters.
     Purge {
         /// Queue name.
         #[arg(long)]
         queue: String,
-        /// Only of this consumer group.
+        /// Only this consumer group.
         #[arg(long)]
         group: Option<String>,
     },
@@ -127,13 +128,13 @@ enum DlqCommand {
 
 #[derive(Debug, Args)]
 struct ListArgs {
-    /// Only of this queue.
+    /// Only this queue.
     #[arg(long)]
     queue: Option<String>,
-    /// Only of this consumer group.
+    /// Only this consumer group.
     #[arg(long)]
     group: Option<String>,
-    /// Most rows.
+    /// Maximum number of rows.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Rows to skip.
@@ -143,21 +144,21 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct RetryArgs {
-    /// Lane id, as `dlq list` shows it.
+    /// Lane id from `dlq list`.
     #[arg(value_name = "LANE_ID")]
     lane_id: Option<String>,
-    /// Transaction id: its newest dead letter.
+    /// Transaction id. Selects the message's newest dead letter.
     transaction: Option<String>,
-    /// Row id instead.
+    /// Dead letter id, instead of LANE_ID and TRANSACTION.
     #[arg(long, conflicts_with = "lane_id")]
     id: Option<String>,
-    /// To the lane of that name in another queue.
+    /// Destination queue.
     #[arg(long)]
     queue: Option<String>,
-    /// To another lane.
+    /// Destination lane.
     #[arg(long)]
     lane: Option<String>,
-    /// With this payload, which is JSON, instead of its own.
+    /// Replacement payload.
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
 }
@@ -174,6 +175,12 @@ pub fn run(args: CtlArgs) -> Result<()> {
     printed(io::stdout().write_all(text.as_bytes()))
 }
 
+/// Prints a status report and fails, so that scripts see the problem in the exit code.
+fn fail_after_printing(report: &str, problem: &str) -> Result<String> {
+    printed(io::stdout().write_all(report.as_bytes()))?;
+    bail!("{}", masked(problem))
+}
+
 /// Whoever reads no further, such as `head`, has what it wanted.
 fn printed(written: io::Result<()>) -> Result<()> {
     match written {
@@ -185,27 +192,27 @@ fn printed(written: io::Result<()>) -> Result<()> {
 /// The error with what to do about it.
 fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
     let perhaps = if args.command.changes() {
-        "; the change may be done: look before you repeat it"
+        "; the change may have been applied: check before retrying"
     } else {
         ""
     };
     match error.downcast_ref::<ClientError>() {
         Some(ClientError::Connect { .. }) => {
-            anyhow!("{error}; start the node, or name another one with --url or {URL_VARIABLE}")
+            anyhow!("{error}; start the node, or choose another with --url or {URL_VARIABLE}")
         }
         Some(ClientError::BadUrl { .. }) => {
-            anyhow!("{error}: only http:// is spoken, and --url (or {URL_VARIABLE}) must begin with it")
+            anyhow!("{error}: --url and {URL_VARIABLE} take host:port or an http:// URL")
         }
         // A node that stops, or something that speaks no HTTP.
         Some(ClientError::NoAnswer { reason, .. }) if !reason.contains(TIMED_OUT) => anyhow!(
-            "{error}; the node stopped just now, or this is not its HTTP port: --url takes the one of listen, not of peer_listen{perhaps}"
+            "{error}; the node stopped, or this is not its HTTP port: use its listen address, not peer_listen{perhaps}"
         ),
         Some(ClientError::NoAnswer { .. }) => anyhow!(
-            "{error}; the node may hang, be stopped or have too much to do: look at its process and its log, ask another node with --url, or wait longer than {} s with --timeout{perhaps}",
+            "{error}; the node may be hung or overloaded: check its log, try another node with --url, or wait longer than {} s with --timeout{perhaps}",
             args.timeout
         ),
         Some(ClientError::Refused(refusal)) if refusal.status == 401 => {
-            anyhow!("{error}; give it with --token or LANEWAY_TOKEN")
+            anyhow!("{error}; pass a token with --token or LANEWAY_TOKEN")
         }
         _ => error,
     }
@@ -214,11 +221,11 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
 async fn answer(args: &CtlArgs) -> Result<String> {
     let mut client = Client::new(&args.url)?.with_answer_wait(Duration::from_secs(args.timeout));
     if let Some(token) = &args.token {
-        client = client.with_token(token);
+        client = client.with_token(crate::flags::token(token));
     }
     let json = args.json;
     match &args.command {
-        CtlCommand::Status => shown(json, &client.status().await?, status),
+        CtlCommand::Status => status::run(&client, json).await,
         CtlCommand::Queue(QueueCommand::List) => shown(json, &client.queues().await?, queues),
         CtlCommand::Queue(QueueCommand::Get { name }) => shown(json, &client.queue(name).await?, queue),
         CtlCommand::Queue(QueueCommand::Delete { name }) => {
@@ -306,94 +313,13 @@ fn shown<T: Serialize>(json: bool, answer: &T, text: impl Fn(&T) -> String) -> R
     }
 }
 
-fn status(status: &StatusResponse) -> String {
-    let mut text = String::new();
-    let ready = if status.ready { "ready" } else { "not ready" };
-    let StatusResponse {
-        version,
-        node,
-        cluster,
-        cluster_id,
-        uptime_seconds,
-        data_dir,
-        ..
-    } = status;
-    let cluster_id = known_id(cluster_id);
-    let _ = writeln!(
-        text,
-        "laneway {version}, node {node} of cluster {cluster} ({cluster_id}): {ready}, up {uptime_seconds:.0} s"
-    );
-    for reason in &status.reasons {
-        let _ = writeln!(text, "  {}", masked(reason));
-    }
-    let low = if status.disk_low {
-        ", pushes are refused"
-    } else {
-        ""
-    };
-    let _ = writeln!(
-        text,
-        "data in {data_dir}, {} MiB free{low}",
-        mib(status.disk_free_bytes)
-    );
-    let storage = &status.storage;
-    let (backlog, live) = (mib(storage.backlog_bytes), mib(storage.backlog_live_bytes));
-    let (wal, dedup, checkpoint) = (
-        mib(storage.wal_bytes),
-        mib(storage.dedup_bytes),
-        mib(storage.checkpoint_bytes),
-    );
-    let _ = writeln!(
-        text,
-        "MiB: wal {wal}, backlog {backlog} ({live} live), dedup {dedup}, checkpoints {checkpoint}"
-    );
-    let _ = writeln!(
-        text,
-        "pops that wait: {}, wal syncs: {}\n",
-        status.parked_pops, storage.wal_syncs
-    );
-    text + &groups(&status.groups)
-}
-
 /// A cluster's id for people: it has one once it is founded.
 fn known_id(cluster_id: &str) -> &str {
     if cluster_id.bytes().all(|digit| digit == b'0') {
-        "no id yet: not founded, or not joined by this node"
+        "no id yet: not bootstrapped, or this node has not joined"
     } else {
         cluster_id
     }
-}
-
-fn groups(groups: &[GroupStatus]) -> String {
-    let mut table = Table::new([
-        "PARTITION",
-        "TERM",
-        "LEADER",
-        "LAST",
-        "COMMITTED",
-        "APPLIED",
-        "CHECKPOINT",
-        "STATE",
-    ]);
-    for group in groups {
-        let state = group
-            .stopped
-            .clone()
-            .unwrap_or_else(|| if group.leads { "leads" } else { "follows" }.to_owned());
-        table.whole_row([
-            group.partition.clone(),
-            group.term.to_string(),
-            group
-                .leader
-                .map_or_else(|| "-".to_owned(), |leader| leader.to_string()),
-            group.last_index.to_string(),
-            group.commit_index.to_string(),
-            group.applied_index.to_string(),
-            group.checkpoint_index.to_string(),
-            state,
-        ]);
-    }
-    table.to_string()
 }
 
 fn queues(list: &QueueList<'_>) -> String {
@@ -447,7 +373,7 @@ fn queue(queue: &QueueDetail<'_>) -> String {
         ]);
     }
     format!(
-        "{} ({}), made {}\noptions {options}\n\n{table}",
+        "{} ({}), created {}\noptions {options}\n\n{table}",
         queue.name, queue.id, queue.created_at
     )
 }
@@ -493,7 +419,7 @@ fn replayed(replayed: &ReplayResponse<'_>) -> String {
     let rest = if replayed.dlq_row_removed {
         ""
     } else {
-        "; its dead letter could not be deleted: repeat the command"
+        "; its dead letter could not be deleted: retry the command"
     };
     format!("{original} is now in {queue}/{partition} as {transaction} at offset {offset}{rest}\n")
 }
@@ -512,8 +438,4 @@ fn purged(purged: &PurgeDeadLettersResponse<'_>) -> String {
         purged.deleted,
         masked(&purged.queue)
     )
-}
-
-fn mib(bytes: u64) -> u64 {
-    bytes / (1024 * 1024)
 }

@@ -13,13 +13,14 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::logging::LogFormat;
-use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files};
+use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
@@ -99,7 +100,7 @@ pub fn run(options: &DevNodes) -> Result<()> {
 async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>) -> Result<()> {
     // Before there is anything to stop.
     let mut signals = Signals::watch(false)?;
-    let program = std::env::current_exe().context("cannot tell where this program is")?;
+    let program = std::env::current_exe().context("cannot find this program's path")?;
     let (phase, phases) = watch::channel(Phase::Run);
     let mut keepers = JoinSet::new();
     for node in plan.nodes {
@@ -108,6 +109,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>) -> Res
             node,
             log_format,
             phases: phases.clone(),
+            hangups: watch_hangups()?,
         };
         // The first one here, so that a program that cannot be started is told at once and in order.
         let running = keeper.start()?;
@@ -127,13 +129,13 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>) -> Res
                     continue;
                 };
                 match next {
-                    Phase::Stop => say(format_args!("{signal}: stopping all nodes; once more kills them")),
+                    Phase::Stop => say(format_args!("{signal}: stopping all nodes; a second signal kills them")),
                     _ => say(format_args!("{signal}: killing all nodes")),
                 }
                 phase.send_replace(next);
             }
             ended = keepers.join_next() => match ended {
-                Some(ended) => ended.context("a keeper of a node panicked")?,
+                Some(ended) => ended.context("a node supervisor panicked")?,
                 None => break,
             },
         }
@@ -148,6 +150,8 @@ struct Keeper {
     node: PlannedNode,
     log_format: LogFormat,
     phases: watch::Receiver<Phase>,
+    /// The parent's SIGHUPs, which are forwarded to the node.
+    hangups: tokio::signal::unix::Signal,
 }
 
 /// A started process.
@@ -210,22 +214,28 @@ impl Keeper {
         loop {
             let ended = tokio::select! {
                 status = running.child.wait() => said(status),
+                _ = self.hangups.recv() => {
+                    send_signal(running.pid, Signal::HUP);
+                    continue;
+                }
                 phase = told(&mut self.phases) => return self.stop(running, phase).await,
             };
             let before = format!("pid {} ended with {ended}", running.pid);
             let seconds = RESTART_PAUSE.as_secs();
             say(format_args!(
-                "node {}: {before}; it starts again in {seconds} s",
+                "node {}: {before}; restarting in {seconds} s",
                 self.node.number
             ));
             running = loop {
                 tokio::select! {
                     () = tokio::time::sleep(RESTART_PAUSE) => {}
+                    // The next start reads the files anyway.
+                    _ = self.hangups.recv() => continue,
                     _ = told(&mut self.phases) => return,
                 }
                 match self.start() {
                     Ok(running) => break running,
-                    Err(error) => say(format_args!("{error:#}; next try in {seconds} s")),
+                    Err(error) => say(format_args!("{error:#}; retrying in {seconds} s")),
                 }
             };
             say(format_args!("{} (restarted: {before})", running.started()));
@@ -235,7 +245,7 @@ impl Keeper {
     async fn stop(mut self, mut running: Running, phase: Phase) {
         let (number, pid) = (running.number, running.pid);
         if phase == Phase::Stop {
-            terminate(pid);
+            send_signal(pid, Signal::TERM);
             let killed = self.phases.wait_for(|phase| *phase == Phase::Kill);
             let stopped = tokio::select! {
                 status = timeout(STOP_WAIT, running.child.wait()) => status.ok(),
@@ -268,12 +278,11 @@ async fn told(phases: &mut watch::Receiver<Phase>) -> Phase {
     }
 }
 
-fn terminate(pid: u32) {
-    use rustix::process::{Pid, Signal, kill_process};
+fn send_signal(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     if let Some(pid) = pid {
         // It is not waited for yet, so the id is still its own; an error means that it has ended by itself.
-        let _ = kill_process(pid, Signal::TERM);
+        let _ = kill_process(pid, signal);
     }
 }
 

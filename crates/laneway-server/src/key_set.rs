@@ -1,47 +1,50 @@
-//! Keys of tokens that are published elsewhere.
+//! Keeps the JWT keys in step with a JWKS endpoint.
 
 use std::time::Duration;
 
-use laneway_client::download;
-use laneway_http::Auth;
+use laneway_client::Downloader;
+use laneway_http::{Auth, KeyWaiters};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// Between two looks when nothing asks for one sooner.
-const REFRESH_EVERY: Duration = Duration::from_secs(3600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Between two looks, whatever tokens come: whoever sends unknown ones must not have the publisher asked all the time.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// Delay after a failed fetch.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Shortest time between fetches, so that forged tokens cannot flood the endpoint.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
+
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 const KEY_SET_BYTES_MAX: usize = 1024 * 1024;
 
-/// Fetches the keys at `url` for as long as it is polled. Those known stay while that fails.
-pub(crate) async fn keep_fresh(auth: Auth, url: String) {
+/// Fetches the keys periodically, and when a token names an unknown key. A failed fetch keeps the current keys.
+pub(crate) async fn keep_fresh(auth: Auth, mut waiters: KeyWaiters, endpoint: Downloader) {
     let mut known = 0;
     loop {
-        let learned = download(&url, KEY_SET_BYTES_MAX, ANSWER_WAIT).await;
-        let learned = learned.map(|set| auth.learn(&set));
-        let next = match learned {
+        let fetch = async {
+            let key_set = endpoint.fetch(KEY_SET_BYTES_MAX, FETCH_TIMEOUT).await;
+            key_set.map(|key_set| auth.learn(&key_set))
+        };
+        let delay = match waiters.wake_after(fetch).await {
             Ok(Some(keys)) => {
                 if keys != known {
-                    info!(keys, %url, "keys of tokens fetched");
+                    info!(keys, url = %endpoint, "fetched the JWKS");
                 }
                 known = keys;
-                REFRESH_EVERY
+                REFRESH_INTERVAL
             }
             Ok(None) => {
-                warn!(%url, "what stands there is no key set with public keys, so the keys of tokens stay as they are");
-                PAUSE_MIN
+                warn!(url = %endpoint, "the response is not a JWKS with a signing key; keeping the current keys");
+                RETRY_DELAY
             }
             Err(error) => {
-                warn!(%error, "keys of tokens cannot be fetched and stay as they are");
-                PAUSE_MIN
+                warn!(%error, "cannot fetch the JWKS; keeping the current keys");
+                RETRY_DELAY
             }
         };
-        sleep(PAUSE_MIN).await;
-        // Either way it is time to look again.
-        let _ = timeout(next.saturating_sub(PAUSE_MIN), auth.missed()).await;
+        sleep(FETCH_INTERVAL_MIN).await;
+        let _ = timeout(delay.saturating_sub(FETCH_INTERVAL_MIN), auth.missed()).await;
     }
 }

@@ -12,6 +12,8 @@ pub mod ctl;
 pub mod dev;
 #[cfg(feature = "failpoints")]
 mod failpoint;
+mod flags;
 mod key_set;
 pub mod logging;
+mod reload;
 pub mod run;

@@ -12,8 +12,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use crate::config::{self, Config};
-use crate::key_set::keep_fresh;
+use crate::config::{Config, DevKey, Setup};
+use crate::reload::Reloader;
 
 /// File descriptors wanted: one per client connection, and the node's files.
 pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
@@ -28,8 +28,12 @@ const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
 /// other end, which closes however the parent dies.
 ///
 /// Errors: one line that says why the node did not start and what to do.
-pub fn run(mut config: Config, until_input_ends: bool) -> Result<()> {
-    let connections = &mut config.http.connections_max;
+pub fn run(config: Config, until_input_ends: bool) -> Result<()> {
+    run_setup(config.into(), until_input_ends)
+}
+
+pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> {
+    let connections = &mut setup.config.http.connections_max;
     let wanted = u64::try_from(*connections).unwrap_or(u64::MAX);
     let files = raise_open_files(wanted.saturating_add(OWN_FILES).max(OPEN_FILES_WANTED));
     // Without one left for its log the node would have to end.
@@ -38,35 +42,34 @@ pub fn run(mut config: Config, until_input_ends: bool) -> Result<()> {
         warn!(
             files,
             connections_max = room,
-            "the limit of open files allows fewer connections than connections_max: raise it, as with LimitNOFILE in a systemd unit"
+            "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
         );
         *connections = usize::try_from(room).unwrap_or(usize::MAX);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(serve(config, until_input_ends))
+        .block_on(serve(setup, until_input_ends))
 }
 
-async fn serve(config: Config, until_input_ends: bool) -> Result<()> {
-    let Config {
-        listen,
-        node: mut options,
-        http,
-        jwt_keys_url,
-        own_key,
-    } = config;
+async fn serve(setup: Setup, until_input_ends: bool) -> Result<()> {
+    let mut options = setup.config.node.clone();
     options.data_dir = absolute(&options.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %options.data_dir.display(), "starting");
     // Before anybody may send one: until then it would end the process without a word.
     let mut signals = Signals::watch(until_input_ends)?;
+    let mut hangups = watch_hangups()?;
     // The port comes first: when it is taken nothing on disk is touched.
-    let listener = bind(listen).await?;
+    let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
-    // What is there and no folder is refused by the node.
-    if own_key && !options.data_dir.is_file() {
-        options.encryption_keys = config::own_key(&options.data_dir)?;
+    let dev_key = setup
+        .config
+        .own_key
+        .then(|| DevKey::load_or_generate(&options.data_dir))
+        .transpose()?;
+    if let Some(dev_key) = &dev_key {
+        options.encryption_keys.clone_from(&dev_key.keys);
     }
     let (node, recovered) = tokio::select! {
         started = Node::start(options) => started.map_err(|refusal| told(&refusal))?,
@@ -77,31 +80,34 @@ async fn serve(config: Config, until_input_ends: bool) -> Result<()> {
         }
     };
     info!(found = %recovered, "recovered");
-    let fetching = http.auth.clone().filter(|_| !jwt_keys_url.is_empty());
-    let fetching = fetching.map(|auth| tokio::spawn(keep_fresh(auth, jwt_keys_url)));
-    let (stop, stopped) = oneshot::channel();
-    let serving = tokio::spawn(laneway_http::serve(listener, node.clone(), http, async move {
-        // A sender that is gone means stop, too.
-        let _ = stopped.await;
-    }));
-    info!(%address, "listening");
-    let failure = tokio::select! {
-        signal = signals.next() => {
-            info!(signal, "stopping");
-            // While requests are still taken: they go to the new leaders.
-            node.hand_over().await;
-            None
-        }
-        failure = wait_for_failure(&node) => {
-            node.sever();
-            Some(failure)
+    if let Some(Err(error)) = dev_key.map(|key| key.save()) {
+        node.shutdown().await;
+        return Err(error.into());
+    }
+    let mut reloader = Reloader::start(&setup);
+    let authentication = setup.authentication();
+    let (stop, stopped) = oneshot::channel::<()>();
+    let stopped = async move { stopped.await.unwrap_or_default() };
+    let gateway = laneway_http::serve_with(listener, node.clone(), setup.config.http, setup.http, stopped);
+    let serving = tokio::spawn(gateway);
+    info!(%address, authentication, "listening");
+    let failure = loop {
+        tokio::select! {
+            _ = hangups.recv() => reloader.reload().await,
+            signal = signals.next() => {
+                info!(signal, "stopping");
+                // While requests are still taken: they go to the new leaders.
+                node.hand_over().await;
+                break None;
+            }
+            failure = wait_for_failure(&node) => {
+                node.sever();
+                break Some(failure);
+            }
         }
     };
     let _ = stop.send(());
     let served = serving.await;
-    if let Some(fetching) = fetching {
-        fetching.abort();
-    }
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -117,7 +123,7 @@ async fn serve(config: Config, until_input_ends: bool) -> Result<()> {
 fn told(refusal: &StartError) -> anyhow::Error {
     match refusal {
         StartError::Io { .. } => {
-            anyhow!("{refusal}: the data directory must be a folder that this user may read and write")
+            anyhow!("{refusal}: the data path must be a readable, writable directory")
         }
         _ => anyhow!("{refusal}"),
     }
@@ -152,7 +158,12 @@ async fn bind(listen: SocketAddr) -> Result<TcpListener> {
 
 /// The refusal of an address that somebody has.
 fn in_use(address: SocketAddr) -> anyhow::Error {
-    anyhow!("{address} is in use: stop the process that listens there or choose another address")
+    anyhow!("{address} is in use: stop the process using it or choose another address")
+}
+
+/// Catches SIGHUP, which would otherwise end the process.
+pub(crate) fn watch_hangups() -> Result<Signal> {
+    signal(SignalKind::hangup()).context("cannot watch SIGHUP")
 }
 
 /// What asks for a stop.
@@ -230,7 +241,7 @@ pub(crate) fn raise_open_files(wanted: u64) -> Option<u64> {
             maximum,
         },
     ) {
-        warn!(%error, wanted, "limit of open files stays low");
+        warn!(%error, wanted, "cannot raise the open file limit");
         return current;
     }
     Some(wanted)

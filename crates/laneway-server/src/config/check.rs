@@ -1,10 +1,10 @@
 //! The range of every value.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use laneway_node::{NAMES_BYTES_MAX, PARTITIONS_MAX};
 
-use super::{ConfigError, RawCluster, RawNode};
+use super::{ConfigError, RawCluster, RawNode, parse, values};
 
 /// Longest name of a cluster, in bytes.
 const CLUSTER_NAME_BYTES_MAX: usize = 64;
@@ -85,7 +85,7 @@ pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), Con
 pub(super) fn node(raw: &RawNode, checker: &Checker<'_>) -> Result<(), ConfigError> {
     checker.at_least("node", raw.node.into(), 1)?;
     if raw.data_dir.is_empty() || raw.data_dir.contains('\0') {
-        return Err(checker.refusal("data_dir", quoted(&raw.data_dir), "the path of a folder"));
+        return Err(checker.refusal("data_dir", quoted(&raw.data_dir), "a directory path"));
     }
     let limits = &raw.limits;
     checker.at_least("limits.commands_max", limits.commands_max.into(), 1)?;
@@ -142,7 +142,7 @@ pub(super) fn quoted(text: &str) -> String {
     format!("{text:?}")
 }
 
-fn count(value: usize) -> u64 {
+pub(super) fn count(value: usize) -> u64 {
     u64::try_from(value).expect("usize is at most 64 bits")
 }
 
@@ -152,6 +152,19 @@ pub(super) struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// Resolves the path in `key` against this file's directory.
+    pub(super) fn resolve(&self, key: &'static str, value: &str) -> Result<PathBuf, ConfigError> {
+        let base = self.path.parent().unwrap_or_else(|| Path::new(""));
+        values::path(base, value)
+            .map_err(|cause| self.refusal(key, quoted(value), format!("a valid path, but {cause}")))
+    }
+
+    /// Reads the text file that `key` names.
+    pub(super) fn read(&self, key: &'static str, value: &str) -> Result<String, ConfigError> {
+        let remedy = format!("check the file, or {key} in {}", self.path.display());
+        parse::read(&self.resolve(key, value)?, &remedy)
+    }
+
     pub(super) fn at_least(&self, key: &'static str, value: u64, min: u64) -> Result<(), ConfigError> {
         if value >= min {
             Ok(())

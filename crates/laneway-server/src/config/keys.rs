@@ -1,16 +1,15 @@
-//! Keys: those that messages are encrypted with, from a file, from the environment, or made for a development broker; and the one that
-//! tokens are signed with.
+//! Key files: 256-bit keys in hexadecimal, one per line.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
-use laneway_http::{Auth, TokenRules};
 use laneway_node::EncryptionKey;
 
-use super::{ConfigError, RawHttp, read};
+use super::ConfigError;
+use super::check::Checker;
+use super::parse::read;
 
 /// Name of the key file of `laneway dev`, in its data folder.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
@@ -24,112 +23,84 @@ pub(super) fn load(node_file: &Path, key_file: &str) -> Result<Vec<EncryptionKey
         let text = std::env::var(VARIABLE).unwrap_or_default();
         return parse(&text).map_err(|place| refused(node_file, place, VARIABLE));
     }
-    let path = node_file.parent().unwrap_or_else(|| Path::new("")).join(key_file);
+    let path = Checker { path: node_file }.resolve("encryption_key_file", key_file)?;
     let remedy = format!(
-        "make it, or correct encryption_key_file in {}",
+        "check the file, or encryption_key_file in {}",
         node_file.display()
     );
-    let text = read(&path, &remedy)?;
-    let keys = parse(&text).map_err(|place| refused(&path, place, "key"))?;
+    read_keys(&path, &remedy)
+}
+
+/// Reads a file that must hold at least one key.
+fn read_keys(path: &Path, remedy: &str) -> Result<Vec<EncryptionKey>, ConfigError> {
+    let keys = parse(&read(path, remedy)?).map_err(|place| refused(path, place, "key"))?;
     if keys.is_empty() {
-        return Err(refused(&path, 1, "key"));
+        return Err(refused(path, 1, "key"));
     }
     Ok(keys)
 }
 
-/// What tokens must be like, if they are asked for.
-pub(super) fn auth(node_file: &Path, raw: &RawHttp) -> Result<Option<Auth>, ConfigError> {
-    let given = |text: &String| (!text.is_empty()).then(|| text.clone());
-    let rules = TokenRules {
-        issuer: given(&raw.jwt_issuer),
-        audience: given(&raw.jwt_audience),
-        clock_skew: Duration::from_secs(raw.jwt_clock_skew_seconds),
-    };
-    if !raw.jwt_keys_url.is_empty() {
-        let is_web = ["http://", "https://"]
-            .iter()
-            .any(|scheme| raw.jwt_keys_url.starts_with(scheme));
-        if is_web && raw.jwt_key_file.is_empty() {
-            return Ok(Some(Auth::without_keys(&rules)));
-        }
-        return Err(ConfigError::Value {
-            path: node_file.to_path_buf(),
-            key: "http.jwt_keys_url",
-            value: raw.jwt_keys_url.clone(),
-            wanted: "an http or https address, or empty where there is a jwt_key_file".to_owned(),
-        });
-    }
-    if raw.jwt_key_file.is_empty() {
-        let rules = [
-            ("http.jwt_issuer", &raw.jwt_issuer),
-            ("http.jwt_audience", &raw.jwt_audience),
-        ];
-        if let Some((key, value)) = rules.into_iter().find(|(_, value)| !value.is_empty()) {
-            return Err(ConfigError::Value {
-                path: node_file.to_path_buf(),
-                key,
-                value: value.clone(),
-                wanted: "empty, or beside a jwt_key_file or jwt_keys_url: without a key nobody is asked for a token"
-                    .to_owned(),
-            });
-        }
-        if let Some(name) = QUEEN_SWITCHES
-            .iter()
-            .find(|name| std::env::var_os(name).is_some())
-        {
-            tracing::warn!(
-                "{name} is set, as for a Queen broker, and is not read here: whoever reaches this node may do anything; name a key in http.jwt_key_file of {}",
-                node_file.display()
-            );
-        }
-        return Ok(None);
-    }
-    let folder = node_file.parent().unwrap_or_else(|| Path::new(""));
-    let path = folder.join(&raw.jwt_key_file);
-    let remedy = format!(
-        "it must be a text file; make it, or correct http.jwt_key_file in {}",
-        node_file.display()
-    );
-    let auth = Auth::new(&read(&path, &remedy)?, &rules);
-    auth.map(Some).ok_or_else(|| ConfigError::Value {
-        path: node_file.to_path_buf(),
-        key: "http.jwt_key_file",
-        value: raw.jwt_key_file.clone(),
-        wanted: "a file with a public key of RSA or Ed25519 in PEM, or with a secret of at least 32 bytes"
-            .to_owned(),
-    })
+/// The encryption keys in a development broker's data directory. Creates the file if it is missing.
+pub fn own_key(data: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
+    let key = DevKey::load_or_generate(data)?;
+    key.save()?;
+    Ok(key.keys)
 }
 
-/// Variables that have a Queen broker ask for tokens.
-const QUEEN_SWITCHES: [&str; 2] = ["JWT_ENABLED", "JWT_SECRET"];
+/// The key of `laneway dev`. Saving is a separate step, so that a failed start leaves no file behind.
+pub(crate) struct DevKey {
+    pub(crate) keys: Vec<EncryptionKey>,
+    data: PathBuf,
+    generated: bool,
+    had_data: bool,
+}
 
-/// The key that a development broker has in its data folder, made when there is none.
-pub fn own_key(data: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
-    let path = data.join(ENCRYPTION_KEY_FILE);
-    if !path.exists() {
-        if data.join("identity").exists() {
+impl DevKey {
+    pub(crate) fn read(data: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
+        read_keys(&data.join(ENCRYPTION_KEY_FILE), "restore the key file")
+    }
+
+    pub(crate) fn load_or_generate(data: &Path) -> Result<Self, ConfigError> {
+        let generated = !data.join(ENCRYPTION_KEY_FILE).exists();
+        let keys = if generated {
+            vec![EncryptionKey::random().map_err(|reason| cannot_create(data, reason))?]
+        } else {
+            Self::read(data)?
+        };
+        Ok(Self {
+            keys,
+            data: data.to_owned(),
+            generated,
+            had_data: data.join("identity").exists(),
+        })
+    }
+
+    /// Writes a generated key to disk. Call it before anything is encrypted.
+    pub(crate) fn save(&self) -> Result<(), ConfigError> {
+        if !self.generated {
+            return Ok(());
+        }
+        let path = self.data.join(ENCRYPTION_KEY_FILE);
+        if self.had_data {
             tracing::warn!(
                 file = %path.display(),
-                "there is data and no encryption key: a new one is made; messages that were encrypted under another cannot be read until that is put back"
+                "the encryption key is missing, creating a new one; restore the old key to read messages encrypted with it"
             );
         }
-        make(data, &path).map_err(|reason| ConfigError::Read {
-            path: path.clone(),
-            reason,
-            remedy: "give a folder that can be written to".to_owned(),
-        })?;
+        write_key(&self.data, &path, &self.keys[0]).map_err(|reason| cannot_create(&self.data, reason))
     }
-    let text = read(&path, "put the key file back")?;
-    let keys = parse(&text).map_err(|place| refused(&path, place, "key"))?;
-    if keys.is_empty() {
-        return Err(refused(&path, 1, "key"));
-    }
-    Ok(keys)
 }
 
-fn make(data: &Path, path: &Path) -> io::Result<()> {
+fn cannot_create(data: &Path, reason: io::Error) -> ConfigError {
+    ConfigError::Read {
+        path: data.join(ENCRYPTION_KEY_FILE),
+        reason,
+        remedy: "choose a writable directory".to_owned(),
+    }
+}
+
+fn write_key(data: &Path, path: &Path, EncryptionKey(bytes): &EncryptionKey) -> io::Result<()> {
     fs::create_dir_all(data)?;
-    let EncryptionKey(bytes) = EncryptionKey::random()?;
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     // Whole or not at all: an empty key file would be refused ever after.
     let unfinished = path.with_extension("tmp");
@@ -150,8 +121,13 @@ fn make(data: &Path, path: &Path) -> io::Result<()> {
 /// Keys on lines of their own, or separated by commas. Errors: the number of the one that is none, from 1.
 fn parse(text: &str) -> Result<Vec<EncryptionKey>, usize> {
     let keys = text
-        .split([',', '\n'])
-        .map(str::trim)
+        .split(['\r', '\n'])
+        .flat_map(|line| {
+            line.split_once('#')
+                .map_or(line, |(keys, _comment)| keys)
+                .split(',')
+        })
+        .map(|key| key.trim_start_matches('\u{feff}').trim())
         .filter(|key| !key.is_empty());
     (1..)
         .zip(keys)
@@ -176,7 +152,7 @@ fn refused(path: &Path, place: usize, key: &'static str) -> ConfigError {
         path: path.to_path_buf(),
         key,
         value: format!("number {place}"),
-        wanted: "64 hexadecimal digits, such as `openssl rand -hex 32` prints".to_owned(),
+        wanted: "64 hexadecimal digits, as printed by `openssl rand -hex 32`".to_owned(),
     }
 }
 
@@ -190,6 +166,10 @@ mod tests {
         let keys = [EncryptionKey([0x0f; 32]), EncryptionKey([0xa0; 32])];
         assert_eq!(parse(&format!("{one}\n\n{two}\n")), Ok(keys.to_vec()));
         assert_eq!(parse(&format!("{one}, {two}")), Ok(keys.to_vec()));
+        assert_eq!(
+            parse(&format!("\u{feff}{one} # new, May\r\n# old\r{two}\r")),
+            Ok(keys.to_vec())
+        );
         assert_eq!(parse(""), Ok(Vec::new()));
         assert_eq!(parse(&format!("{one}\n{}", &two[1..])), Err(2));
         assert_eq!(parse(&"é".repeat(32)), Err(1));

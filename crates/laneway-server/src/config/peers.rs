@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr};
 
 use laneway_node::PeerNetOptions;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::{Checker, quoted};
+use super::values::listen_address;
 use super::{ConfigError, RawCluster, RawClusterLimits, RawNode, RawRaft};
 
 /// Most nodes of a cluster: each has a replica of every partition, and every write waits for more than half of them.
@@ -30,7 +31,7 @@ pub(super) fn options(
     let given = &raw_node.peer_listen;
     if addresses.is_empty() {
         if !given.is_empty() {
-            let wanted = "left out as long as the cluster file has no [[nodes]]";
+            let wanted = "left out unless the cluster file has [[nodes]]";
             return Err(node.refusal("peer_listen", quoted(given), wanted));
         }
         return Ok(None);
@@ -44,17 +45,20 @@ pub(super) fn options(
         let wanted = format!("one of the nodes that the cluster file lists in [[nodes]]: {listed}");
         return Err(node.refusal("node", raw_node.node, wanted));
     };
-    let listen = if given.is_empty() { own } else { given };
-    if !given.is_empty() && !given.parse::<SocketAddr>().is_ok_and(|given| given.port() != 0) {
-        let wanted = "an IP address and a port from 1 to 65535, such as 0.0.0.0:7632";
-        return Err(node.refusal("peer_listen", quoted(given), wanted));
-    }
-    if *listen == raw_node.listen {
-        let wanted = format!("another address than the one for the other nodes, {listen}");
-        return Err(node.refusal("listen", quoted(listen), wanted));
+    let listen = match listen_address(given) {
+        _ if given.is_empty() => own.clone(),
+        Ok(address) if address.port() != 0 => address.to_string(),
+        _ => {
+            let wanted = "an IP address and a port from 1 to 65535, such as 0.0.0.0:7632";
+            return Err(node.refusal("peer_listen", quoted(given), wanted));
+        }
+    };
+    if listen_address(&listen) == listen_address(&raw_node.listen) {
+        let wanted = format!("different from the peer address, {listen}");
+        return Err(node.refusal("listen", quoted(&raw_node.listen), wanted));
     }
     Ok(Some(PeerNetOptions {
-        listen: listen.clone(),
+        listen,
         addresses,
         fingerprint: fingerprint(raw_cluster),
         takeover_ms: raw_cluster.generation_takeover_ms,
@@ -70,16 +74,17 @@ fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, St
     let (mut by_node, mut seen) = (BTreeMap::new(), BTreeSet::new());
     for entry in &raw.nodes {
         checker.at_least("nodes.node", entry.node.into(), 1)?;
-        if !is_peer_address(&entry.peer) {
-            let wanted = "the host name or IP address and the port that the other nodes connect to, such as 10.0.0.1:7632";
+        let peer = entry.peer.trim().trim_end_matches('/');
+        if !is_peer_address(peer) {
+            let wanted = "a reachable host:port without a scheme, such as 10.0.0.1:7632";
             return Err(checker.refusal("nodes.peer", quoted(&entry.peer), wanted));
         }
-        if by_node.insert(entry.node, entry.peer.clone()).is_some() {
-            let wanted = "another number in each table of [[nodes]]";
+        if by_node.insert(entry.node, peer.to_owned()).is_some() {
+            let wanted = "unique in [[nodes]]";
             return Err(checker.refusal("nodes.node", entry.node, wanted));
         }
-        if !seen.insert(entry.peer.to_ascii_lowercase()) {
-            let wanted = "another address in each table of [[nodes]]";
+        if !seen.insert(peer.to_ascii_lowercase()) {
+            let wanted = "unique in [[nodes]]";
             return Err(checker.refusal("nodes.peer", quoted(&entry.peer), wanted));
         }
     }

@@ -1,4 +1,4 @@
-//! The files as written: every key with its effect, unit, default and since when.
+//! The files as written: every key with its effect, unit and default. New keys go in `settings.rs`.
 //!
 //! docs/configuration.md is made from these comments (`cargo xtask config-reference`); a test compares the defaults they
 //! name with the real ones.
@@ -13,22 +13,21 @@ use serde::{Deserialize, Serialize};
 /// See [`RawCluster::generation_takeover_ms`].
 const GENERATION_TAKEOVER_MS_DEFAULT: u64 = 10_000;
 
-/// The cluster file: the same on every node.
+/// Must be the same on every node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawCluster {
-    /// Name of the cluster. A data directory of another cluster is refused.
+    /// Cluster name. A node rejects a data directory from another cluster.
     ///
-    /// Unit: text, 1 to 64 of `A-Z a-z 0-9 . _ -`. Default: `"laneway"`. Since v0.1.
+    /// Unit: text, 1 to 64 of `A-Z a-z 0-9 . _ -`. Default: `"laneway"`.
     pub name: String,
-    /// Number of partitions, set when the data directory is made. A directory made with another number is refused.
+    /// Number of partitions. It cannot change once the data directory exists.
     ///
-    /// Unit: partitions, from 1 to 1024. Default: `4`. Since v0.1.
+    /// Unit: partitions, from 1 to 1024. Default: `4`.
     pub partitions: u16,
-    /// Time without a connection to a node after which the same node with new, empty data may take its place. Until then the
-    /// newcomer is refused, so that two living nodes with one number never stand in for each other.
+    /// How long a node must be disconnected before a node with the same number and an empty data directory may replace it.
     ///
-    /// Unit: ms, from 100 to 3600000. Default: `10000`. Since v0.1.
+    /// Unit: ms, from 100 to 3600000. Default: `10000`.
     pub generation_takeover_ms: u64,
     #[serde(rename = "limits")]
     pub limits: RawClusterLimits,
@@ -38,53 +37,51 @@ pub struct RawCluster {
     pub nodes: Vec<RawClusterNode>,
 }
 
-/// The cluster's nodes, one table for each, at most 16. Without any the cluster has one node and no peers. A list of one is a
-/// cluster of one that others can join.
+/// One table per node, at most 16. With none, the node runs alone. With one, other nodes can join later.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawClusterNode {
-    /// The node's number, as in its own file. Never used again for another machine while the cluster knows it.
+    /// The number in the node's own file. Do not reuse it while the node is a member.
     ///
-    /// Unit: number, from 1 to 65535. Required. Since v0.1.
+    /// Unit: number, from 1 to 65535. Required.
     pub node: u16,
-    /// Where the other nodes reach it. There is no authentication and no encryption between nodes: keep these addresses on a
-    /// private network.
+    /// Address at which the other nodes reach it. Peer traffic is neither authenticated nor encrypted: use a private network.
     ///
-    /// Unit: host name or IP address, and port. Required. Since v0.1.
+    /// Unit: host name or IP address, and port. Required.
     pub peer: String,
 }
 
-/// Bounds that must be equal on every node.
+/// Limits that must be equal on every node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawClusterLimits {
-    /// Lanes in one partition. A push to a new lane beyond it is refused with 429.
+    /// Lane limit. A push that would exceed it gets 429.
     ///
-    /// Unit: lanes per partition, from 1 to 4294967295. Default: `4000000`. Since v0.1.
+    /// Unit: lanes per partition, from 1 to 4294967295. Default: `4000000`.
     pub lanes_max: u32,
-    /// Queues, and names that were only popped from. A new name beyond it takes the place of one that was only popped from, or is refused with 429. At this number consumer groups that pop by namespace can miss messages of the newest queues.
+    /// Queue limit, counting names that were only popped from. At the limit, a new queue replaces such a name or gets 429.
     ///
-    /// Unit: queues, from 1 to 4294967295. Default: `100000`. Since v0.1.
+    /// Unit: queues, from 1 to 4294967295. Default: `100000`.
     pub queues_max: u32,
-    /// Consumer groups of one queue. A new one beyond it is refused with 429.
+    /// Consumer group limit. A new group over it gets 429.
     ///
-    /// Unit: groups per queue, from 1 to 4294967295. Default: `1000`. Since v0.1.
+    /// Unit: groups per queue, from 1 to 4294967295. Default: `1000`.
     pub groups_max: u32,
-    /// Answers kept so that a repeated request gets the same answer. The oldest go first.
+    /// Responses kept so that a retried request gets the same response. The oldest are dropped first.
     ///
-    /// Unit: answers per partition, from 1 to 4294967295. Default: `100000`. Since v0.1.
+    /// Unit: responses per partition, from 1 to 4294967295. Default: `100000`.
     pub kept_answers_max: u32,
-    /// Time for which such an answer is kept.
+    /// How long such a response is kept. Time without a leader does not count.
     ///
-    /// Unit: ms of lease time (the time of running leaders), from 1. Default: `60000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `60000`.
     pub kept_answer_ms: u64,
-    /// Length of a queue name and the longer of lane and group name together. A longer one is refused with 413.
+    /// Combined length of a queue name and its lane or group name, whichever is longer. Longer names get 413.
     ///
-    /// Unit: bytes, from 1 to 411. Default: `411`. Since v0.1.
+    /// Unit: bytes, from 1 to 411. Default: `411`.
     pub names_bytes_max: usize,
-    /// Length of one transaction id. A longer one is refused with 413.
+    /// Length of a transaction id. A longer one gets 413.
     ///
-    /// Unit: bytes, from 36 to 65535. Default: `65535`. Since v0.1.
+    /// Unit: bytes, from 36 to 65535. Default: `65535`.
     pub transaction_id_bytes_max: usize,
 }
 
@@ -92,52 +89,49 @@ pub struct RawClusterLimits {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawRaft {
-    /// Between two heartbeats of a leader.
+    /// Interval between a leader's heartbeats.
     ///
-    /// Unit: ms, from 1 to 150000. Default: `100`. Since v0.1.
+    /// Unit: ms, from 1 to 150000. Default: `100`.
     pub heartbeat_ms: u64,
-    /// Shortest time without a leader before a node stands for election. A vote counts once it is synced: have several times
-    /// what a sync of the slowest disk takes, or elections fail.
+    /// Shortest election timeout. Votes are synced to disk, so allow several times the slowest disk's fsync time.
     ///
-    /// Unit: ms, at least twice `heartbeat_ms`, at most 300000. Default: `200`. Since v0.1.
+    /// Unit: ms, at least twice `heartbeat_ms`, at most 300000. Default: `200`.
     pub election_ms_min: u64,
-    /// Longest such time. Each node draws its own from the range.
+    /// Longest election timeout. Each node picks a random value in the range.
     ///
-    /// Unit: ms, above `election_ms_min`, at most 600000. Default: `300`. Since v0.1.
+    /// Unit: ms, above `election_ms_min`, at most 600000. Default: `300`.
     pub election_ms_max: u64,
 }
 
-/// A node's file: addresses, paths and budgets of one machine.
+/// Addresses, paths and limits of one node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawNode {
-    /// Path of the cluster file, from the folder of this file.
+    /// The cluster file.
     ///
-    /// Unit: path. Default: `"cluster.toml"`. Since v0.1.
+    /// Unit: path. Default: `"cluster.toml"`.
     pub cluster_file: String,
-    /// This node's number. A data directory of another node is refused.
+    /// This node's number. A node rejects another node's data directory.
     ///
-    /// Unit: number, from 1 to 65535. Default: `1`. Since v0.1.
+    /// Unit: number, from 1 to 65535. Default: `1`.
     pub node: u16,
-    /// Where the node listens for HTTP. Port 0 takes a free port; the log says which. Without `http.jwt_key_file` or
-    /// `http.jwt_keys_url` whoever reaches the address may push, pop and delete.
+    /// HTTP address. Port 0 picks a free port and logs it. Without authentication, anyone who can connect may push, pop and
+    /// delete.
     ///
-    /// Unit: IP address and port. Default: `"127.0.0.1:6632"`. Since v0.1.
+    /// Unit: IP address and port. Default: `"127.0.0.1:6632"`.
     pub listen: String,
-    /// Where the node listens for the other nodes, if that is another address than theirs to reach it. Empty means the address
-    /// of its own entry in `[[nodes]]`.
+    /// Address to listen on for peers. Empty uses this node's address in `[[nodes]]`.
     ///
-    /// Unit: IP address and port. Default: `""`. Since v0.1.
+    /// Unit: IP address and port. Default: `""`.
     pub peer_listen: String,
-    /// Folder of all the node's files, from the folder of this file. It is made when missing.
+    /// Data directory, created if missing.
     ///
-    /// Unit: path. Default: `"laneway-data"`. Since v0.1.
+    /// Unit: path. Default: `"laneway-data"`.
     pub data_dir: String,
-    /// File with the keys of queues that store their messages encrypted, from the folder of this file: on each line 64
-    /// hexadecimal digits. The first key encrypts, all of them decrypt; keep old ones as long as there are messages from their time.
-    /// The same on every node. Empty means the environment variable `LANEWAY_ENCRYPTION_KEYS`, with the keys separated by commas.
+    /// Keys for encrypted queues, one per line, 64 hexadecimal digits each. The first key encrypts and all keys decrypt.
+    /// Every node needs the same keys. Empty uses the comma-separated keys in `LANEWAY_ENCRYPTION_KEYS`.
     ///
-    /// Unit: path. Default: `""`. Since v0.1.
+    /// Unit: path. Default: `""`.
     pub encryption_key_file: String,
     #[serde(rename = "limits")]
     pub limits: RawNodeLimits,
@@ -147,62 +141,63 @@ pub struct RawNode {
     pub http: RawHttp,
 }
 
-/// Bounds of work in progress.
+/// Limits on work in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawNodeLimits {
-    /// Commands that wait for the log or are in it. Beyond it requests are refused with 429.
+    /// Commands waiting to commit. Further requests get 429.
     ///
-    /// Unit: commands per partition, from 1 to 4294967295. Default: `16384`. Since v0.1.
+    /// Unit: commands per partition, from 1 to 4294967295. Default: `16384`.
     pub commands_max: u32,
-    /// Payload that waits for the log or is in it. Beyond it pushes are refused with 429.
+    /// Payload bytes waiting to commit. Further pushes get 429.
     ///
-    /// Unit: bytes per partition, at least `entry_bytes_max`, at most 4294967295. Default: `268435456`. Since v0.1.
+    /// Unit: bytes per partition, at least `entry_bytes_max`, at most 4294967295. Default: `268435456`.
     pub in_flight_bytes_max: u32,
-    /// Size at which a log entry takes no further command. One larger command still goes alone.
+    /// Target size of a log entry. A larger command gets its own entry.
     ///
-    /// Unit: bytes, from 1 to 67108864. Default: `1048576`. Since v0.1.
+    /// Unit: bytes, from 1 to 67108864. Default: `1048576`.
     pub entry_bytes_max: u32,
-    /// Pops that wait for messages. Beyond it a waiting pop is refused with 429.
+    /// Concurrent long polls. Further ones get 429.
     ///
-    /// Unit: pops per node, from 0 to 4294967295. Default: `100000`. Since v0.1.
+    /// Unit: pops per node, from 0 to 4294967295. Default: `100000`.
     pub parked_pops_max: u32,
-    /// Messages of one pop's answer, as bytes. What has no room is given back uncharged; one larger message still goes alone.
+    /// Size of a pop response. Messages that do not fit are released without using a retry. A single larger message is still
+    /// delivered.
     ///
-    /// Unit: bytes, from 1. Default: `33554432`. Since v0.1.
+    /// Unit: bytes, from 1. Default: `33554432`.
     pub pop_bytes_max: u64,
-    /// Messages of one pop's answer. A larger `batch` is cut to it.
+    /// Messages in a pop response. A larger `batch` is reduced to this.
     ///
-    /// Unit: messages, from 1 to 4294967295. Default: `10000`. Since v0.1.
+    /// Unit: messages, from 1 to 4294967295. Default: `10000`.
     pub pop_messages_max: u32,
-    /// Acknowledgments of one request. A longer one is refused with 400, and nothing of it is done.
+    /// Acknowledgments in one request. A larger request gets 400 and has no effect.
     ///
-    /// Unit: acknowledgments, from 1 to 4294967295. Default: `20000`. Since v0.1.
+    /// Unit: acknowledgments, from 1 to 4294967295. Default: `20000`.
     pub ack_items_max: u32,
-    /// Message headers read to find an acknowledged transaction id that neither memory nor the dedup rows know.
+    /// Message headers scanned to find an acknowledged transaction id that is neither cached nor in the dedup store.
     ///
-    /// Unit: headers per acknowledgment, from 1 to 4294967295. Default: `10000`. Since v0.1.
+    /// Unit: headers per acknowledgment, from 1 to 4294967295. Default: `10000`.
     pub resolve_scan_max: u32,
-    /// Transaction ids of leased messages held in memory. Beyond it they are read from disk.
+    /// Transaction ids of leased messages cached in memory. The rest are read from disk.
     ///
-    /// Unit: messages per partition, from 0 to 4294967295. Default: `1000000`. Since v0.1.
+    /// Unit: messages per partition, from 0 to 4294967295. Default: `1000000`.
     pub span_cache_messages_max: u32,
-    /// Dedup rows on disk: one per message for its queue's window, one per push and lane for some minutes. Beyond it pushes
-    /// are refused with 429 until rows expire.
+    /// Size of the dedup store: a row per message for the queue's dedup window, and a row per push and lane for a few
+    /// minutes. When it is full, pushes get 429.
     ///
-    /// Unit: bytes per partition, from 0. Default: `4294967296`. Since v0.1.
+    /// Unit: bytes per partition, from 0. Default: `4294967296`.
     pub dedup_bytes_max: u64,
-    /// Free space of the file system below which pushes are refused with 507. Pops, acks and deletes still work.
+    /// Free disk space below which pushes get 507. Pops, acks and deletes still work.
     ///
-    /// Unit: bytes, from 0. Default: `536870912`. Since v0.1.
+    /// Unit: bytes, from 0. Default: `536870912`.
     pub disk_free_bytes_min: u64,
-    /// Wait of a request for a leader, before 503 `no_leader`.
+    /// How long a request waits for a leader before 503 `no_leader`.
     ///
-    /// Unit: ms, from 1. Default: `3000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `3000`.
     pub leader_wait_ms: u64,
-    /// Wait for the outcome of a request that is in the log, before 503 `outcome_unknown`.
+    /// How long a request waits for its commit before 503 `outcome_unknown`.
     ///
-    /// Unit: ms, from 1. Default: `30000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `30000`.
     pub outcome_wait_ms: u64,
 }
 
@@ -210,34 +205,34 @@ pub struct RawNodeLimits {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawStorage {
-    /// Size of one segment of the write-ahead log.
+    /// Size of a write-ahead log segment.
     ///
-    /// Unit: bytes, from 1048576 to 1073741824. Default: `67108864`. Since v0.1.
+    /// Unit: bytes, from 1048576 to 1073741824. Default: `67108864`.
     pub wal_segment_bytes: u64,
-    /// Segments kept before live payloads of the oldest are moved to backlog files.
+    /// Segments kept before the oldest one's live payloads move to backlog files.
     ///
-    /// Unit: segments, from 2 to 4294967295. Default: `8`. Since v0.1.
+    /// Unit: segments, from 2 to 4294967295. Default: `8`.
     pub wal_segments_max: u32,
-    /// Newest log entries held in memory.
+    /// Cache of recent log entries.
     ///
-    /// Unit: bytes per partition, from 0. Default: `33554432`. Since v0.1.
+    /// Unit: bytes per partition, from 0. Default: `33554432`.
     pub tail_cache_bytes: u64,
-    /// Time between two checkpoints of a partition that has changed. A longer one means less writing and a longer restart.
+    /// Interval between checkpoints of a changed partition. A longer one means fewer writes and a slower restart.
     ///
-    /// Unit: ms, from 1. Default: `5000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `5000`.
     pub checkpoint_ms_max: u64,
-    /// Payload locations held in memory. Beyond it they go to the row store.
+    /// Payload locations kept in memory. The rest go to the row store.
     ///
-    /// Unit: locations per partition, from 1. Default: `1000000`. Since v0.1.
+    /// Unit: locations per partition, from 1. Default: `1000000`.
     pub runs_in_memory_max: usize,
-    /// Dedup rows held in memory before they are written out. Beyond it pushes are refused with 429 until a checkpoint was written.
+    /// Dedup rows buffered in memory. At the limit, pushes get 429 until the next checkpoint.
     ///
-    /// Unit: rows per partition, from 1. Default: `2000000`. Since v0.1.
+    /// Unit: rows per partition, from 1. Default: `2000000`.
     pub dedup_rows_in_memory_max: u64,
-    /// Journal of what the node applied and answered, for finding faults: `laneway ctl debug journal` shows it. It holds
-    /// transaction ids and hashes of payloads, and costs disk and time. At this size it stops; 0 keeps none.
+    /// Size at which the debug journal stops; 0 disables it. It records commands, responses, transaction ids and payload
+    /// hashes for `laneway ctl debug journal`, and slows the node.
     ///
-    /// Unit: bytes per partition, from 0. Default: `0`. Since v0.1.
+    /// Unit: bytes per partition, from 0. Default: `0`.
     pub debug_journal_bytes_max: u64,
 }
 
@@ -245,58 +240,56 @@ pub struct RawStorage {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawHttp {
-    /// Length of one request body. A longer one is refused with 413.
+    /// Size of a request body. A larger one gets 413.
     ///
-    /// Unit: bytes, from 1. Default: `67108864`. Since v0.1.
+    /// Unit: bytes, from 1. Default: `67108864`.
     pub body_bytes_max: usize,
-    /// Request bodies held at one time. Beyond it requests are refused with 429.
+    /// Total size of request bodies in memory. Further requests get 429.
     ///
-    /// Unit: bytes, at least `body_bytes_max`. Default: `536870912`. Since v0.1.
+    /// Unit: bytes, at least `body_bytes_max`. Default: `536870912`.
     pub bodies_bytes_max: usize,
-    /// Open connections. Further ones wait until one closes.
+    /// Open connections. Further ones wait.
     ///
-    /// Unit: connections, from 1. Default: `10000`. Since v0.1.
+    /// Unit: connections, from 1. Default: `10000`.
     pub connections_max: usize,
-    /// Time without a complete request head after which a connection is closed, idle ones too. Longer than clients keep idle
-    /// connections (the published ones: 90 s).
+    /// Timeout for request headers and idle connections. Keep it above the clients' idle timeout (90 s in the Queen clients).
     ///
-    /// Unit: ms, from 1. Default: `120000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `120000`.
     pub head_read_timeout_ms: u64,
-    /// Time without progress of a request's body after which the request is refused with 408.
+    /// How long a request body may stall before 408.
     ///
-    /// Unit: ms, from 1. Default: `30000`. Since v0.1.
+    /// Unit: ms, from 1. Default: `30000`.
     pub body_read_timeout_ms: u64,
-    /// Time that running requests get at a stop. Waiting pops are answered at once.
+    /// Grace period for running requests at shutdown. Long polls return at once.
     ///
-    /// Unit: ms, from 0. Default: `10000`. Since v0.1.
+    /// Unit: ms, from 0. Default: `10000`.
     pub shutdown_timeout_ms: u64,
-    /// Where a consumer group starts whose first pop does not say: `new` = with what is pushed from then on, `all` = with the
-    /// oldest message kept. Queue mode always starts with the oldest.
+    /// Where a new consumer group starts by default: `new` at the next message pushed, `all` at the oldest one. Queue mode
+    /// always starts at the oldest.
     ///
-    /// Unit: `new` or `all`. Default: `"new"`. Since v0.1.
+    /// Unit: `new` or `all`. Default: `"new"`.
     pub group_start_default: RawGroupStart,
-    /// File with the key that tokens are signed with, from the folder of this file: a public key in PEM (RS256, RS384, RS512, EdDSA), or a
-    /// secret of 32 bytes or more of text (HS256, HS384, HS512), without the white space around it. With it every request but those for health, metrics and `/openapi.json` needs `Authorization: Bearer` and a JWT with
-    /// `exp` and a role: `admin`, `read-write`, `read-only` or `write-only`. Empty, with `jwt_keys_url` empty as well, means that everybody may do everything.
+    /// Turns on JWT authentication. The file holds RSA, P-256, P-384 or Ed25519 public keys (PEM, base64 DER, JWK or JWKS),
+    /// or an HMAC secret of at least 32 bytes. `check-config` shows how it was read.
     ///
-    /// Unit: path. Default: `""`. Since v0.1.
+    /// Unit: path. Default: `""`.
     pub jwt_key_file: String,
-    /// Address of the public keys that tokens are signed with, as a JSON Web Key Set, in place of `jwt_key_file`. They are fetched at the
-    /// start, every hour, and when a token names another key. Until they are there every token is refused.
+    /// JWKS URL, instead of `jwt_key_file`. Fetched at startup, hourly, and when a token names an unknown key (at most every
+    /// 3 s; the request waits).
     ///
-    /// Unit: URL. Default: `""`. Since v0.1.
+    /// Unit: URL. Default: `""`.
     pub jwt_keys_url: String,
-    /// The `iss` that tokens must have. Empty means any.
+    /// Required `iss` claim. Empty accepts any.
     ///
-    /// Unit: text. Default: `""`. Since v0.1.
+    /// Unit: text. Default: `""`.
     pub jwt_issuer: String,
-    /// The `aud` that tokens must have. Empty means any.
+    /// Required `aud` claim. Empty accepts any.
     ///
-    /// Unit: text. Default: `""`. Since v0.1.
+    /// Unit: text. Default: `""`.
     pub jwt_audience: String,
-    /// How far the clocks of whoever signs tokens and of this node may be apart.
+    /// Clock skew allowed when checking `exp` and `nbf`.
     ///
-    /// Unit: seconds, from 0 to 3600. Default: `30`. Since v0.1.
+    /// Unit: seconds, from 0 to 3600. Default: `30`.
     pub jwt_clock_skew_seconds: u64,
 }
 
@@ -305,8 +298,10 @@ pub struct RawHttp {
 #[serde(rename_all = "lowercase")]
 pub enum RawGroupStart {
     /// With what is pushed from then on.
+    #[serde(alias = "NEW", alias = "New")]
     New,
     /// With the oldest message kept.
+    #[serde(alias = "ALL", alias = "All")]
     All,
 }
 

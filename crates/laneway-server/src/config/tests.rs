@@ -1,3 +1,5 @@
+use std::fs;
+
 use super::*;
 
 #[track_caller]
@@ -27,12 +29,12 @@ fn files_that_changed_places_are_told() {
     check(
         "",
         "name = \"three\"\npartitions = 4\n",
-        Err("x.toml: this is a cluster file, not a node's file: give the node's file"),
+        Err("x.toml: this is a cluster file, not a node file: give the node file"),
     );
     check(
         "node = 1\nlisten = \"127.0.0.1:1\"\n",
         "",
-        Err("x.toml: this is a node's file, not a cluster file: give the cluster file"),
+        Err("x.toml: this is a node file, not a cluster file: give the cluster file"),
     );
 }
 
@@ -80,7 +82,7 @@ fn keys_in_another_tables_place_are_sent_home() {
     check(
         "partitions = 4\nlisten = \"127.0.0.1:1\"\n",
         "",
-        Err("x.toml:2: listen belongs in the node's file"),
+        Err("x.toml:2: listen belongs in the node file"),
     );
     check(
         "[limits]\nheartbeat_ms = 1\n",
@@ -115,7 +117,7 @@ fn wrong_types_are_refused() {
 #[test]
 fn refused_values_are_named_with_their_table() {
     check(
-        "[limits]\nlanes_max = 1\n\n# [raft]\n[ raft ] \n heartbeat_ms='5'",
+        "[limits]\nlanes_max = 1\n\n# [raft]\n[ raft ] \n heartbeat_ms=true",
         "",
         Err("x.toml:6: raft.heartbeat_ms: invalid type"),
     );
@@ -124,11 +126,7 @@ fn refused_values_are_named_with_their_table() {
         "node = 1\nhttp = { body_bytes_max = 9, connections_max = true }",
         Err("x.toml:2: connections_max: invalid type"),
     );
-    check(
-        "",
-        "node = 1\nnode = 2",
-        Err("x.toml:2: node: it was given before"),
-    );
+    check("", "node = 1\nnode = 2", Err("x.toml:2: node: duplicate key"));
     check("", "node", Err("x.toml:1: "));
 }
 
@@ -168,7 +166,7 @@ fn values_out_of_range_are_refused() {
     check(
         "",
         "data_dir = \"\"",
-        Err("data_dir = \"\": it must be the path of a folder"),
+        Err("data_dir = \"\": it must be a directory path"),
     );
     check(
         "",
@@ -178,7 +176,7 @@ fn values_out_of_range_are_refused() {
     check(
         "",
         "listen = \"localhost\"",
-        Err("listen = \"localhost\": it must be an IP address and a port"),
+        Err("listen = \"localhost\": it must be an IP address or localhost, and a port"),
     );
     check("", "listen = \"127.0.0.1:66320\"", Err("a port up to 65535"));
     check(
@@ -224,15 +222,15 @@ fn lists_of_nodes_are_checked() {
     );
     check_nodes(
         &[(1, "a:1"), (1, "b:1")],
-        Err("nodes.node = 1: it must be another number in each table of [[nodes]]"),
+        Err("nodes.node = 1: it must be unique in [[nodes]]"),
     );
     check_nodes(
         &[(1, "a:1"), (2, "A:1")],
-        Err("nodes.peer = \"A:1\": it must be another address in each table of [[nodes]]"),
+        Err("nodes.peer = \"A:1\": it must be unique in [[nodes]]"),
     );
     check_nodes(
         &[(1, "a")],
-        Err("nodes.peer = \"a\": it must be the host name or IP address and the port"),
+        Err("nodes.peer = \"a\": it must be a reachable host:port"),
     );
     check_nodes(&[(1, "a:0")], Err("nodes.peer = \"a:0\": it must be"));
     check_nodes(
@@ -265,12 +263,12 @@ fn peer_listener_is_an_address_of_this_machine() {
     }
     check_listen(
         "listen = \"10.0.0.1:7632\"\npeer_listen = \"10.0.0.1:7632\"",
-        Err("listen = \"10.0.0.1:7632\": it must be another address than the one for the other nodes"),
+        Err("listen = \"10.0.0.1:7632\": it must be different from the peer address"),
     );
     check(
         "",
         "peer_listen = \"0.0.0.0:7632\"",
-        Err("it must be left out as long as the cluster file has no [[nodes]]"),
+        Err("it must be left out unless the cluster file has [[nodes]]"),
     );
 }
 
@@ -325,6 +323,77 @@ fn paths_are_relative_to_the_node_file() {
 }
 
 #[test]
+fn files_are_read_as_editors_save_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = "listen = 'localhost:7000'\nencryption_key_file = 'keys'\nlog_level = 'WARNING'\n\
+        [limits]\nleader_wait_ms = '30s'\npop_bytes_max = '1GiB'\n[http]\nallowed_origins = 'https://a.example/'\n";
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
+        |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into(),
+        |text| format!("{}\r", text.trim_end()).into(),
+        |text| {
+            format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        },
+    ];
+    for encode in encodings {
+        let key = "07".repeat(32);
+        for (file, text) in [
+            ("node.toml", node),
+            ("cluster.toml", "limits.kept_answer_ms = '2m'"),
+            ("keys", &key),
+        ] {
+            fs::write(dir.path().join(file), encode(text)).unwrap();
+        }
+        let Setup { config, http, .. } = Setup::load(&dir.path().join("node.toml")).unwrap();
+        let limits = &config.node.limits;
+        assert_eq!(
+            (limits.leader_wait_ms, limits.pop_bytes_max, limits.kept_answer_ms),
+            (30_000, 1 << 30, 120_000)
+        );
+        assert_eq!(config.listen.to_string(), "127.0.0.1:7000");
+        assert_eq!(config.node.encryption_keys[0].0, [7; 32]);
+        assert_eq!(
+            http.allowed_origins,
+            [laneway_http::Origin::parse("https://a.example").unwrap()]
+        );
+    }
+}
+
+#[test]
+fn unclear_settings_name_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    fs::write(dir.path().join("cluster.toml"), "").unwrap();
+    for (text, cause) in [
+        (
+            "[limits]\npop_bytes_max = '1G'",
+            ":2: limits.pop_bytes_max: \"1G\" is ambiguous",
+        ),
+        ("[limits]\nleader_wait_ms = 30s", "need quotes"),
+        ("log_level = 'verbose'", "error, warn, info"),
+        ("[http]\nlog_level = 'info'", "log_level belongs above"),
+        ("http.allowed_origins = '*'", "no path or wildcard"),
+        ("http.allowed_origins = 5", "a string or a list"),
+        ("http.jwt_role_claims = 'scope'", "tokens are not checked"),
+        (
+            "http.jwt_keys_url = 'me:hunter2@localhost/keys'",
+            "starts with https://",
+        ),
+        ("http.jwt_keys_ca_file = 'ca.pem'", "an https URL"),
+        (
+            "[http]\njwt_keys_url = 'https://localhost'\njwt_keys_ca_file = 'cluster.toml'",
+            "PEM certificates",
+        ),
+    ] {
+        fs::write(&file, text).unwrap();
+        let error = Setup::load(&file).unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn shipped_files_are_valid() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
     for (name, nodes) in [("one", 1), ("three", 3), ("five", 5)] {
@@ -348,7 +417,10 @@ fn shipped_files_are_valid() {
 fn documented_defaults_are_the_defaults() {
     let cluster = toml::Value::try_from(RawCluster::default()).unwrap();
     let node = toml::Value::try_from(RawNode::default()).unwrap();
+    let settings = toml::Value::try_from(settings::RawSettings::default()).unwrap();
     let structs = [
+        ("RawSettings", &settings),
+        ("RawHttpSettings", &settings["http"]),
         ("RawCluster", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
         ("RawRaft", &cluster["raft"]),
@@ -368,8 +440,8 @@ fn documented_defaults_are_the_defaults() {
         value
             .as_table()
             .unwrap()
-            .values()
-            .filter(|v| !v.is_table() && !v.is_array())
+            .iter()
+            .filter(|(key, value)| !value.is_table() && *key != "nodes")
             .count()
     };
     assert_eq!(
@@ -426,9 +498,9 @@ fn number_after(text: &str, word: &str) -> Option<u64> {
 
 /// The keys of a struct of raw.rs with the units and defaults that their comments name.
 fn documented(name: &str) -> Vec<(String, String, String)> {
-    let source = include_str!("raw.rs");
+    let source = concat!(include_str!("raw.rs"), include_str!("settings.rs"));
     let body = source
-        .split_once(&format!("pub struct {name} {{"))
+        .split_once(&format!(" struct {name} {{"))
         .unwrap()
         .1
         .split_once("\n}")

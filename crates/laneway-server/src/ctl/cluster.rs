@@ -12,7 +12,7 @@ use laneway_client::wire::{
 use laneway_client::{Client, ClientError, ClusterChange};
 
 use super::table::{Table, masked};
-use super::{known_id, shown};
+use super::{fail_after_printing, known_id, shown};
 
 /// How long adding a node is repeated: it first gets a copy of the data, which the broker waits for only so long.
 const ADD_WAIT: Duration = Duration::from_secs(3600);
@@ -28,31 +28,30 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Shows nodes, groups and replicas as the asked node sees them.
+    /// Show nodes and replicas as this node sees them. Exits 1 if a partition is unavailable.
     Status,
-    /// Gives a node a replica of every partition, and a vote in each when it has caught up. Waits for that.
+    /// Add a node, and wait until it has caught up and is a voter in every partition.
     ///
-    /// The node must be in the cluster file of all nodes, and run. A repeat, also of one that was cut short, does what is left
-    /// to do.
+    /// The node must be running and listed in every node's cluster file. Safe to retry.
     AddNode {
-        /// Its number.
+        /// Node number.
         #[arg(value_name = "NODE", value_parser = number())]
         node: u16,
     },
-    /// Takes a node, which may be dead, out of the cluster.
+    /// Remove a node, running or not.
     ///
-    /// Refused when the others could not decide anything without it. A repeat does what is left to do.
+    /// Rejected if the remaining nodes would have no quorum. Safe to retry.
     RemoveNode {
-        /// Its number.
+        /// Node number.
         #[arg(value_name = "NODE", value_parser = number())]
         node: u16,
     },
-    /// Lets a node lead partitions, such as before another one is stopped.
+    /// Transfer leadership to a node.
     TransferLeader {
-        /// Only this one: its number, or `catalog` [default: all, and the catalog].
+        /// Only this partition: a number or `catalog` [default: all, and the catalog].
         #[arg(long, value_name = "P")]
         partition: Option<String>,
-        /// Number of the node that is to lead.
+        /// Node number of the new leader.
         #[arg(long, value_name = "NODE", value_parser = number())]
         to: u16,
     },
@@ -64,7 +63,16 @@ fn number() -> clap::builder::RangedI64ValueParser<u16> {
 
 pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool) -> Result<String> {
     let change = match command {
-        ClusterCommand::Status => return shown(json, &client.cluster().await?, status),
+        ClusterCommand::Status => {
+            let cluster = client.cluster().await?;
+            let report = shown(json, &cluster, status)?;
+            return match cluster.groups.iter().find(|group| leader(group).is_none()) {
+                Some(group) => {
+                    fail_after_printing(&report, &format!("partition {} is unavailable", group.partition))
+                }
+                None => Ok(report),
+            };
+        }
         ClusterCommand::AddNode { node } => ClusterChange::AddNode(*node),
         ClusterCommand::RemoveNode { node } => ClusterChange::RemoveNode(*node),
         ClusterCommand::TransferLeader { partition, to } => {
@@ -122,9 +130,9 @@ fn may_fail(cluster: &ClusterResponse) -> Option<String> {
         .min()
         .filter(|voters| *voters > 0)?;
     Some(match (fewest, (fewest - 1) / 2) {
-        (1, _) => "now 1 node votes: it may not fail\n".to_owned(),
-        (voters, 0) => format!("now {voters} nodes vote: none of them may fail\n"),
-        (voters, failing) => format!("now {voters} nodes vote: {failing} of them may fail\n"),
+        (1, _) => "1 voter: tolerates no node failure\n".to_owned(),
+        (voters, 0) => format!("{voters} voters: tolerates no node failure\n"),
+        (voters, failing) => format!("{voters} voters: tolerates {failing} node failure(s)\n"),
     })
 }
 
@@ -169,7 +177,7 @@ fn status(cluster: &ClusterResponse) -> String {
         let trouble = masked(trouble);
         let _ = writeln!(
             text,
-            "what follows is old: ask another node with --url. Node {node}: {trouble}\n"
+            "this view is stale: try another node with --url. Node {node}: {trouble}\n"
         );
     }
     let mut table = Table::new(["NODE", "ADDRESS", "CONNECTED", "GENERATION", "LEADS", "VOTES IN"]);
@@ -250,13 +258,13 @@ fn member(member: &ClusterMember, old: bool, led: bool) -> String {
 
 fn changed(change: &ClusterChange, done: &ClusterChangeResponse) -> String {
     if done.changed.is_empty() {
-        let note = done.note.as_deref().unwrap_or("it is so already");
+        let note = done.note.as_deref().unwrap_or("already done");
         return format!("nothing to do: {}\n", masked(note));
     }
     let what = match change {
-        ClusterChange::AddNode(node) => format!("node {node} votes now in"),
+        ClusterChange::AddNode(node) => format!("node {node} is now a voter in"),
         ClusterChange::RemoveNode(node) => format!("node {node} is no longer in"),
-        ClusterChange::TransferLeader(_, node) => format!("node {node} leads now, beside what it led before"),
+        ClusterChange::TransferLeader(_, node) => format!("node {node} now also leads"),
     };
     format!("{what}: {}\n", done.changed.join(", "))
 }
@@ -357,7 +365,9 @@ partition 0 has no leader
         cluster.groups[0].members = vec![one; 20];
         let text = status(&cluster);
         assert_eq!(text.matches("1 at 9").count(), 20);
-        assert!(text.starts_with("cluster three (no id yet: not founded, or not joined by this node) as"));
+        assert!(
+            text.starts_with("cluster three (no id yet: not bootstrapped, or this node has not joined) as")
+        );
     }
 
     #[test]
@@ -392,9 +402,9 @@ partition 0 has no leader
             assert_eq!(may_fail(&cluster).unwrap_or_default(), wanted);
         };
         check(0, "");
-        check(1, "now 1 node votes: it may not fail\n");
-        check(2, "now 2 nodes vote: none of them may fail\n");
-        check(5, "now 5 nodes vote: 2 of them may fail\n");
+        check(1, "1 voter: tolerates no node failure\n");
+        check(2, "2 voters: tolerates no node failure\n");
+        check(5, "5 voters: tolerates 2 node failure(s)\n");
     }
 
     #[test]
@@ -409,7 +419,7 @@ partition 0 has no leader
         check(
             ClusterChange::AddNode(3),
             &["0", "1"],
-            "node 3 votes now in: 0, 1\n",
+            "node 3 is now a voter in: 0, 1\n",
         );
         check(ClusterChange::AddNode(3), &[], "nothing to do: it was so�\n");
         check(

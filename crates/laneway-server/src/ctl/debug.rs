@@ -18,14 +18,13 @@ const SUMMARY_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DebugCommand {
-    /// Shows the state digest of each group at its applied index.
+    /// Show each partition's state digest at its applied index.
     Digest {
-        /// Only of this one: its number, or `catalog`.
+        /// Only this partition: a number or `catalog`.
         #[arg(long, value_name = "PARTITION")]
         partition: Option<String>,
     },
-    /// Dumps what the node's replica of a partition applied, as lines of JSON: a summary, then one record for each log entry
-    /// with its commands and answers. The node keeps it if debug_journal_bytes_max in [storage] of its file is set.
+    /// Dump a partition's debug journal as JSON lines. Requires storage.debug_journal_bytes_max.
     Journal(JournalArgs),
 }
 
@@ -37,13 +36,13 @@ pub(super) struct JournalArgs {
     /// First log index.
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     from: u64,
-    /// Where the lines go instead of standard output; then a line about them is printed.
-    #[arg(long, value_name = "FILE")]
+    /// Write to this file and print a summary.
+    #[arg(long, value_name = "FILE", value_parser = crate::flags::path())]
     output: Option<PathBuf>,
 }
 
 fn numbered(text: &str) -> Result<u16, String> {
-    let wanted = "a partition's number is wanted, such as 0: laneway ctl status shows them";
+    let wanted = "expected a partition number, such as 0: laneway ctl status shows them";
     text.parse().map_err(|_| match text {
         "catalog" => format!("the catalog keeps no journal; {wanted}"),
         _ => wanted.to_owned(),
@@ -125,7 +124,7 @@ async fn copy(client: &Client, args: &JournalArgs, to: &mut impl Write, cannot: 
     }
     to.flush().with_context(|| cannot.to_owned())?;
     let line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    serde_json::from_slice(line).context("the first line of the dump is no summary of a journal")
+    serde_json::from_slice(line).context("the first line of the dump is not a journal summary")
 }
 
 fn part_of(path: &Path) -> PathBuf {
@@ -149,7 +148,7 @@ fn told(summary: &Summary, path: &Path) -> String {
     };
     let whole = match (summary.complete, summary.stopped) {
         (true, false) => "complete".to_owned(),
-        (true, true) => "complete up to there, then it stopped: it is as large as it may be".to_owned(),
+        (true, true) => "complete until it reached its size limit".to_owned(),
         (false, stopped) => {
             let gaps = summary.gaps.len();
             let stopped = if stopped { ", and it is stopped" } else { "" };

@@ -23,7 +23,7 @@ const CLUSTER: &str = "dev";
 const LOCK_FILE: &str = "dev.lock";
 
 /// First line of the files made here.
-const MADE_HERE: &str = "# Written by `laneway dev --nodes` at each start: what is changed here is lost.\n";
+const MADE_HERE: &str = "# Written by `laneway dev --nodes` at each start: edits are overwritten.\n";
 
 /// A node to be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Plan {
         let mut notes = self.notes(&found);
         if !shared.exists() && !found.nodes.is_empty() {
             notes.push(format!(
-                "{} was missing and is made anew: messages that were encrypted under another key cannot be read until that is put back",
+                "{} was missing and has a new key: restore the old key to read messages encrypted with it",
                 shared.display()
             ));
         }
@@ -101,7 +101,7 @@ impl Plan {
             .collect();
         let folders: Vec<_> = leaving().map(|number| format!("node-{number}")).collect();
         bail!(
-            "{} holds data of node {last}: give --nodes {last}. For fewer nodes start with --nodes {last}, take nodes out with {}, stop, delete {} there, and start with --nodes {wanted}",
+            "{} holds data of node {last}: give --nodes {last}. For fewer nodes start with --nodes {last}, remove nodes with {}, stop, delete {} there, and start with --nodes {wanted}",
             self.data.display(),
             removals.join(", then "),
             folders.join(" and "),
@@ -113,7 +113,7 @@ impl Plan {
         let before = found.partitions.or_else(noted);
         match (self.partitions, before.filter(|_| !found.nodes.is_empty())) {
             (Some(wanted), Some(made)) if wanted != made => bail!(
-                "{} was made with {made} partitions, not {wanted}: leave --partitions out, or give another folder with --data",
+                "{} was created with {made} partitions, not {wanted}: leave --partitions out, or choose another directory with --data",
                 self.data.display()
             ),
             (Some(wanted), _) => Ok(wanted),
@@ -153,7 +153,7 @@ impl Plan {
             .filter(|node| !found.nodes.contains(&node.number) && !listed(node.number));
         new.map(|node| {
             format!(
-                "node {number} is new to this cluster: `laneway ctl --url http://{} cluster add-node {number}` gives it its replicas",
+                "node {number} is new to this cluster: `laneway ctl --url http://{} cluster add-node {number}` adds it",
                 first.http,
                 number = node.number
             )
@@ -214,23 +214,23 @@ impl Found {
         };
         let (shown, first) = (data.display(), folder_of(data, 1));
         if one.in_use {
-            bail!("{shown} is in use by another process: stop it, or give another folder with --data");
+            bail!("{shown} is in use by another process: stop it, or choose another directory with --data");
         }
         if !self.nodes.is_empty() {
             bail!(
-                "{shown} holds the data of one node beside that of several: give another folder with --data, or move the files that belong to no node-N away"
+                "{shown} holds both single-node and cluster data: choose another directory with --data, or move away the files outside node-N"
             );
         }
         match one.cluster.as_deref() {
             Some(CLUSTER) => bail!(
-                "{shown} holds the data of one node, from `laneway dev` without --nodes: give another folder with --data; or let it go on as node 1: move all that is in it to {}, start again, and add the other nodes with `laneway ctl cluster add-node`",
+                "{shown} holds the data of one node, from `laneway dev` without --nodes: choose another directory with --data; or keep it as node 1: move its contents to {}, start again, and add the other nodes with `laneway ctl cluster add-node`",
                 first.display()
             ),
             Some(cluster) => bail!(
-                "{shown} holds the data of one node, of cluster {cluster:?}, which is none of `laneway dev`: give another folder with --data"
+                "{shown} holds the data of one node, of cluster {cluster:?}, which `laneway dev` did not create: choose another directory with --data"
             ),
             None => bail!(
-                "{shown} holds the data of one node, and the file identity in it, which says of which cluster, cannot be read: give another folder with --data"
+                "{shown} holds the data of one node, and its identity file cannot be read: choose another directory with --data"
             ),
         }
     }
@@ -243,7 +243,7 @@ pub(crate) fn refuse_data_of_several(data: &Path) -> Result<()> {
         return Ok(());
     };
     bail!(
-        "{} holds the data of several nodes: start them with --nodes {last}, or give another folder with --data",
+        "{} holds the data of several nodes: start them with --nodes {last}, or choose another directory with --data",
         data.display()
     )
 }
@@ -262,7 +262,7 @@ fn lock(data: &Path) -> Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => bail!(
-            "{} is in use by another `laneway dev --nodes`: stop it, or give another folder with --data",
+            "{} is in use by another `laneway dev --nodes`: stop it, or choose another directory with --data",
             data.display()
         ),
         Err(TryLockError::Error(error)) => {
@@ -285,7 +285,7 @@ fn addresses(listen: SocketAddr, nodes: u16) -> Result<Vec<(SocketAddr, SocketAd
         let (Some(http), Some(peer)) = (http, peer) else {
             let highest = u16::MAX - PEER_PORT_OFFSET - (nodes - 1);
             bail!(
-                "port {} leaves no room for {nodes} node(s), which take the ports from it on and those {PEER_PORT_OFFSET} above: give --listen a port up to {highest}",
+                "port {} leaves no room for {nodes} node(s), which need consecutive ports, and peer ports {PEER_PORT_OFFSET} above: give --listen a port up to {highest}",
                 listen.port()
             );
         };
@@ -331,14 +331,14 @@ fn not_free(address: SocketAddr, error: &io::Error) -> anyhow::Error {
 /// The refusal of a port that somebody has, with what it is for: --listen names only the first one.
 fn taken(address: SocketAddr, whose: &str, nodes: u16) -> anyhow::Error {
     anyhow!(
-        "{address} is in use, the address of {whose}: stop the process that listens there, or choose another first port with --listen: {nodes} node(s) take the ports from it on and those {PEER_PORT_OFFSET} above"
+        "{address} is in use, the address of {whose}: stop the process using it, or choose another first port with --listen: {nodes} node(s) need consecutive ports, and peer ports {PEER_PORT_OFFSET} above"
     )
 }
 
 /// The refusal of the folder that was given, or of a file in it.
 fn not_made(path: &Path, error: &io::Error) -> anyhow::Error {
     anyhow!(
-        "cannot write {}: {error}: --data must name a folder for the nodes' data that this user may make and write to",
+        "cannot write {}: {error}: --data must be a writable directory",
         path.display()
     )
 }

@@ -151,6 +151,26 @@ impl Broker {
         started.elapsed()
     }
 
+    /// Sends SIGHUP.
+    pub(crate) fn hang_up(&self) {
+        use rustix::process::{Pid, Signal, kill_process};
+        kill_process(Pid::from_child(&self.child), Signal::HUP).unwrap();
+    }
+
+    /// Waits for a log message and returns its fields.
+    #[track_caller]
+    pub(crate) fn wait_for_log(&self, message: &str) -> serde_json::Value {
+        eventually(|| self.logged(message).pop())
+    }
+
+    pub(crate) fn logged_at(&self, level: &str) -> bool {
+        self.log
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|event| event["level"] == level)
+    }
+
     /// Messages of the log with their fields.
     pub(crate) fn logged(&self, message: &str) -> Vec<serde_json::Value> {
         let log = self.log.lock().unwrap();
@@ -183,5 +203,18 @@ pub(crate) fn wait(child: &mut Child) -> ExitStatus {
         }
         // A child's end has no portable wait with a time-out; this polls for it.
         std::thread::park_timeout(Duration::from_millis(10));
+    }
+}
+
+/// Polls until `probe` returns a value.
+#[track_caller]
+pub(crate) fn eventually<T>(mut probe: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        if let Some(value) = probe() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "the condition was never met");
+        std::thread::park_timeout(Duration::from_millis(50));
     }
 }

@@ -42,15 +42,19 @@ fn node_that_does_not_answer_is_told_after_the_timeout() {
         let told = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(1), "{told}");
         for part in [
-            "no answer from",
-            "may hang",
+            "no response from",
+            "may be hung",
             "--url",
             "longer than 1 s with --timeout",
         ] {
             assert!(told.contains(part), "{told}");
         }
         assert_eq!(told.lines().count(), 1, "{told}");
-        assert_eq!(told.contains("may be done"), command.len() > 1, "{told}");
+        assert_eq!(
+            told.contains("may have been applied"),
+            command.len() > 1,
+            "{told}"
+        );
     }
 }
 
@@ -70,8 +74,8 @@ fn addresses_that_are_no_node_s_are_told() {
         assert_eq!(output.status.code(), Some(1), "{told}");
         assert!(told.contains(part), "{told}");
     };
-    check(&address, "only http:// is spoken");
-    check(&format!("https://{address}"), "only http:// is spoken");
+    check(&address, "not its HTTP port");
+    check(&format!("https://{address}"), "host:port or an http:// URL");
     check(&format!("http://{address}"), "not its HTTP port");
 }
 
@@ -311,8 +315,8 @@ async fn cluster_of_one_is_shown_and_not_changed() {
 fn unreachable_node_and_bad_address_fail_with_one_line() {
     for (url, wanted) in [
         ("http://127.0.0.1:1", "cannot connect"),
-        ("ftp://x", "no address such as"),
-        ("x", "no address"),
+        ("ftp://x", "not an address such as"),
+        ("x", "host:port"),
     ] {
         let output = output(&["ctl", "--url", url, "status"]);
         let stderr = String::from_utf8(output.stderr).unwrap();

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use crate::broker::{Broker, WAIT_MAX, laneway, output, wait};
+use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output, wait};
 
 /// A running parent; its nodes end with it.
 pub(crate) struct Parent {
@@ -128,10 +128,15 @@ impl Parent {
     /// The number of the next node that listens.
     #[track_caller]
     fn until_listening(&self) -> u64 {
+        self.until_logged("listening")
+    }
+
+    #[track_caller]
+    fn until_logged(&self, message: &str) -> u64 {
         loop {
-            let event = self.logged.recv_timeout(WAIT_MAX).expect("a node that listens");
+            let event = self.logged.recv_timeout(WAIT_MAX).expect(message);
             assert_ne!(event["level"], "ERROR", "{event}");
-            if event["fields"]["message"] == "listening" {
+            if event["fields"]["message"] == message {
                 return event["node"].as_u64().unwrap();
             }
         }
@@ -183,7 +188,7 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
     let killed = parent.pids[&2];
     signal("-KILL", killed);
     let ended = parent.said("node 2: pid");
-    let wanted = format!("pid {killed} ended with signal: 9 (SIGKILL); it starts again in 2 s");
+    let wanted = format!("pid {killed} ended with signal: 9 (SIGKILL); restarting in 2 s");
     assert!(ended.contains(&wanted), "{ended}");
     let line = parent.said("node 2: http://127.0.0.1:");
     assert!(
@@ -208,6 +213,38 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
     parent.signal("-INT");
     parent.said("SIGINT: stopping all nodes");
     parent.said("stopped");
+}
+
+#[test]
+fn sighup_is_forwarded_to_every_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let parent = Parent::start(&dir.path().join("data"), 2);
+    parent.signal("-HUP");
+    let reloaded = [(); 2].map(|()| parent.until_logged("reloaded keys and log level"));
+    assert_ne!(reloaded[0], reloaded[1]);
+    parent.stop();
+}
+
+#[test]
+fn status_fails_without_a_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let parent = Parent::start(&dir.path().join("data"), 2);
+    let wait_for_exit_code = |code| {
+        for command in [&["status"][..], &["cluster", "status"]] {
+            let args = [&["ctl", "--url", &parent.urls[&1]], command].concat();
+            let status =
+                eventually(|| Some(output(&args)).filter(|output| output.status.code() == Some(code)));
+            assert!(
+                String::from_utf8_lossy(&status.stdout).contains("PARTITION"),
+                "{status:?}"
+            );
+        }
+    };
+    wait_for_exit_code(0);
+    parent.freeze(2);
+    wait_for_exit_code(1);
+    parent.thaw(2);
+    parent.stop();
 }
 
 #[test]
@@ -275,7 +312,8 @@ fn check_config_shows_the_other_nodes() {
     let checked = output(&["check-config", file.to_str().unwrap()]);
     let text = String::from_utf8(checked.stdout).unwrap();
     let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(lines.len(), 3, "{text}");
+    assert_eq!(lines.len(), 4, "{text}");
+    assert_eq!(lines[3], "  authentication: off");
     assert!(
         lines[0].contains("ok: cluster three, node 2, listens on 127.0.0.1:6632"),
         "{text}"

@@ -12,4 +12,5 @@ mod queen_client;
 mod queen_nodes;
 mod refusals;
 mod restart;
+mod security;
 mod upgrade;

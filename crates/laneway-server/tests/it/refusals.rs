@@ -64,17 +64,17 @@ fn wrong_usage_says_what_is_wanted() {
         assert!(stderr.contains(wanted), "{wanted:?} is not in {stderr:?}");
     };
     check(
-        &["dev", "--listen", "localhost:6632"],
-        "an IP address and a port up to 65535 are wanted, such as 127.0.0.1:6632",
+        &["dev", "--listen", "6632"],
+        "127.0.0.1:6632 for this machine only, 0.0.0.0:6632 for all interfaces",
     );
     let journal = ["ctl", "debug", "journal", "--partition"];
     check(
         &[&journal[..], &["catalog"]].concat(),
-        "the catalog keeps no journal; a partition's number is wanted",
+        "the catalog keeps no journal; expected a partition number",
     );
     check(
         &[&journal[..], &["x"]].concat(),
-        "a partition's number is wanted, such as 0",
+        "expected a partition number, such as 0",
     );
 }
 
@@ -197,7 +197,7 @@ fn data_directory_that_is_no_folder_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    check(&dev(&file, &[]), &[file.to_str().unwrap(), "must be a folder"]);
+    check(&dev(&file, &[]), &[file.to_str().unwrap(), "writable directory"]);
 }
 
 #[test]
@@ -209,6 +209,10 @@ fn other_number_of_partitions_is_refused() {
     check(
         &dev(&data, &["--partitions", "8"]),
         &["4 partitions, not 8", "partitions = 4", "leave --partitions out"],
+    );
+    assert!(
+        !data.join("encryption.key").exists(),
+        "a failed start leaves no key file"
     );
     Broker::start(&data).stop();
 }

@@ -87,7 +87,7 @@ fn taken_port_is_refused_by_name_and_makes_nothing() {
             &[
                 &format!("127.0.0.1:{taken} is in use, {whose}"),
                 "stop the process",
-                "another first port with --listen: 3 node(s) take the ports from it on and those 1000 above",
+                "another first port with --listen: 3 node(s) need consecutive ports, and peer ports 1000 above",
             ],
         );
         assert!(!data.exists());
@@ -138,7 +138,7 @@ fn number_of_partitions_stays_that_of_the_data() {
     assert_eq!(made(), 2);
     refused(
         &of(Some(3)),
-        &["made with 2 partitions, not 3", "leave --partitions out"],
+        &["created with 2 partitions, not 3", "leave --partitions out"],
     );
 }
 
@@ -160,12 +160,12 @@ fn data_of_a_single_node_is_refused_with_what_to_do() {
             assert!(message.contains(text), "{text:?} is not in {message:?}");
         }
         // Nobody moves the data of another cluster, or of a process that runs, at our word.
-        let advised = message.contains("move all that is in it to /d/node-1");
+        let advised = message.contains("move its contents to /d/node-1");
         assert_eq!(advised, cluster == Some("dev") && !in_use && nodes.is_empty());
     };
     let dev = Some("dev");
     check(dev, false, &[], &["the data of one node", "add-node"]);
-    check(dev, false, &[1], &["beside that of several"]);
+    check(dev, false, &[1], &["both single-node and cluster data"]);
     check(
         dev,
         true,
@@ -196,7 +196,7 @@ fn fewer_nodes_than_have_data_are_refused() {
         &options(dir.path(), 3),
         &[
             "data of node 5: give --nodes 5.",
-            "start with --nodes 5, take nodes out with `laneway ctl cluster remove-node 5`, then `laneway ctl cluster remove-node 4`, stop, delete node-5 and node-4",
+            "start with --nodes 5, remove nodes with `laneway ctl cluster remove-node 5`, then `laneway ctl cluster remove-node 4`, stop, delete node-5 and node-4",
             "start with --nodes 3",
         ],
     );
@@ -209,7 +209,7 @@ fn folder_that_cannot_be_made_is_refused_by_what_it_is_for() {
     fs::write(&file, "").unwrap();
     refused(
         &options(&file.join("data"), 1),
-        &["cannot write", "file/data", "--data must name a folder"],
+        &["cannot write", "file/data", "--data must be a writable directory"],
     );
 }
 

@@ -1,0 +1,56 @@
+//! Node file keys that map to the extensible settings structs.
+//!
+//! They share their tables with [`super::RawNode`], which is public and cannot gain fields without breaking callers. Add new keys
+//! here. Their comments go into docs/configuration.md. The suffix of a key's name selects the units it accepts (see `values.rs`).
+
+use serde::{Deserialize, Serialize};
+
+use super::values::one_or_many;
+
+/// Top-level keys.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct RawSettings {
+    /// Log level or filter, such as `debug` or `info,laneway_node=debug`. Empty uses `LANEWAY_LOG`, or else `info`.
+    ///
+    /// Unit: text. Default: `""`.
+    pub log_level: String,
+    pub http: RawHttpSettings,
+}
+
+/// Keys of `[http]`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct RawHttpSettings {
+    /// Total size of responses in flight. Near the limit, batches shrink; at it, reads wait and then get 429.
+    ///
+    /// Unit: bytes, from 1048576. Default: `268435456`.
+    pub responses_bytes_max: usize,
+    /// PEM file of CA certificates to trust for `jwt_keys_url`, in addition to the system roots.
+    ///
+    /// Unit: path. Default: `""`.
+    pub jwt_keys_ca_file: String,
+    /// Claims that hold a token's roles, as a string or a list. Dots select nested claims (`realm_access.roles`). `scope` and
+    /// `scp` are split at spaces.
+    ///
+    /// Unit: a claim or a list of claims. Default: `["role", "roles"]`.
+    #[serde(deserialize_with = "one_or_many")]
+    pub jwt_role_claims: Vec<String>,
+    /// Web origins whose pages may call this node, such as `https://app.example.com`. Without authentication, also list every
+    /// origin at which browsers open the node by host name. Clients other than browsers are not affected.
+    ///
+    /// Unit: an origin or a list of origins. Default: `[]`.
+    #[serde(deserialize_with = "one_or_many")]
+    pub allowed_origins: Vec<String>,
+}
+
+impl Default for RawHttpSettings {
+    fn default() -> Self {
+        Self {
+            responses_bytes_max: laneway_http::HttpSettings::default().responses_bytes_max,
+            jwt_keys_ca_file: String::new(),
+            jwt_role_claims: laneway_http::ROLE_CLAIMS_DEFAULT.map(str::to_owned).into(),
+            allowed_origins: Vec::new(),
+        }
+    }
+}

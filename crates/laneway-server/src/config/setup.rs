@@ -1,0 +1,85 @@
+//! Everything that a node is started with, loaded from its files.
+
+use std::path::{Path, PathBuf};
+
+use laneway_client::Downloader;
+use laneway_http::HttpSettings;
+
+use super::check::{Checker, count, quoted};
+use super::settings::RawHttpSettings;
+use super::{Config, ConfigError, jwt, keys, parse};
+use crate::logging;
+
+/// A [`Config`] and the settings that it has no fields for.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) config: Config,
+    /// The node file, which SIGHUP reads again. `laneway dev` has none.
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) http: HttpSettings,
+    pub(crate) jwks: Option<Downloader>,
+    pub(crate) log_level: String,
+}
+
+impl Setup {
+    /// Reads a node file and every file that it names.
+    pub(crate) fn load(node_file: &Path) -> Result<Self, ConfigError> {
+        let checker = Checker { path: node_file };
+        let text = parse::read(node_file, "give the path of a readable TOML file")?;
+        let (raw, settings) = parse::node_file(node_file, &text)?;
+        let cluster_file = checker.resolve("cluster_file", &raw.cluster_file)?;
+        let cluster = parse::parse_cluster(&cluster_file, &checker.read("cluster_file", &raw.cluster_file)?)?;
+        let mut config = Config::check(&cluster, &cluster_file, &raw, node_file)?;
+        config.node.encryption_keys = keys::load(node_file, &raw.encryption_key_file)?;
+        config.http.auth = jwt::auth(&raw.http, &settings.http, &checker)?;
+        if logging::parse_level(&settings.log_level).is_none() {
+            let wanted = "error, warn, info, debug, trace, or a filter such as info,laneway_node=debug";
+            return Err(checker.refusal("log_level", quoted(&settings.log_level), wanted));
+        }
+        Ok(Self {
+            config,
+            file: Some(node_file.to_owned()),
+            http: http_settings(&settings.http, &checker)?,
+            jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
+            log_level: settings.log_level,
+        })
+    }
+
+    /// Names the authentication mode, for the log and `check-config`.
+    pub(crate) fn authentication(&self) -> String {
+        match (&self.jwks, &self.config.http.auth) {
+            (Some(endpoint), _) => format!("JWT, JWKS at {endpoint}"),
+            (None, Some(auth)) => format!("JWT, {}", auth.describe_keys()),
+            (None, None) => "off".to_owned(),
+        }
+    }
+}
+
+impl From<Config> for Setup {
+    fn from(config: Config) -> Self {
+        Self {
+            file: None,
+            http: HttpSettings::default(),
+            jwks: Downloader::new(&config.jwt_keys_url),
+            log_level: String::new(),
+            config,
+        }
+    }
+}
+
+fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSettings, ConfigError> {
+    let mut settings = HttpSettings::default();
+    checker.at_least(
+        "http.responses_bytes_max",
+        count(raw.responses_bytes_max),
+        1024 * 1024,
+    )?;
+    settings.responses_bytes_max = raw.responses_bytes_max;
+    for origin in &raw.allowed_origins {
+        let wanted = "a scheme, a host and an optional port, such as https://app.example.com, with no path or wildcard";
+        let parsed = laneway_http::Origin::parse(origin)
+            .ok_or_else(|| checker.refusal("http.allowed_origins", quoted(origin), wanted))?;
+        settings.allowed_origins.push(parsed);
+    }
+    Ok(settings)
+}

@@ -1,0 +1,34 @@
+//! Value parsers for command-line flags.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+
+use crate::config::values::{self, Unit};
+
+/// A path with `~` and `${VAR}` expanded. Shells leave them alone in quotes, and `~` in `--flag=~/dir`.
+pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        Some(text) => values::path(Path::new(""), text),
+        None => Ok(path),
+    })
+}
+
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    values::listen_address(text).map_err(|expected| format!("expected {expected}"))
+}
+
+/// A timeout in seconds, written as `30` or `30s`.
+pub(crate) fn timeout_seconds(text: &str) -> Result<u64, String> {
+    match Unit::Seconds.parse(text)? {
+        seconds @ 1..=3600 => Ok(seconds),
+        _ => Err("expected 1s to 1h".to_owned()),
+    }
+}
+
+/// A token as pasted or read from a file, without its byte order mark, line ending or `Bearer` prefix.
+pub(crate) fn token(text: &str) -> &str {
+    let text = text.trim_start_matches('\u{feff}').trim();
+    text.strip_prefix("Bearer ").unwrap_or(text)
+}
