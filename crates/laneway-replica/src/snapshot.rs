@@ -509,4 +509,4 @@ async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

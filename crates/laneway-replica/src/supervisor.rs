@@ -94,6 +94,8 @@ pub(crate) struct NodeSupervisor;
 #[derive(Default)]
 pub(crate) struct Watch {
     replicas: HashMap<ActorId, Replica>,
+    /// Why actors ended whose `Started` is still to come: supervision events overtake messages.
+    ended_early: HashMap<ActorId, String>,
     /// Panics in a row at one applied index.
     panics: HashMap<PartitionId, (u64, u32)>,
     stopping: bool,
@@ -117,6 +119,9 @@ impl Actor for NodeSupervisor {
         match message {
             SupervisorMsg::Started(actor, replica) => {
                 watch.replicas.insert(actor, replica);
+                if let Some(reason) = watch.ended_early.remove(&actor) {
+                    watch.ended(&myself, actor, &reason);
+                }
             }
             SupervisorMsg::Restart(replica, failures) if !watch.stopping => {
                 tokio::spawn(restart(myself, replica, failures));
@@ -154,6 +159,7 @@ impl Actor for NodeSupervisor {
 impl Watch {
     fn ended(&mut self, myself: &ActorRef<SupervisorMsg>, actor: ActorId, reason: &str) {
         let Some(replica) = self.replicas.remove(&actor) else {
+            self.ended_early.insert(actor, reason.to_owned());
             return;
         };
         if self.stopping {
@@ -288,4 +294,41 @@ async fn run(
 pub(crate) async fn start(supervisor: &ActorRef<SupervisorMsg>, replica: Replica) -> Result<(), OpenError> {
     let recovered = recover(&replica).await?;
     run(supervisor, replica, recovered).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::tests::small_wal_setup;
+
+    #[tokio::test]
+    async fn actor_that_ends_before_it_is_registered_is_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let context = small_wal_setup(dir.path().to_owned()).into_context();
+        let handle = PartitionHandle::new(PartitionId(0), &context.limits);
+        let serves_after = async |term: u64| {
+            let mut leadership = handle.leadership.subscribe();
+            let elected = leadership.wait_for(|now| now.is_self && now.term > term);
+            tokio::time::timeout(Duration::from_secs(30), elected)
+                .await
+                .unwrap()
+                .unwrap()
+                .term
+        };
+        let (supervisor, _) = Actor::spawn(None, NodeSupervisor, ()).await.unwrap();
+        let opened = Opened::recover(Arc::clone(&handle), context.clone()).unwrap();
+        let (actor, group) = opened.start(supervisor.get_cell()).await.unwrap();
+        group.await.unwrap().unwrap();
+        let term = serves_after(0).await;
+
+        actor.stop_and_wait(None, None).await.unwrap();
+        let replica = Replica::Partition(Arc::clone(&handle), context);
+        assert!(
+            supervisor
+                .cast(SupervisorMsg::Started(actor.get_id(), replica))
+                .is_ok()
+        );
+        serves_after(term).await;
+        assert_eq!(handle.stopped(), None);
+    }
 }

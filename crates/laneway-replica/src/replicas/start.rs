@@ -59,7 +59,7 @@ type CatalogReplica = (Arc<CatalogHandle>, ReplicaContext);
 type PartitionReplica = (Arc<PartitionHandle>, ReplicaContext);
 
 impl Setup {
-    fn into_context(self) -> ReplicaContext {
+    pub(crate) fn into_context(self) -> ReplicaContext {
         let others = self.peers.as_ref().map_or(0, |peers| peers.nodes().count());
         ReplicaContext {
             raft_id: self.raft_id,

@@ -24,7 +24,7 @@ impl Parking for Nobody {
 }
 
 /// One partition whose WAL soon spills into backlog files.
-async fn start_with_small_wal(data_dir: std::path::PathBuf) -> Arc<Replicas> {
+pub(crate) fn small_wal_setup(data_dir: std::path::PathBuf) -> Setup {
     std::fs::create_dir_all(&data_dir).unwrap();
     std::fs::write(data_dir.join(IDENTITY_FILE), "").unwrap();
     let seams = Seams::machine();
@@ -33,7 +33,7 @@ async fn start_with_small_wal(data_dir: std::path::PathBuf) -> Arc<Replicas> {
         segments_max: 3,
         ..WalOptions::default()
     };
-    let setup = Setup {
+    Setup {
         raft_id: laneway_raft::node_id(1, 1),
         partitions: 1,
         storage: StorageOptions {
@@ -56,8 +56,11 @@ async fn start_with_small_wal(data_dir: std::path::PathBuf) -> Arc<Replicas> {
         },
         settings: NodeSettings::default(),
         raft: RaftOptions::default(),
-    };
-    Replicas::start(setup).await.unwrap()
+    }
+}
+
+async fn start_with_small_wal(data_dir: std::path::PathBuf) -> Arc<Replicas> {
+    Replicas::start(small_wal_setup(data_dir)).await.unwrap()
 }
 
 fn large_push() -> Ask {
