@@ -66,16 +66,19 @@ pub(super) async fn watch(cluster: &Cluster, peers: &Peers) {
 
 /// What the leaders say; `None` when none was reached.
 async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
-    let us = cluster.router.standing.identity().node;
-    let mut answered = false;
+    let us = cluster.router.standing.identity();
+    let generation = format!("{:012x}", us.generation);
+    let (mut answered, mut is_rejoining) = (false, false);
     for group in cluster.router.group_ids() {
         let asked = peers
             .nodes()
             .map(|peer| cluster.router.ask_peer(peer, group, DescribeGroup, WORD_WAIT));
         for described in join_all(asked).await.into_iter().flatten() {
-            // Other data of this node counts: the leader puts this one in its place by itself.
-            if described.members.iter().any(|member| member.node == us) {
-                return Some(Part::Member);
+            for member in described.members.iter().filter(|member| member.node == us.node) {
+                if member.generation == generation {
+                    return Some(Part::Member);
+                }
+                is_rejoining = true;
             }
             answered = true;
         }
@@ -84,7 +87,9 @@ async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
         .replicas
         .group(PartitionId::CATALOG)
         .is_some_and(|group| group.metrics().last_index.is_some());
-    let outside = if has_log {
+    let outside = if is_rejoining {
+        Outside::Rejoining
+    } else if has_log {
         Outside::Removed
     } else {
         Outside::NotAdded

@@ -15,6 +15,8 @@ pub(crate) enum Outside {
     Removed,
     /// It has yet to be added.
     NotAdded,
+    /// It lost its data, and the leaders have not added its new data directory yet.
+    Rejoining,
 }
 
 impl Outside {
@@ -22,6 +24,9 @@ impl Outside {
         match self {
             Self::Removed => format!(
                 "node {node} is no member of the cluster any more, it was removed: stop it, or take it in again with laneway ctl cluster add-node {node} at another node"
+            ),
+            Self::Rejoining => format!(
+                "node {node} has a new data directory and rejoins the cluster by itself after generation_takeover_ms"
             ),
             Self::NotAdded => format!(
                 "node {node} is no member of the cluster yet: laneway ctl cluster add-node {node} at another node takes it in"
@@ -75,11 +80,15 @@ impl Router {
 
     /// The error of a request that came to a node without any part in the cluster: no wait will help.
     pub(crate) fn outsider_refusal(&self) -> Option<RequestError> {
-        let Part::Outside(outside) = self.pulses.part() else {
-            return None;
+        let reason = match self.pulses.part() {
+            Part::Outside(outside) => outside.told(self.standing.identity().node),
+            // A node without data that its peers reject cannot even ask them.
+            Part::Unknown => self
+                .refusals()
+                .filter(|_| self.standing.identity().cluster_id == 0)?,
+            Part::Member => return None,
         };
-        let us = self.standing.identity().node;
-        let message = format!("{}; send requests to the other nodes", outside.told(us));
+        let message = format!("{reason}; send requests to the other nodes");
         Some(RequestError::of(
             ErrorClass::Unavailable,
             ErrorCode::NoLeader,

@@ -1,9 +1,11 @@
 //! What nodes without a part in the cluster say, and what the others say of them.
 
-use laneway_node::{ClusterChange, Node, PushRequest, Readiness};
+use laneway_core::command::AckStatus;
+use laneway_core::ids::LaneId;
+use laneway_node::{AckRequest, ClusterChange, Node, PushRequest, Readiness};
 use tokio::time::Instant;
 
-use crate::support::{SOON, item, push};
+use crate::support::{SOON, ack_item, item, push};
 use crate::three::Cluster;
 
 /// Waits until the node has one reason, with all of `parts`.
@@ -102,5 +104,40 @@ async fn removed_node_says_so_and_refuses_at_once_until_it_is_back() {
         }
         assert!(Instant::now() < deadline, "{refused}");
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wiped_node_rejects_acks_instead_of_waiting_for_a_leader() {
+    let mut cluster = Cluster::start_with(|options| {
+        options.peers.as_mut().expect("it has peers").takeover_ms = 600_000;
+        options.limits.leader_wait_ms = 600_000;
+    })
+    .await;
+    cluster.wipe(2).await;
+    cluster.start_node(2).await;
+    let rejection = async |node: &Node| {
+        let items = vec![ack_item(LaneId(0), "1", AckStatus::Completed, None)];
+        let ack = node.ack(AckRequest {
+            request_id: None,
+            items,
+        });
+        let error = tokio::time::timeout(SOON, ack).await.unwrap().unwrap_err();
+        assert_eq!(error.code, "no_leader");
+        error.message
+    };
+    assert!(rejection(cluster.node(2)).await.contains("earlier data"));
+    // Restarted peers accept its connections at once, but still wait before they add it.
+    for at in 0..2 {
+        cluster.stop_node(at).await;
+        cluster.start_node(at).await;
+    }
+    assert!(
+        rejection(cluster.node(2))
+            .await
+            .contains("send requests to the other nodes")
+    );
+    until_it_says(cluster.node(2), &["rejoins the cluster"]).await;
+    assert!(rejection(cluster.node(2)).await.contains("rejoins the cluster"));
     cluster.stop().await;
 }
