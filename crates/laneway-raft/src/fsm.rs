@@ -120,3 +120,18 @@ pub struct CheckpointName {
     /// The bytes of the latest [`CommittedPayload::Membership`] up to it; empty when there was none.
     pub membership: Bytes,
 }
+
+impl FsmMsg {
+    /// Total length of the entry bodies that it carries.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let Self::Apply { entries, .. } = self else {
+            return 0;
+        };
+        let lengths = entries.iter().map(|entry| match &entry.payload {
+            CommittedPayload::Normal(body) | CommittedPayload::Membership(body) => body.len(),
+            CommittedPayload::Blank => 0,
+        });
+        lengths.sum()
+    }
+}

@@ -31,6 +31,10 @@ impl Admission {
         }
     }
 
+    pub(crate) fn bytes_in_flight(&self) -> usize {
+        self.bytes_max as usize - self.bytes.available_permits()
+    }
+
     /// Never waits: over the bound the caller is told to come back.
     pub(crate) fn admit(&self, bytes: usize) -> Result<Permit, RequestError> {
         let overloaded = |what: &str| {

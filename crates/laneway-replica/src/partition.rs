@@ -22,7 +22,7 @@ pub use open::OpenError;
 pub(crate) use open::Opened;
 pub use running::{LogPosition, Running};
 
-use laneway_raft::FsmMsg;
+use laneway_raft::{FsmMsg, offload};
 
 /// Who waits for a partition's answer.
 pub(crate) type Caller = crate::caller::Caller<crate::position::At<laneway_core::reply::Reply>>;
@@ -87,8 +87,8 @@ impl Actor for PartitionActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             PartitionMsg::Ask(ask, caller) => running.ask(ask, caller),
-            PartitionMsg::Flush => running.flush(),
-            PartitionMsg::Raft(message) => running.raft(message),
+            PartitionMsg::Flush => offload(running.handle.admission.bytes_in_flight(), || running.flush()),
+            PartitionMsg::Raft(message) => offload(message.bytes(), || running.raft(message)),
             PartitionMsg::Opened(group) => running.opened(group),
             PartitionMsg::Tick => running.tick(),
             PartitionMsg::Retain => running.retain(),

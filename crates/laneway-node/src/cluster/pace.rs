@@ -24,6 +24,9 @@ const QUICK_WAIT: Duration = Duration::from_millis(250);
 /// after so long. Leads must not move to and fro with a disk that is ill.
 const QUICK_AFTER: Duration = Duration::from_secs(10);
 
+/// A healthy disk writes at least this fast, so a burst of large pushes does not move leaders.
+const BYTES_PER_MS_MIN: u64 = 10_000;
+
 /// What is known of the disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskPace(AtomicBool);
@@ -51,15 +54,18 @@ impl DiskPace {
     /// Asks the log again and again when all that it was given will be durable. Ends when the log fails or is closed.
     pub(crate) async fn watch(&self, wal: &Wal) {
         let mut waits = Waits::default();
+        let mut queued = wal.bytes_queued();
         loop {
             tokio::time::sleep(PROBE_EVERY).await;
-            let began = Instant::now();
+            let before = std::mem::replace(&mut queued, wal.bytes_queued());
+            let overdue = Instant::now() + Duration::from_millis((queued - before) / BYTES_PER_MS_MIN);
             let (done, mut told) = oneshot::channel();
             wal.barrier(Box::new(move |result| _ = done.send(result)));
             loop {
                 let answer = tokio::time::timeout(PROBE_EVERY, &mut told).await;
                 // Also while a sync hangs.
-                self.set(waits.note(began, Instant::now()));
+                let now = Instant::now();
+                self.set(waits.note(overdue.min(now), now));
                 match answer {
                     Ok(Ok(Ok(()))) => break,
                     Ok(_) => return,
@@ -126,6 +132,34 @@ mod tests {
         let (mut waits, mut at) = (Waits::default(), Instant::now());
         assert_eq!(probe(&mut waits, &mut at, 50, 60_000), (false, false));
         assert_eq!(waits.spans.len(), 14, "only the window is kept");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_write_gets_time_for_its_size() {
+        use laneway_storage::wal::{WalEntry, WalOptions};
+
+        for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 4, true)] {
+            let vfs = std::sync::Arc::new(laneway_storage::vfs::SimVfs::new());
+            let options = WalOptions {
+                segment_bytes: 1 << 20,
+                ..WalOptions::default()
+            };
+            let (wal, _stalled_writer, _) = Wal::open_stepped(vfs, "/wal".into(), options).unwrap();
+            let entry = WalEntry {
+                index: 1,
+                term: 1,
+                leader: 1,
+                kind: 1,
+                body: vec![0; megabytes << 20].into(),
+            };
+            let pace = DiskPace::default();
+            let write = async { wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop)) };
+            let both = futures_util::future::join(pace.watch(&wal), write);
+            tokio::time::timeout(Duration::from_secs(seconds), both)
+                .await
+                .unwrap_err();
+            assert_eq!(pace.is_slow(), slow, "{megabytes} MB after {seconds} s");
+        }
     }
 
     #[test]
