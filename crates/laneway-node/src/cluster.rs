@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod change;
+pub(crate) mod clock_guard;
 pub(crate) mod condemned;
 mod founding;
 mod mend;
@@ -27,6 +28,7 @@ use crate::api::{
     ErrorCode, RequestError,
 };
 use crate::cluster::catch_up::CatchUp;
+use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::pace::DiskPace;
 use crate::options::PeerNetOptions;
 use crate::routing::{AtLeader, Router};
@@ -48,7 +50,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const VOTERS_MIN: usize = 3;
 
 /// How many voters each group had at least, this node among them, when it last ran.
-pub(crate) const VOTERS_FILE: &str = "voters";
+pub(crate) const VOTERS_FILE: &str = "voter-count";
 
 /// Membership, leadership balance and health of this node within its cluster.
 #[derive(Debug)]
@@ -59,31 +61,39 @@ pub(crate) struct Cluster {
     addresses: BTreeMap<u16, String>,
     takeover: Duration,
     disk_pace: DiskPace,
+    pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
     /// Why the data must not be used any more.
     pub(crate) condemned: OnceLock<String>,
 }
 
 impl Cluster {
-    pub(crate) fn new(router: Arc<Router>, net: Option<PeerNetOptions>) -> Self {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        net: Option<PeerNetOptions>,
+        clock_guard: Arc<ClockGuard>,
+    ) -> Self {
         Self {
             replicas: Arc::clone(&router.replicas),
             router,
             takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
             addresses: net.map(|net| net.addresses).unwrap_or_default(),
             disk_pace: DiskPace::default(),
+            clock_guard,
             catch_up: CatchUp::default(),
             condemned: OnceLock::new(),
         }
     }
 
-    /// Starts the background tasks. A node without peers has none.
+    /// Starts the background tasks.
     pub(crate) fn spawn_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
+        let clock = tokio::spawn(Arc::clone(&self.clock_guard).run());
         let Some(peers) = &self.router.peers else {
-            return Vec::new();
+            return vec![clock];
         };
         let cluster = Arc::clone(self);
         vec![
+            clock,
             tokio::spawn(founding::found_or_join(Arc::clone(self), peers.clone())),
             tokio::spawn(tend::tend(
                 Arc::clone(self),

@@ -4,16 +4,19 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use laneway_replica::IDENTITY_FILE;
-use laneway_storage::failpoint;
 use laneway_storage::vfs::{RealVfs, Vfs};
+use laneway_storage::{TooNew, failpoint};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Locked by the process that has the data directory.
 pub(crate) const LOCK_FILE: &str = "lock";
 
-const HEADER: &str = "laneway-identity 2";
-/// Without voters: of a cluster of this one node.
-const HEADER_1: &str = "laneway-identity 1";
+const HEADER_PREFIX: &str = "laneway-identity ";
+
+/// The format version of the whole data directory. Raise it in each release that stores anything the one before cannot read.
+///
+/// Version 1 has no voters: its cluster is this one node. Version 3 has the same fields as 2.
+const VERSION: u32 = 3;
 
 /// Identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +46,9 @@ pub(crate) enum IdentityError {
         /// What is wrong.
         what: &'static str,
     },
+    /// Written by a newer version.
+    #[error(transparent)]
+    TooNew(TooNew),
     /// Not accessible.
     #[error("{}: {source}", .file.display())]
     Io {
@@ -78,17 +84,24 @@ impl Identity {
         if u64::from_str_radix(sum.trim_end(), 16).ok() != Some(xxh3_64(body.as_bytes())) {
             return Err(damaged("its checksum is wrong"));
         }
+        if let Some(version) = version_of(body).filter(|version| *version > VERSION) {
+            let what = format!("format version {version}");
+            return Err(IdentityError::TooNew(TooNew { file, what }));
+        }
         Self::parse(body)
             .map(Some)
             .ok_or_else(|| damaged("it has unknown contents"))
     }
 
+    /// Whether the file in `dir` has the version that [`Identity::write`] writes.
+    pub(crate) fn is_current(vfs: &dyn Vfs, dir: &Path) -> std::io::Result<bool> {
+        let bytes = vfs.read(&dir.join(IDENTITY_FILE))?;
+        Ok(version_of(&String::from_utf8_lossy(&bytes)) == Some(VERSION))
+    }
+
     fn parse(body: &str) -> Option<Self> {
-        let mut lines = body.lines();
-        let header = lines.next()?;
-        if header != HEADER && header != HEADER_1 {
-            return None;
-        }
+        let version = version_of(body)?;
+        let mut lines = body.lines().skip(1);
         let mut field = |name: &str| {
             lines
                 .next()?
@@ -104,7 +117,7 @@ impl Identity {
             return None;
         }
         let partitions = field("partitions")?.parse().ok()?;
-        let voters = if header == HEADER_1 {
+        let voters = if version == 1 {
             vec![laneway_raft::node_id(node, generation)]
         } else {
             let voters = field("voters")?;
@@ -131,6 +144,10 @@ impl Identity {
         write_whole(vfs, dir, &file, text.as_bytes(), failpoint::IDENTITY)
             .map_err(|source| IdentityError::Io { file, source })
     }
+}
+
+fn version_of(text: &str) -> Option<u32> {
+    text.lines().next()?.strip_prefix(HEADER_PREFIX)?.parse().ok()
 }
 
 /// Whose data a directory holds, looked at from outside: by a process that is not to open it.
@@ -194,7 +211,7 @@ pub(crate) fn write_whole(
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{HEADER}")?;
+        writeln!(f, "{HEADER_PREFIX}{VERSION}")?;
         writeln!(f, "cluster {}", self.cluster)?;
         writeln!(f, "cluster-id {:016x}", self.cluster_id)?;
         writeln!(f, "node {}", self.node)?;

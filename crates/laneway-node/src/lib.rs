@@ -29,12 +29,14 @@ mod waiting;
 pub use api::*;
 pub use identity::Resident;
 pub use lanes::PopReply;
+pub use laneway_raft::{offload, offload_future};
 #[cfg(feature = "test-util")]
 pub use laneway_replica::clock::Clock;
 pub use laneway_replica::journal::{Journal, JournalError, Records, read_journal};
 pub use laneway_replica::position::with_positions;
 #[cfg(feature = "test-util")]
 pub use laneway_replica::seams::{OpenRows, OpenWal, Seams, WalDriver};
+pub use laneway_storage::TooNew;
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};
 pub use node::{Node, Recovered, StartError};

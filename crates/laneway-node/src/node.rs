@@ -1,5 +1,6 @@
 //! A running node: what it is made of, starting and stopping it.
 
+mod clock;
 mod facade;
 mod history;
 mod start;

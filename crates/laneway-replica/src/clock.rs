@@ -28,6 +28,10 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn is_settled(&self) -> bool {
         true
     }
+    /// The time of day as counted from the last confirmed jump, or 0 if there was none. Stamps catch up with it at once.
+    fn confirmed_us(&self) -> u64 {
+        0
+    }
 }
 
 /// The machine's clocks.
@@ -107,7 +111,12 @@ impl Office {
         } else {
             last.saturating_add(elapsed + elapsed / 20)
         };
-        WallTime(clock.wall_us().min(fastest).max(slowest))
+        WallTime(
+            clock
+                .wall_us()
+                .min(fastest.max(clock.confirmed_us()))
+                .max(slowest),
+        )
     }
 
     /// Whether a stamp made now may be far ahead of the last one. Where nothing was ever stamped, there is nothing to wait with.

@@ -8,9 +8,21 @@ use laneway_raft::{ELECTION_MS_MAX, ELECTION_MS_MIN, HEARTBEAT_MS};
 pub const NAMES_BYTES_MAX: usize = 447 - 36;
 
 /// Settings of a node beyond `NodeOptions`. Start from [`Default`]: fields are added over time.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct NodeSettings {}
+pub struct NodeSettings {
+    /// Largest forward jump of the system clock, downtime included, that needs no confirmation, in ms. 0 accepts any.
+    pub clock_jump_ms_max: u64,
+}
+
+impl Default for NodeSettings {
+    fn default() -> Self {
+        Self {
+            // Longer than a weekend.
+            clock_jump_ms_max: 72 * 3_600_000,
+        }
+    }
+}
 
 /// Bounds of a node. All are per node unless they say otherwise.
 #[derive(Clone, Debug)]

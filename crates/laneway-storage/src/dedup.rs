@@ -33,7 +33,7 @@ use crate::failpoint;
 use crate::sealed::{self, FileError, number_of};
 use crate::vfs::Vfs;
 
-pub(crate) use file::DEDUP_ENDING;
+pub(crate) use file::{DEDUP_ENDING, FORMAT};
 use file::{DedupFile, DedupFileWriter, Layout};
 pub use file::{DedupFileName, check_dedup_bytes};
 use memory::{MemoryRows, Place, Row};

@@ -27,6 +27,14 @@ pub const CHECKPOINT: Steps = [
     "checkpoint-dir-synced",
 ];
 
+/// Of the last trusted time.
+pub const CLOCK: Steps = [
+    "clock-written",
+    "clock-synced",
+    "clock-renamed",
+    "clock-dir-synced",
+];
+
 /// Of the note that the data must not be used any more.
 pub const CONDEMNED: Steps = [
     "condemned-written",
@@ -84,8 +92,8 @@ pub const VOTERS: Steps = [
 ];
 
 /// Every [`Steps`].
-const WHOLE_FILES: [Steps; 9] = [
-    BACKLOG, CHECKPOINT, CONDEMNED, CURRENT, DEDUP, IDENTITY, MANIFEST, OFFER, VOTERS,
+const WHOLE_FILES: [Steps; 10] = [
+    BACKLOG, CHECKPOINT, CLOCK, CONDEMNED, CURRENT, DEDUP, IDENTITY, MANIFEST, OFFER, VOTERS,
 ];
 
 /// All other points.
@@ -103,6 +111,8 @@ const SINGLE: &[&str] = &[
     "drain-published",
     "drain-synced",
     "drain-written",
+    "fence-renamed",
+    "fence-synced",
     "log-restarted",
     "newest-created",
     "newest-dir-synced",

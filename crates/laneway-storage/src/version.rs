@@ -10,7 +10,7 @@ use laneway_core::ids::PartitionId;
 
 use crate::checkpoint::{self, CHECKPOINT_ENDING, MANIFEST_NAME, Manifest};
 use crate::vfs::Vfs;
-use crate::{backlog, snapshot, wal};
+use crate::{backlog, dedup, snapshot, wal};
 
 /// Directory levels searched below a root: partition, then snapshot.
 const DEPTH_MAX: u32 = 2;
@@ -44,11 +44,7 @@ const FORMATS: [Format; 5] = [
     backlog::FORMAT,
     checkpoint::FILE_FORMAT,
     checkpoint::MANIFEST_FORMAT,
-    Format {
-        magic: b"LWdd",
-        version: 2,
-        header_bytes: |_| Some(17),
-    },
+    dedup::FORMAT,
     snapshot::CURRENT_FORMAT,
 ];
 

@@ -41,6 +41,7 @@ async fn ask(cluster: &Cluster, peers: &Peers, peer: u16) {
         };
         clock.heard(peer, pong.wall_us, asked);
         cluster.router.pulses.heard(peer, pong.fitness);
+        cluster.clock_guard.on_peer_time(pong.wall_us).await;
         tokio::time::sleep(ASK_EVERY).await;
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod aside;
 mod outcome;
+mod upgrade;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,9 +21,10 @@ use tokio::time::Instant;
 use super::history::History;
 use super::verbs::NodeService;
 use super::{Inner, Node, close_wal};
+use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::{Cluster, condemned};
 use crate::encryption::Keyring;
-use crate::identity::{Identity, IdentityError, LOCK_FILE};
+use crate::identity::{Identity, LOCK_FILE};
 use crate::lanes::Lanes;
 use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
 use crate::routing::Router;
@@ -66,6 +68,7 @@ fn io_error(what: impl fmt::Display, source: std::io::Error) -> StartError {
 struct Foundation {
     options: NodeOptions,
     seams: Seams,
+    clock_guard: Arc<ClockGuard>,
     identity: Identity,
     new: bool,
     has_data_aside: bool,
@@ -79,7 +82,7 @@ struct Foundation {
 
 impl Foundation {
     /// Blocking.
-    fn open(options: NodeOptions, seams: Seams) -> Result<Self, StartError> {
+    fn open(options: NodeOptions, mut seams: Seams, clock_jump_ms_max: u64) -> Result<Self, StartError> {
         check(&options)?;
         if seams.clock.wall_us() == 0 {
             return Err(StartError::Clock);
@@ -94,16 +97,11 @@ impl Foundation {
                 std::io::ErrorKind::WouldBlock => StartError::DataDirInUse { dir: dir.clone() },
                 _ => in_dir(error),
             })?;
+        let found = upgrade::read_identity(&*vfs, &dir)?;
         let condemned = condemned::reason(&*vfs, &dir).map_err(in_dir)?;
         if let Some(what) = condemned.filter(|_| options.peers.is_some()) {
             return Err(StartError::Damaged { what });
         }
-        let found = Identity::read(&*vfs, &dir).map_err(|error| match error {
-            IdentityError::Damaged { .. } => StartError::Damaged {
-                what: error.to_string(),
-            },
-            IdentityError::Io { file, source } => io_error(file.display(), source),
-        })?;
         let new = found.is_none();
         let has_data_aside = aside::is_there(&*vfs, &dir).map_err(in_dir)?;
         let identity = match found {
@@ -115,6 +113,15 @@ impl Foundation {
         if !new && !Wal::exists(&*vfs, &wal_dir).map_err(|source| io_error(wal_dir.display(), source))? {
             return Err(StartError::NoLog { dir, wal: wal_dir });
         }
+        upgrade::fence(&*vfs, &dir, (!new).then_some(&identity)).map_err(in_dir)?;
+        upgrade::make_private(&*vfs, &dir).map_err(in_dir)?;
+        let clock_guard = Arc::new(ClockGuard::open(
+            seams.clock,
+            Arc::clone(&vfs),
+            dir.clone(),
+            clock_jump_ms_max,
+        ));
+        seams.clock = clock_guard.clone();
         let (wal, recovery) = open_wal(&seams, wal_dir, &options.storage)?;
         if new && !recovery.partitions.is_empty() {
             // A log in which nothing was ever written is that of a first start that did not get so far.
@@ -132,6 +139,7 @@ impl Foundation {
         Ok(Self {
             options,
             seams,
+            clock_guard,
             identity,
             new,
             has_data_aside,
@@ -245,7 +253,11 @@ impl Foundation {
         let keyring = Arc::new(Keyring::new(&self.options.encryption_keys));
         let inner = Inner {
             lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),
-            cluster: Arc::new(Cluster::new(Arc::clone(&router), self.options.peers)),
+            cluster: Arc::new(Cluster::new(
+                Arc::clone(&router),
+                self.options.peers,
+                self.clock_guard,
+            )),
             replicas,
             router,
             waiters,
@@ -306,9 +318,11 @@ async fn open_and_build(
 ) -> Result<(Node, Recovered), StartError> {
     let started = Instant::now();
     let vfs = Arc::clone(&seams.vfs);
-    let opened = run_blocking(&*vfs, move || Foundation::open(options, seams))
-        .await
-        .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
+    let opened = run_blocking(&*vfs, move || {
+        Foundation::open(options, seams, settings.clock_jump_ms_max)
+    })
+    .await
+    .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
     opened.build(settings, started).await
 }
 

@@ -42,6 +42,7 @@ impl Node {
         }
         let ready = reasons.is_empty();
         reasons.extend(self.damage());
+        reasons.extend(self.inner.cluster.clock_guard.warning());
         Readiness { ready, reasons }
     }
 

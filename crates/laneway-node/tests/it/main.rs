@@ -3,6 +3,7 @@
 mod auto_ack;
 mod basics;
 mod damage;
+mod newer;
 mod outside;
 mod position;
 mod restart;

@@ -486,7 +486,7 @@ impl Cluster {
 
     /// Waits until the node has noted that all vote, so that the others can give it everything back; gives the file.
     pub(crate) async fn voters_noted(&self, at: usize) -> PathBuf {
-        let noted = self.dir(at).join("voters");
+        let noted = self.dir(at).join("voter-count");
         let all = self.nodes.len().to_string();
         let deadline = Instant::now() + SOON;
         while !std::fs::read_to_string(&noted).is_ok_and(|voters| voters.trim() == all) {
@@ -677,7 +677,7 @@ async fn data_that_was_put_back_to_an_earlier_time_is_condemned_and_replaced() {
     push_much(&cluster, "first").await;
     cluster.agree().await;
     // It notes there that the others can give it everything back.
-    while !cluster.dir(2).join("voters").exists() {
+    while !cluster.dir(2).join("voter-count").exists() {
         tokio::task::yield_now().await;
     }
     cluster.stop_node(2).await;

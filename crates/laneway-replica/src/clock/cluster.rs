@@ -23,7 +23,9 @@ pub struct ClusterClock {
     others: usize,
     /// How far each other node's wall clock is ahead of the own monotonic one, which nobody sets, in µs.
     offsets: Mutex<BTreeMap<u16, i64>>,
-    correction: AtomicI64,
+    /// The median's offset from the monotonic clock while the own wall clock is outvoted, else 0. An offset from the wall
+    /// clock would be applied twice for a moment when that clock is corrected.
+    median_offset: AtomicI64,
     settled: AtomicBool,
     warned: AtomicBool,
 }
@@ -35,7 +37,7 @@ impl ClusterClock {
             own,
             others,
             offsets: Mutex::default(),
-            correction: AtomicI64::new(0),
+            median_offset: AtomicI64::new(0),
             settled: AtomicBool::new(others == 0),
             warned: AtomicBool::new(false),
         }
@@ -80,7 +82,12 @@ impl ClusterClock {
         let agree = clocks[clocks.len() - 1] - clocks[0] <= AGREE_WITHIN_US;
         let quorum = clocks.len() > self.others.div_ceil(2);
         let settled = offsets.len() >= self.others || quorum && agree;
-        self.correction.store(correction, Ordering::Release);
+        let median_offset = if correction == 0 {
+            0
+        } else {
+            own.saturating_add(correction)
+        };
+        self.median_offset.store(median_offset, Ordering::Release);
         self.settled.store(settled, Ordering::Release);
         // Of two clocks that disagree nobody knows which one is wrong.
         if settled {
@@ -109,9 +116,14 @@ impl Clock for ClusterClock {
     }
 
     fn wall_us(&self) -> u64 {
-        self.own
-            .wall_us()
-            .saturating_add_signed(self.correction.load(Ordering::Acquire))
+        match self.median_offset.load(Ordering::Acquire) {
+            0 => self.own.wall_us(),
+            offset => self.own.monotonic_us().saturating_add_signed(offset),
+        }
+    }
+
+    fn confirmed_us(&self) -> u64 {
+        self.own.confirmed_us()
     }
 
     fn is_settled(&self) -> bool {
@@ -164,6 +176,12 @@ mod tests {
         hand.set(6_000_000, 9 * HOUR);
         clock.heard(2, 10 * HOUR + 1_000_000, 6_000_000);
         assert_eq!(clock.wall_us(), 10 * HOUR + 1_000_000);
+        hand.set(6_000_000, 10 * HOUR + 1_000_000);
+        assert_eq!(
+            clock.wall_us(),
+            10 * HOUR + 1_000_000,
+            "correcting it does not overshoot"
+        );
     }
 
     #[test]

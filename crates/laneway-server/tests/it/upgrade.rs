@@ -1,5 +1,6 @@
 //! Data written by version 0.1 opens whole. `fixtures/write-v0.1.sh` wrote it.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -131,4 +132,22 @@ async fn released_data_survives_a_kill_after_the_upgrade() {
     Client::new(&broker.url).unwrap().queues().await.unwrap();
     broker.kill();
     check_all(&start(dir.path()), dir.path()).await;
+}
+
+fn assert_private(path: &Path) {
+    let mode = path.metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o077, 0, "{} has mode {mode:o}", path.display());
+    for entry in std::fs::read_dir(path).into_iter().flatten() {
+        assert_private(&entry.unwrap().path());
+    }
+}
+
+#[test]
+fn new_and_upgraded_directories_are_private_and_fenced() {
+    for dir in [tempfile::tempdir().unwrap(), unpack()] {
+        start(dir.path()).kill();
+        assert_private(&dir.path().join("data"));
+        let identity = std::fs::read_to_string(dir.path().join("data/identity")).unwrap();
+        assert!(identity.starts_with("laneway-identity 3\n"), "{identity}");
+    }
 }

@@ -30,6 +30,7 @@ use super::purge::QueueTag;
 use crate::failpoint;
 use crate::sealed::cursor::{Cursor, Malformed};
 use crate::sealed::{self, BytesFile, FileError, SealedWriter, numbered_name};
+use crate::version::Format;
 use crate::vfs::{Vfs, VfsFile};
 
 /// Ending of a dedup file's name.
@@ -42,6 +43,12 @@ const FOOTER_BYTES: u64 = 56;
 
 const PAGE_HEADER_BYTES: u64 = 6;
 const PAGE_BYTES_MAX: u64 = 4096;
+
+pub(crate) const FORMAT: Format = Format {
+    magic: MAGIC,
+    version: Layout::Tagged as u8,
+    header_bytes: |_| usize::try_from(HEADER_BYTES).ok(),
+};
 
 /// The row format of a file. Its number is the file's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

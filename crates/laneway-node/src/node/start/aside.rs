@@ -13,15 +13,16 @@ use laneway_storage::wal::{WalError, WalOpenError};
 use laneway_storage::{FileError, failpoint};
 
 use super::StartError;
+use super::upgrade::OLD_VOTERS_FILE;
 use crate::cluster::{VOTERS_FILE, VOTERS_MIN};
 use crate::identity::LOCK_FILE;
 use crate::options::NodeOptions;
 
 /// Beginning of the name of the folder that it is moved into.
-const FOLDER_PREFIX: &str = "damaged-";
+pub(super) const FOLDER_PREFIX: &str = "damaged-";
 
 /// What is moved: all that belongs to the data generation.
-const DATA: [&str; 8] = [
+pub(super) const DATA: [&str; 9] = [
     "identity",
     "wal",
     "partitions",
@@ -29,8 +30,9 @@ const DATA: [&str; 8] = [
     "rows",
     laneway_replica::journal::FOLDER,
     super::condemned::FILE,
-    // The last one: without it a start that finds the rest half moved would not know that the others have everything.
+    // Last: without them a start that finds the rest half moved would not know that the others have everything.
     VOTERS_FILE,
+    OLD_VOTERS_FILE,
 ];
 
 /// Whether the others can give this node its data back: they can if they were enough when it last ran. The cluster file does not
@@ -39,7 +41,9 @@ pub(super) fn can_be_replaced(vfs: &dyn Vfs, options: &NodeOptions, error: &Star
     if options.peers.is_none() || !is_damage(error) {
         return false;
     }
-    let noted = vfs.read(&options.data_dir.join(VOTERS_FILE)).ok();
+    let noted = [OLD_VOTERS_FILE, VOTERS_FILE]
+        .iter()
+        .find_map(|name| vfs.read(&options.data_dir.join(name)).ok());
     let voters = noted.and_then(|text| String::from_utf8(text.to_vec()).ok()?.trim().parse().ok());
     voters.is_some_and(|voters: usize| voters >= VOTERS_MIN)
 }

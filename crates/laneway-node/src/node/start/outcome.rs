@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId};
+use laneway_storage::TooNew;
 use laneway_storage::wal::WalOpenError;
 
 /// Why a node does not start. The text is one line that says what to do.
@@ -127,7 +128,7 @@ pub enum StartError {
         /// The operating system's answer.
         source: std::io::Error,
     },
-    /// The operating system refused something.
+    /// An I/O error, or an unsupported format: see [`StartError::too_new`].
     #[error("{what}: {source}")]
     Io {
         /// Which file or what act.
@@ -135,6 +136,26 @@ pub enum StartError {
         /// Its answer.
         source: std::io::Error,
     },
+}
+
+impl StartError {
+    /// The file that a newer version wrote, if that is why the node does not start. The data directory is unchanged then.
+    pub fn too_new(&self) -> Option<&TooNew> {
+        let Self::Io { source, .. } = self else {
+            return None;
+        };
+        source.get_ref()?.downcast_ref()
+    }
+}
+
+// A variant of its own would break callers that match exhaustively.
+impl From<TooNew> for StartError {
+    fn from(error: TooNew) -> Self {
+        Self::Io {
+            what: "data is too new".to_owned(),
+            source: std::io::Error::new(std::io::ErrorKind::Unsupported, error),
+        }
+    }
 }
 
 /// What a start found on disk, for one log line.
