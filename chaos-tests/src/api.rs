@@ -3,8 +3,11 @@
 
 use std::fmt::Write;
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Group of a pop that names none.
 pub const QUEUE_MODE_GROUP: &str = "__QUEUE_MODE__";
@@ -183,7 +186,7 @@ pub struct PoppedMessage {
     /// Its offset.
     pub offset: u64,
     /// When it was pushed by the broker's clock, in ms since 1970.
-    #[serde(rename = "createdAt", deserialize_with = "crate::utc::deserialize_ms")]
+    #[serde(rename = "createdAt", deserialize_with = "deserialize_ms")]
     pub created_at_ms: u64,
     /// 1 for a first delivery.
     pub delivery_attempt: u32,
@@ -339,9 +342,42 @@ pub fn path_segment(text: &str) -> String {
     encoded
 }
 
+/// Formats milliseconds since 1970 as the contract does: `2026-07-30T12:34:56.789Z`.
+pub(crate) fn format_ms(ms: u64) -> String {
+    let at = OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_millis(ms);
+    let (hour, minute, second, ms) = at.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", at.date())
+}
+
+/// Accepts only the form of [`format_ms`], so that any other form from the broker fails the run.
+fn parse_ms(text: &str) -> Option<u64> {
+    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    let ms = u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()?;
+    (text.len() == 24 && text.contains('T') && text.ends_with('Z')).then_some(ms)
+}
+
+fn deserialize_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    parse_ms(&text).ok_or_else(|| Error::custom(format!("{text:?} is not RFC 3339 in UTC with milliseconds")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_utc_with_milliseconds() {
+        assert_eq!(format_ms(951_868_800_000), "2000-03-01T00:00:00.000Z");
+        assert_eq!(parse_ms("2000-02-29T23:59:59.999Z"), Some(951_868_799_999));
+        for text in [
+            "2026-03-01T00:00:00Z",
+            "2026-03-01 00:00:00.000Z",
+            "2026-13-01T00:00:00.000Z",
+            "1969-12-31T00:00:00.000Z",
+        ] {
+            assert_eq!(parse_ms(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn push_body_is_json_in_order() {

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use laneway_sim::workload::QueuePlan;
 
 use crate::cluster::nodes::Nodes;
-use crate::cluster::probe::{Armed, Lanes, PROBE, whole};
+use crate::cluster::probe::{Armed, Lanes, PROBE};
 use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::held::{self, HELD, Held};
 use crate::judge::judge;
@@ -18,7 +19,7 @@ use crate::sched::SchedulingDelay;
 use crate::server::{PARTITIONS, Settings};
 use crate::stats::{millis, say};
 use crate::workload::client::Client;
-use crate::workload::plan::{QUEUES, QueuePlan};
+use crate::workload::plan::QUEUES;
 use crate::workload::setup::Fleet;
 
 use delayed::DELAY;
@@ -333,9 +334,8 @@ impl Run {
         let ended = waiting.await?;
         let (ended, mut next, claim) = ended.with_context(|| format!("a lease of {LEASE:?} never ended"))?;
         let delay = sleeping.await??;
-        let targets: Vec<_> = claim.lanes.iter().map(|lane| whole(&claim, lane)).collect();
-        next.ack(HELD.name, HELD.groups[0].parameter(), &targets, None)
-            .await;
+        let targets = claim.complete_all();
+        let _ = next.ack(HELD.name, HELD.groups[0].name, &targets, None).await;
         Ok(gap.map(|gap| Measured {
             lease: times_of_lease(&held, ended),
             delay,
@@ -347,7 +347,7 @@ impl Run {
     fn client(&mut self, place: Place, odd: u16) -> Client {
         match place {
             Place::Follows | Place::Leads => self.fleet.client(),
-            Place::Dies | Place::Dead => self.fleet.client().not_at_node(odd),
+            Place::Dies | Place::Dead => self.fleet.client_avoiding(odd),
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use laneway_sim::oracle::history::{self, Promises, Record};
+use laneway_sim::workload::QueuePlan;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -65,7 +66,7 @@ const SILENCE_POLL: Duration = Duration::from_millis(20);
 const DRAIN_PATIENCE: u32 = 50;
 
 /// Queues besides those of the load.
-const EXTRA: &[crate::workload::plan::QueuePlan] = &[PROBE, STALE, BULK];
+const EXTRA: &[QueuePlan] = &[PROBE, STALE, BULK];
 
 /// What to run.
 #[derive(Clone, Debug)]

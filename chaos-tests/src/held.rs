@@ -3,12 +3,10 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
+use laneway_sim::workload::{Claim, Failure, GroupPlan, Pop, QueuePlan};
 
-use crate::api::PopQuery;
 use crate::cluster::probe::probe_message;
-use crate::workload::client::{Attempt, Client};
-use crate::workload::plan::{GroupPlan, QueuePlan};
-use crate::workload::verbs::Claim;
+use crate::workload::client::Client;
 
 /// A lease that has not ended by then never does.
 pub(crate) const END_MAX: Duration = Duration::from_secs(60);
@@ -55,17 +53,17 @@ pub(crate) async fn hold(client: &mut Client, lane: &str, lease: Duration) -> an
     let before_ms = now_ms()?;
     for attempt in 0.. {
         match client.push(HELD.name, &message, None).await {
-            Attempt::Done(()) => break,
+            Ok(()) => break,
             other if attempt == HOLD_ATTEMPTS_MAX => bail!("push: {other:?}"),
             // Leadership is still being spread. The transaction id makes the repeat safe.
-            _ => client.pause(5, 50).await,
+            _ => client.pause(5..=50).await,
         }
     }
     let pushed_ms = (before_ms, now_ms()?);
     for _ in 0..HOLD_ATTEMPTS_MAX {
         let asked = Instant::now();
         match client.pop(&query(lane, lease)).await {
-            Attempt::Done(claim) if !claim.lanes.is_empty() => {
+            Ok(claim) if !claim.lanes.is_empty() => {
                 return Ok(Held {
                     lane: lane.to_owned(),
                     claim,
@@ -75,8 +73,8 @@ pub(crate) async fn hold(client: &mut Client, lane: &str, lease: Duration) -> an
                 });
             }
             // A pop that was never answered may have claimed it.
-            Attempt::Unknown => bail!("nobody knows whether {lane} was claimed"),
-            _ => client.pause(5, 50).await,
+            Err(Failure::Unknown(_)) => bail!("nobody knows whether {lane} was claimed"),
+            _ => client.pause(5..=50).await,
         }
     }
     bail!("{lane} was not claimed in {HOLD_ATTEMPTS_MAX} attempts")
@@ -90,7 +88,7 @@ pub(crate) async fn wait_for_end(
 ) -> Option<(Instant, Client, Claim)> {
     let started = Instant::now();
     while started.elapsed() < END_MAX {
-        if let Attempt::Done(claim) = next.pop(&query(&lane, lease)).await
+        if let Ok(claim) = next.pop(&query(&lane, lease)).await
             && !claim.lanes.is_empty()
         {
             return Some((Instant::now(), next, claim));
@@ -101,17 +99,12 @@ pub(crate) async fn wait_for_end(
 }
 
 /// A pop of one lane for the group that holds.
-pub(crate) fn query(lane: &str, lease: Duration) -> PopQuery<'_> {
-    PopQuery {
-        queue: HELD.name,
+pub(crate) fn query(lane: &str, lease: Duration) -> Pop<'_> {
+    Pop {
         lane: Some(lane),
-        group: HELD.groups[0].parameter(),
-        mode: Some("all"),
         batch: 10,
-        lanes_max: 1,
-        wait_ms: None,
         lease_seconds: Some(lease.as_secs()),
-        auto_ack: false,
+        ..Pop::of(&HELD, &HELD.groups[0])
     }
 }
 

@@ -8,18 +8,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use laneway_sim::oracle::history::{LeaseEnd, Promises, Record};
+use laneway_sim::workload::QueuePlan;
 use tokio::task::JoinSet;
 
 use crate::cluster::nodes::Nodes;
-use crate::cluster::probe::{Armed, Lanes, PROBE, whole};
+use crate::cluster::probe::{Armed, Lanes, PROBE};
 use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::held::{self, END_MAX, HELD, Held, POLL};
 use crate::judge::{Judgement, judge};
 use crate::sched::SchedulingDelay;
 use crate::server::{PARTITIONS, Settings};
 use crate::stats::{Latencies, millis, say};
-use crate::workload::client::{Attempt, Client};
-use crate::workload::plan::{QUEUES, QueuePlan};
+use crate::workload::client::Client;
+use crate::workload::plan::QUEUES;
 use crate::workload::setup::Fleet;
 
 /// Lease of every claim here.
@@ -192,7 +193,7 @@ impl Run {
         let victim = self.nodes.leader_of(&partition.to_string(), LEADER_MAX).await?;
         let (stop, mut rivals) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
         for _ in 0..3 {
-            let rival = self.fleet.client().not_at_node(victim);
+            let rival = self.fleet.client_avoiding(victim);
             rivals.spawn(contend(rival, held.lane.clone(), Arc::clone(&stop)));
         }
         let at = self.kill_and_measure(victim).await?;
@@ -224,17 +225,17 @@ impl Run {
 
     /// Attempts of the holder until the outcome is known; it must be a success while the lease surely runs.
     async fn ack(&self, holder: &mut Client, held: &Held) -> anyhow::Result<()> {
-        let target = [whole(&held.claim, &held.claim.lanes[0])];
+        let target = held.claim.complete_all();
         for _ in 0..ACKS_MAX {
-            let group = HELD.groups[0].parameter();
-            if let Attempt::Done(items) = holder.ack(HELD.name, group, &target, None).await {
+            let group = HELD.groups[0].name;
+            if let Ok(items) = holder.ack(HELD.name, group, &target, None).await {
                 ensure!(
                     items.iter().all(|item| item.success) || held.asked.elapsed() > LEASE,
                     "refused: {items:?}"
                 );
                 return Ok(());
             }
-            holder.pause(5, 20).await;
+            holder.pause(5..=20).await;
         }
         bail!("no outcome was learnt in {ACKS_MAX} attempts")
     }
@@ -308,9 +309,8 @@ impl Run {
         } else {
             say(format_args!("PASS {text}"));
         }
-        let targets: Vec<_> = claim.lanes.iter().map(|lane| whole(&claim, lane)).collect();
-        next.ack(HELD.name, HELD.groups[0].parameter(), &targets, None)
-            .await;
+        let targets = claim.complete_all();
+        let _ = next.ack(HELD.name, HELD.groups[0].name, &targets, None).await;
         Ok(())
     }
 
@@ -340,12 +340,12 @@ impl Run {
 async fn contend(mut rival: Client, lane: String, stop: Arc<AtomicBool>) -> (u32, u32) {
     let (mut taken, mut empty) = (0, 0);
     while !stop.load(Ordering::Relaxed) {
-        if let Attempt::Done(claim) = rival.pop(&held::query(&lane, LEASE)).await {
+        if let Ok(claim) = rival.pop(&held::query(&lane, LEASE)).await {
             // Once the holder has settled it there is nothing left to give.
             taken += u32::from(!claim.lanes.is_empty());
             empty += u32::from(claim.lanes.is_empty());
         }
-        rival.pause(5, 20).await;
+        rival.pause(5..=20).await;
     }
     (taken, empty)
 }

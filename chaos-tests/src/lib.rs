@@ -24,7 +24,6 @@ pub mod kill9;
 pub mod leases;
 pub mod load;
 pub mod matrix;
-pub mod payload;
 pub mod peer;
 pub mod recorder;
 mod relay;
@@ -33,8 +32,9 @@ pub mod server;
 pub mod soak;
 pub mod stats;
 pub mod sync_rate;
-mod utc;
 pub mod workload;
+
+pub use laneway_sim::workload::payload;
 
 #[cfg(test)]
 mod fake;

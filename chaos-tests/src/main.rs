@@ -73,21 +73,29 @@ struct StorageArgs {
 }
 
 impl StorageArgs {
-    /// As it was given.
-    fn flag(self) -> &'static str {
-        if self.tight_storage {
-            " --tight-storage"
-        } else {
-            ""
-        }
-    }
-
     fn settings(self) -> Settings {
         if self.tight_storage {
             Settings::TightStorage
         } else {
             Settings::Default
         }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+struct RunArgs {
+    /// Seed of the clients' choices and the timing of faults [default: a random one, printed].
+    #[arg(long, default_value_t = rand::random(), hide_default_value = true)]
+    seed: u64,
+    #[command(flatten)]
+    storage: StorageArgs,
+}
+
+/// The flags that repeat the run.
+impl std::fmt::Display for RunArgs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let tight = self.storage.tight_storage.then_some(" --tight-storage");
+        write!(f, "--seed {}{}", self.seed, tight.unwrap_or_default())
     }
 }
 
@@ -108,11 +116,8 @@ struct Kill9Args {
     /// The load runs for up to so long before each kill.
     #[arg(long, default_value_t = 4.0)]
     seconds_per_round: f64,
-    /// Of the clients' choices and the moments of the kills [default: a random one, printed].
-    #[arg(long)]
-    seed: Option<u64>,
     #[command(flatten)]
-    storage: StorageArgs,
+    run: RunArgs,
     #[command(flatten)]
     journal: JournalArgs,
 }
@@ -152,11 +157,8 @@ struct ClusterArgs {
     /// Pushed while a node is down, in MiB, by lag and lag-kill.
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=16_384))]
     lag_mib: u32,
-    /// Of the clients' choices and the moments of the faults [default: a random one, printed].
-    #[arg(long)]
-    seed: Option<u64>,
     #[command(flatten)]
-    storage: StorageArgs,
+    run: RunArgs,
     #[command(flatten)]
     journal: JournalArgs,
 }
@@ -177,11 +179,8 @@ struct LeaseArgs {
     rounds: u32,
     #[command(flatten)]
     nodes: NodesArg,
-    /// Of the clients' choices [default: a random one, printed].
-    #[arg(long)]
-    seed: Option<u64>,
     #[command(flatten)]
-    storage: StorageArgs,
+    run: RunArgs,
 }
 
 #[derive(Debug, Args)]
@@ -196,11 +195,8 @@ struct ClockArgs {
     rounds: u32,
     #[command(flatten)]
     nodes: NodesArg,
-    /// Of the clients' choices [default: a random one, printed].
-    #[arg(long)]
-    seed: Option<u64>,
     #[command(flatten)]
-    storage: StorageArgs,
+    run: RunArgs,
 }
 
 #[derive(Debug, Args)]
@@ -314,19 +310,18 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
 
 fn run_kill9(args: Kill9Args) -> anyhow::Result<bool> {
     seconds(args.seconds_per_round)?;
-    let seed = args.seed.unwrap_or_else(rand::random);
-    let (rounds, seconds, flag) = (args.rounds, args.seconds_per_round, args.storage.flag());
+    let (rounds, seconds, run) = (args.rounds, args.seconds_per_round, args.run);
     say(format_args!(
-        "kill9 --rounds {rounds} --seconds-per-round {seconds} --seed {seed}{flag}"
+        "kill9 --rounds {rounds} --seconds-per-round {seconds} {run}"
     ));
     in_folder(&args.common, |dir, binary| {
         let options = kill9::Options {
             binary,
-            settings: args.storage.settings(),
+            settings: run.storage.settings(),
             rounds: args.rounds,
             seconds_per_round: args.seconds_per_round,
             journals: !args.journal.no_journal,
-            seed,
+            seed: run.seed,
             dir: dir.to_owned(),
         };
         let report = until_stopped(THREADS, kill9::run(&options))?;
@@ -338,8 +333,7 @@ fn run_kill9(args: Kill9Args) -> anyhow::Result<bool> {
 fn run_cluster(args: &ClusterArgs) -> anyhow::Result<bool> {
     seconds(args.seconds_per_round)?;
     seconds(args.stop_seconds)?;
-    let seed = args.seed.unwrap_or_else(rand::random);
-    let (rounds, seconds, flag) = (args.rounds, args.seconds_per_round, args.storage.flag());
+    let (rounds, seconds, run) = (args.rounds, args.seconds_per_round, args.run);
     let fault = args.fault.name();
     let hosts = args
         .hosts
@@ -353,12 +347,12 @@ fn run_cluster(args: &ClusterArgs) -> anyhow::Result<bool> {
     ensure!(missing.is_empty(), "{fault} needs {}", missing.join("; "));
     let workload = args.workload.name();
     say(format_args!(
-        "cluster --fault {fault} --workload {workload} --rounds {rounds} --seconds-per-round {seconds} --seed {seed}{flag}"
+        "cluster --fault {fault} --workload {workload} --rounds {rounds} --seconds-per-round {seconds} {run}"
     ));
     in_folder(&args.common, |dir, binary| {
         let options = cluster::Options {
             binary,
-            settings: args.storage.settings(),
+            settings: run.storage.settings(),
             nodes: args.nodes.nodes,
             hosts,
             fault: args.fault,
@@ -368,7 +362,7 @@ fn run_cluster(args: &ClusterArgs) -> anyhow::Result<bool> {
             stop_seconds: args.stop_seconds,
             lag_mib: args.lag_mib,
             journals: args.fault.keeps_data() && !args.journal.no_journal,
-            seed,
+            seed: run.seed,
             dir: dir.to_owned(),
         };
         let mut report = until_stopped(THREADS, cluster::run(&options))?;
@@ -390,18 +384,15 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
 }
 
 fn run_leases(args: &LeaseArgs) -> anyhow::Result<bool> {
-    let seed = args.seed.unwrap_or_else(rand::random);
-    let (rounds, flag) = (args.rounds, args.storage.flag());
-    say(format_args!(
-        "lease-over-failover --rounds {rounds} --seed {seed}{flag}"
-    ));
+    let (rounds, run) = (args.rounds, args.run);
+    say(format_args!("lease-over-failover --rounds {rounds} {run}"));
     in_folder(&args.common, |dir, binary| {
         let options = leases::Options {
             binary,
-            settings: args.storage.settings(),
+            settings: run.storage.settings(),
             nodes: args.nodes.nodes,
             rounds,
-            seed,
+            seed: run.seed,
             dir: dir.to_owned(),
         };
         until_stopped(THREADS, leases::run(&options))
@@ -409,21 +400,20 @@ fn run_leases(args: &LeaseArgs) -> anyhow::Result<bool> {
 }
 
 fn run_clock(args: &ClockArgs) -> anyhow::Result<bool> {
-    let seed = args.seed.unwrap_or_else(rand::random);
-    let (rounds, flag) = (args.rounds, args.storage.flag());
+    let (rounds, run) = (args.rounds, args.run);
     let libfaketime = clock::find_libfaketime(args.libfaketime.as_deref())?;
     let library = libfaketime.display();
     say(format_args!(
-        "clock --rounds {rounds} --libfaketime {library} --seed {seed}{flag}"
+        "clock --rounds {rounds} --libfaketime {library} {run}"
     ));
     in_folder(&args.common, |dir, binary| {
         let options = clock::Options {
             binary,
             libfaketime,
-            settings: args.storage.settings(),
+            settings: run.storage.settings(),
             nodes: args.nodes.nodes,
             rounds,
-            seed,
+            seed: run.seed,
             dir: dir.to_owned(),
         };
         until_stopped(THREADS, clock::run(&options))

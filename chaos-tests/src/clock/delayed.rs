@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use laneway_sim::workload::lane_name;
 
 use super::Times;
 use crate::api::{PopAnswer, PopQuery, PushBody, PushedItem};
@@ -12,7 +13,6 @@ use crate::cluster::probe::Lanes;
 use crate::held::{POLL, now_ms};
 use crate::http::Call;
 use crate::workload::client::Client;
-use crate::workload::plan::lane_name;
 
 /// A message is deliverable so long after its push.
 pub(super) const DELAY: Duration = Duration::from_secs(2);
@@ -37,6 +37,7 @@ pub(super) async fn prepare(client: &mut Client) -> anyhow::Result<Lanes> {
     let options = serde_json::json!({"delayedProcessing": DELAY.as_secs(), "leaseTime": 3, "retryLimit": 3});
     let body = serde_json::json!({"queue": QUEUE, "options": options}).to_string();
     let answer = client
+        .broker
         .raw(Call::post("/api/v1/configure", body, DEADLINE))
         .await?;
     ensure!(answer.status == 200, "configure of {QUEUE}: {}", answer.brief());
@@ -95,6 +96,7 @@ async fn push(client: &mut Client, body: String) -> anyhow::Result<()> {
     let mut last = String::new();
     while started.elapsed() < END_MAX {
         match client
+            .broker
             .raw(Call::post("/api/v1/push", body.clone(), DEADLINE))
             .await
         {
@@ -126,7 +128,7 @@ async fn pop(client: &mut Client, lane: Option<&str>) -> anyhow::Result<PopAnswe
         lease_seconds: None,
         auto_ack: true,
     };
-    match client.raw(Call::get(&query.path(), DEADLINE)).await {
+    match client.broker.raw(Call::get(&query.path(), DEADLINE)).await {
         Ok(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).context("pop"),
         _ => Ok(PopAnswer::default()),
     }

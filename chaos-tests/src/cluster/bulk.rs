@@ -5,13 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use laneway_sim::workload::{Draft, GroupPlan, LaneDrafts, QueuePlan, lane_name};
 use tokio::task::JoinSet;
 
 use crate::payload::json_payload;
-use crate::workload::client::{Attempt, Client};
-use crate::workload::plan::{GroupPlan, QueuePlan, lane_name};
+use crate::workload::client::Client;
 use crate::workload::setup::Fleet;
-use crate::workload::verbs::{Draft, LaneDrafts};
 
 /// Bytes of one message.
 const MESSAGE_BYTES: usize = 64 << 10;
@@ -66,12 +65,12 @@ async fn push_some(mut client: Client, left: Arc<AtomicU64>, started: Instant) -
         let lane = lane_name(u32::try_from(turn % u64::from(BULK.lanes))?);
         let drafts = drafts.collect();
         let push = [LaneDrafts { lane, drafts }];
-        while !matches!(client.push(BULK.name, &push, None).await, Attempt::Done(())) {
+        while client.push(BULK.name, &push, None).await.is_err() {
             ensure!(
                 started.elapsed() < BULK_MAX,
                 "the bulk was not stored within {BULK_MAX:?}"
             );
-            client.pause(20, 100).await;
+            client.pause(20..=100).await;
         }
     }
     Ok(())

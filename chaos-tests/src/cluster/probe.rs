@@ -4,17 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use laneway_sim::oracle::history::{AckItem, AckStatus};
+use laneway_sim::workload::{Draft, GroupPlan, LaneDrafts, Pop, QueuePlan, lane_name};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::api::PopQuery;
 use crate::payload::json_payload;
 use crate::server::PARTITIONS;
-use crate::workload::client::{Attempt, Client};
-use crate::workload::plan::{GroupPlan, QueuePlan, lane_name};
+use crate::workload::client::Client;
 use crate::workload::setup::Fleet;
-use crate::workload::verbs::{AckTarget, Claim, ClaimedLane, Draft, LaneDrafts};
 
 /// A probe waits so long for one push, then tries the next: a node that stopped never answers.
 const PROBE_DEADLINE: Duration = Duration::from_millis(100);
@@ -64,31 +61,23 @@ impl Lanes {
         for names in names.chunks(LANES_PUSHED_AT_ONCE) {
             let messages: Vec<_> = names.iter().map(|name| probe_message(client, name)).collect();
             let pushed = client.push(plan.name, &messages, None).await;
-            ensure!(
-                matches!(pushed, Attempt::Done(())),
-                "push to {}: {pushed:?}",
-                plan.name
-            );
+            ensure!(pushed.is_ok(), "push to {}: {pushed:?}", plan.name);
         }
         let mut lanes = Self::default();
         let mut found = 0;
         for _ in 0..TRIES {
             let claim = match client.pop(&query_all(plan, group)).await {
-                Attempt::Done(claim) => claim,
+                Ok(claim) => claim,
                 other => bail!("pop of {}: {other:?}", plan.name),
             };
             for lane in &claim.lanes {
                 lanes.add(&lane.lane, &lane.lane_id)?;
                 found += 1;
             }
-            let targets: Vec<AckTarget> = claim.lanes.iter().map(|lane| whole(&claim, lane)).collect();
+            let targets = claim.complete_all();
             if !targets.is_empty() {
-                let acked = client.ack(plan.name, group.parameter(), &targets, None).await;
-                ensure!(
-                    matches!(acked, Attempt::Done(_)),
-                    "ack of {}: {acked:?}",
-                    plan.name
-                );
+                let acked = client.ack(plan.name, group.name, &targets, None).await;
+                ensure!(acked.is_ok(), "ack of {}: {acked:?}", plan.name);
             }
             if found >= plan.lanes {
                 ensure!(
@@ -120,32 +109,13 @@ impl Lanes {
     }
 }
 
-fn query_all<'a>(plan: &'a QueuePlan, group: &'a GroupPlan) -> PopQuery<'a> {
-    PopQuery {
-        queue: plan.name,
-        lane: None,
-        group: group.parameter(),
-        mode: Some("all"),
+fn query_all<'a>(plan: &'a QueuePlan, group: &'a GroupPlan) -> Pop<'a> {
+    Pop {
         batch: 1000,
         lanes_max: 64,
         wait_ms: Some(200),
         lease_seconds: Some(30),
-        auto_ack: false,
-    }
-}
-
-/// All messages of a claimed lane, completed.
-pub(crate) fn whole(claim: &Claim, lane: &ClaimedLane) -> AckTarget {
-    let items = lane.messages.iter().map(|message| AckItem {
-        transaction_id: message.transaction_id.clone(),
-        status: AckStatus::Completed,
-        error: None,
-    });
-    AckTarget {
-        lane: lane.lane.clone(),
-        lane_id: lane.lane_id.clone(),
-        lease_id: Some(claim.lease_id.clone()),
-        items: items.collect(),
+        ..Pop::of(plan, group)
     }
 }
 
@@ -177,11 +147,12 @@ impl Armed {
                 .iter()
                 .flat_map(|node| PATIENCE.map(|patience| (node, patience)))
             {
-                let mut client = fleet.client().at_node(*node).within(PROBE_DEADLINE);
+                let mut client = fleet.client_at(*node);
+                client.broker.deadline = PROBE_DEADLINE;
                 let lane = lanes.of(*partition, 0).to_owned();
                 let message = probe_message(&mut client, &lane);
-                client.push(PROBE.name, &[message], None).await;
-                client.wait_at_most(patience);
+                let _ = client.push(PROBE.name, &[message], None).await;
+                client.broker.deadline = patience;
                 probes.push((*partition, lane, client));
             }
         }
@@ -196,7 +167,7 @@ impl Armed {
         for (partition, lane, mut client) in self.probes {
             gaps.insert(partition, None);
             let acked = acked.entry(partition).or_default().clone();
-            client.wait_until(acked.subscribe());
+            client.broker.over = Some(acked.subscribe());
             running.spawn(async move { (partition, probe(client, lane, fault, &acked).await) });
         }
         while let Some(done) = running.join_next().await {
@@ -217,7 +188,7 @@ async fn probe(
 ) -> Option<Duration> {
     while !*acked.borrow() && fault.elapsed() < GAP_MAX {
         let message = probe_message(&mut client, &lane);
-        if let Attempt::Done(()) = client.push(PROBE.name, &[message], None).await {
+        if let Ok(()) = client.push(PROBE.name, &[message], None).await {
             let took = fault.elapsed();
             acked.send_replace(true);
             return Some(took);

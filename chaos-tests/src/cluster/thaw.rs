@@ -3,14 +3,14 @@
 //! Every question and answer is part of the history; the oracle knows what is stale.
 
 use laneway_sim::oracle::history::{AckItem, AckStatus};
+use laneway_sim::workload::{
+    AckTarget, Attempt, Claim, Draft, Failure, GroupPlan, LaneDrafts, Pop, QueuePlan,
+};
 
-use super::probe::{probe_message, whole};
-use crate::api::PopQuery;
+use super::probe::probe_message;
 use crate::payload::json_payload;
-use crate::workload::client::{Attempt, Client};
-use crate::workload::plan::{GroupPlan, QueuePlan};
+use crate::workload::client::Client;
 use crate::workload::setup::Fleet;
-use crate::workload::verbs::{AckTarget, Claim, Draft, LaneDrafts};
 
 /// Lease of the claim that is settled while the leader sleeps.
 const LEASE_SECONDS: u64 = 60;
@@ -48,10 +48,10 @@ pub(super) struct Thawed {
 impl Thawed {
     /// Pushes a message and claims it; `None` when that did not succeed.
     pub(super) async fn before(fleet: &mut Fleet, victim: u16, lane: String) -> Option<Self> {
-        let mut client = fleet.client().not_at_node(victim);
+        let mut client = fleet.client_avoiding(victim);
         push_surely(&mut client, &lane).await?;
         let claim = match client.pop(&query(&lane)).await {
-            Attempt::Done(claim) if !claim.lanes.is_empty() => claim,
+            Ok(claim) if !claim.lanes.is_empty() => claim,
             _ => return None,
         };
         Some(Self {
@@ -67,18 +67,18 @@ impl Thawed {
     pub(super) async fn meanwhile(&mut self) {
         let target = self.signal(AckStatus::Dlq);
         for _ in 0..ATTEMPTS_MAX {
-            let group = STALE.groups[0].parameter();
+            let group = STALE.groups[0].name;
             let targets = [target.clone()];
-            if let Attempt::Done(_) = self.client.ack(STALE.name, group, &targets, None).await {
+            if self.client.ack(STALE.name, group, &targets, None).await.is_ok() {
                 self.second = push_surely(&mut self.client, &self.lane).await;
                 return;
             }
-            self.client.pause(5, 20).await;
+            self.client.pause(5..=20).await;
         }
     }
 
     fn signal(&self, status: AckStatus) -> AckTarget {
-        let mut target = whole(&self.claim, &self.claim.lanes[0]);
+        let mut target = self.claim.complete_all().remove(0);
         target.items.truncate(1);
         target.items[0] = AckItem {
             status,
@@ -90,13 +90,12 @@ impl Thawed {
 
     /// Asks the thawing node four things at once. Gives the numbers of successes, refusals and unknown outcomes.
     pub(super) fn ask(mut self, fleet: &mut Fleet) -> impl Future<Output = [u32; 3]> + Send + use<> {
-        let [mut popper, mut acker, mut pusher, mut lister] =
-            [(); 4].map(|()| fleet.client().at_node(self.victim));
+        let [mut popper, mut acker, mut pusher, mut lister] = [(); 4].map(|()| fleet.client_at(self.victim));
         async move {
             let Some(second) = self.second.take() else {
                 return [0; 3];
             };
-            let group = STALE.groups[0].parameter();
+            let group = STALE.groups[0].name;
             // The lease is settled: this must change nothing.
             let late = [self.signal(AckStatus::Failed)];
             // The transaction id is taken: the answer must name the message that has it.
@@ -115,11 +114,11 @@ impl Thawed {
                 lister.list_dead_letters(STALE.name, false),
             );
             let outcomes = [kind(&popped), kind(&acked), kind(&pushed), kind(&listed)];
-            if let Attempt::Done(claim) = popped
+            if let Ok(claim) = popped
                 && !claim.lanes.is_empty()
             {
-                let targets: Vec<_> = claim.lanes.iter().map(|lane| whole(&claim, lane)).collect();
-                self.client.ack(STALE.name, group, &targets, None).await;
+                let targets = claim.complete_all();
+                let _ = self.client.ack(STALE.name, group, &targets, None).await;
             }
             let mut counts = [0; 3];
             for at in outcomes.into_iter().flatten() {
@@ -133,24 +132,19 @@ impl Thawed {
 /// Place of an outcome in the counts.
 fn kind<T>(attempt: &Attempt<T>) -> Option<usize> {
     match attempt {
-        Attempt::Done(_) => Some(0),
-        Attempt::Refused => Some(1),
-        Attempt::Unknown => Some(2),
-        Attempt::NotSent => None,
+        Ok(_) => Some(0),
+        Err(Failure::Refused(_)) => Some(1),
+        Err(Failure::Unknown(_)) => Some(2),
+        Err(Failure::NotSent) => None,
     }
 }
 
-fn query(lane: &str) -> PopQuery<'_> {
-    PopQuery {
-        queue: STALE.name,
+fn query(lane: &str) -> Pop<'_> {
+    Pop {
         lane: Some(lane),
-        group: STALE.groups[0].parameter(),
-        mode: Some("all"),
         batch: 10,
-        lanes_max: 1,
-        wait_ms: None,
         lease_seconds: Some(LEASE_SECONDS),
-        auto_ack: false,
+        ..Pop::of(&STALE, &STALE.groups[0])
     }
 }
 
@@ -160,10 +154,10 @@ async fn push_surely(client: &mut Client, lane: &str) -> Option<LaneDrafts> {
         let pushed = client
             .push(STALE.name, std::slice::from_ref(&message), None)
             .await;
-        if let Attempt::Done(()) = pushed {
+        if let Ok(()) = pushed {
             return Some(message);
         }
-        client.pause(5, 20).await;
+        client.pause(5..=20).await;
     }
     None
 }

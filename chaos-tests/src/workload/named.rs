@@ -1,8 +1,9 @@
 //! The workloads by name: each puts one part of the broker under load, the first one all of it.
 
 use clap::ValueEnum;
+use laneway_sim::workload::{Forwards, GroupPlan, Habit, QueuePlan};
 
-use super::plan::{Forwards, GroupPlan, Habit, QUEUES, QueuePlan};
+use super::plan::QUEUES;
 use crate::api::QUEUE_MODE_GROUP;
 
 /// What clients do.

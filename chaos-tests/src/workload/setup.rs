@@ -4,27 +4,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use laneway_sim::oracle::history::QueueFacts;
+use anyhow::{Context, Error};
+use laneway_sim::workload::{self, QueuePlan, Role};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::client::{Address, Attempt, Client, Phase, Shared};
-use super::plan::{GroupPlan, QUEUE_LEASE_SECONDS, QueuePlan};
-use super::{consumer, drain, holder, janitor, producer, seeker};
-use crate::api::PopQuery;
-use crate::http::Call;
+use super::client::{Address, Client, HttpBroker, Phase, Shared};
+use super::leftovers::note_leftovers;
 use crate::recorder::Recorder;
 use crate::stats::say;
 
 /// Longest wait for the clients to finish what they are doing when the load ends.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(90);
-
-/// Longest wait for one answer to the setup.
-const SETUP_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Longest time for a group's first pop to succeed.
-const REGISTER_MAX: Duration = Duration::from_secs(30);
 
 /// The clients of a run.
 #[derive(Debug)]
@@ -71,8 +62,24 @@ impl Fleet {
 
     /// A client with a number of its own.
     pub(crate) fn client(&mut self) -> Client {
+        self.client_using(|_| true)
+    }
+
+    /// A client that sends only to this node.
+    pub(crate) fn client_at(&mut self, node: u16) -> Client {
+        self.client_using(|other| other == node)
+    }
+
+    /// A client that sends to any other node.
+    pub(crate) fn client_avoiding(&mut self, node: u16) -> Client {
+        self.client_using(|other| other != node)
+    }
+
+    fn client_using(&mut self, uses: impl Fn(u16) -> bool) -> Client {
         let number = self.numbers.next().expect("client numbers do not run out");
-        Client::new(number, Arc::clone(&self.shared))
+        Client::new(self.shared.seed, number, |rng| {
+            HttpBroker::new(Arc::clone(&self.shared), rng, uses)
+        })
     }
 
     /// Tells the clients whether the broker should answer.
@@ -88,50 +95,25 @@ impl Fleet {
     pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
         let mut client = self.client();
         for plan in self.plans() {
-            configure(&mut client, plan).await?;
-            for group in plan.groups.iter().filter(|group| !group.late) {
-                register(&mut client, plan, group).await?;
-            }
+            workload::prepare(&mut client, plan).await.map_err(Error::msg)?;
         }
         Ok(())
     }
 
     pub(crate) fn start_load(&mut self) {
-        for plan in self.plans() {
-            for _ in 0..plan.producers {
-                let client = self.client();
-                self.clients.spawn(producer::produce(client, plan));
-            }
-            for group in plan.groups.iter().filter(|group| !group.late) {
-                self.start_consumers(plan, group);
-            }
-            if plan.keeps_dead_letters && plan.producers > 0 {
-                let client = self.client();
-                self.clients.spawn(janitor::tend_dead_letters(client, plan));
-            }
-        }
+        self.start(false);
     }
 
     pub(crate) fn start_late_groups(&mut self) {
-        for plan in self.plans() {
-            for group in plan.groups.iter().filter(|group| group.late) {
-                self.start_consumers(plan, group);
-            }
-        }
+        self.start(true);
     }
 
-    fn start_consumers(&mut self, plan: &'static QueuePlan, group: &'static GroupPlan) {
-        for _ in 0..group.consumers {
-            let client = self.client();
-            self.clients.spawn(consumer::consume(client, plan, group));
-        }
-        if group.holds_a_lane {
-            let client = self.client();
-            self.clients.spawn(holder::hold_a_lane(client, plan, group));
-        }
-        if group.sought {
-            let client = self.client();
-            self.clients.spawn(seeker::seek_now_and_then(client, plan, group));
+    fn start(&mut self, late: bool) {
+        for plan in self.plans() {
+            for role in Role::all(plan, late) {
+                let client = self.client();
+                self.clients.spawn(role.run(client, plan));
+            }
         }
     }
 
@@ -153,80 +135,26 @@ impl Fleet {
         let mut drains = JoinSet::new();
         for plan in self.plans() {
             for group in plan.groups {
-                let mut client = self.client();
-                drains.spawn(async move { drain::drain(&mut client, plan, group, patience).await });
+                drains.spawn(workload::drain(self.client(), plan, group, patience));
             }
         }
         let mut met = 0;
         while let Some(done) = drains.join_next().await {
-            met += done??;
+            met += done?.map_err(Error::msg)?;
         }
         let mut client = self.client();
         for plan in self.plans() {
-            drain::list_dead_letters(&mut client, plan, patience).await?;
-            drain::check_no_lease_left(&mut client, plan).await?;
+            workload::check_drained(&mut client, plan, patience)
+                .await
+                .map_err(Error::msg)?;
         }
         for address in self.shared.nodes.clone() {
-            let mut client = self.client().at_node(address.node);
-            drain::note_leftovers(&mut client, address.node).await?;
+            note_leftovers(&mut self.client_at(address.node).broker, address.node).await?;
         }
         say(format_args!(
             "drained in {:.1} s; failures met meanwhile: {met}",
             started.elapsed().as_secs_f64()
         ));
         Ok(())
-    }
-}
-
-async fn configure(client: &mut Client, plan: &QueuePlan) -> anyhow::Result<()> {
-    let body = serde_json::json!({"queue": plan.name, "options": {
-        "leaseTime": QUEUE_LEASE_SECONDS,
-        "retryLimit": plan.retry_limit,
-        "deadLetterQueue": plan.keeps_dead_letters,
-        "dlqAfterMaxRetries": plan.keeps_dead_letters,
-        "dedupWindowSeconds": plan.dedup_window_seconds,
-        "retentionEnabled": plan.trims,
-        "completedRetentionSeconds": u32::from(plan.trims),
-    }});
-    let call = Call::post("/api/v1/configure", body.to_string(), SETUP_DEADLINE);
-    let answer = client.raw(call).await?;
-    ensure!(
-        answer.status == 200,
-        "configure of {}: {}",
-        plan.name,
-        answer.brief()
-    );
-    client.shared.recorder.queue(QueueFacts {
-        name: plan.name.to_owned(),
-        retry_limit: plan.retry_limit,
-        keeps_dead_letters: plan.keeps_dead_letters,
-        dedup_window_seconds: plan.dedup_window_seconds,
-    });
-    Ok(())
-}
-
-/// A group's first pop registers it, here before the first message.
-async fn register(client: &mut Client, plan: &QueuePlan, group: &GroupPlan) -> anyhow::Result<()> {
-    let query = PopQuery {
-        queue: plan.name,
-        lane: None,
-        group: group.parameter(),
-        mode: Some("all"),
-        batch: 1,
-        lanes_max: 1,
-        wait_ms: None,
-        lease_seconds: None,
-        auto_ack: false,
-    };
-    let started = Instant::now();
-    loop {
-        match client.pop(&query).await {
-            Attempt::Done(_) => return Ok(()),
-            // Leadership is still being spread, or the disk is slow. There is nothing yet that could have been claimed.
-            Attempt::Refused | Attempt::Unknown if started.elapsed() < REGISTER_MAX => {
-                client.pause(5, 20).await
-            }
-            other => bail!("first pop of {} / {}: {other:?}", plan.name, group.name),
-        }
     }
 }

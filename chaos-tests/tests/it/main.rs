@@ -24,7 +24,7 @@ fn laneway() -> PathBuf {
         .parent()
         .expect("a member is in a workspace");
     let sources = changed(&root.join("crates")).max(changed(&root.join("Cargo.lock")));
-    if changed(&binary) > sources {
+    if std::env::var_os("XTASK_PREBUILT").is_some() || changed(&binary) > sources {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));

@@ -1,7 +1,8 @@
 //! Reference model, oracle and simulation of Laneway.
 //!
 //! [`model`] is the partition machine once more, written naively from the contract: vectors and scans, no code shared with
-//! `laneway-core` but its data types. [`oracle`] judges what clients saw. `sim`, with the flag `tokio_unstable` only, runs
+//! `laneway-core` but its data types. [`workload`] holds the clients of fault runs, and [`oracle`] judges what they saw.
+//! `sim`, with the flag `tokio_unstable` only, runs
 //! whole clusters in one thread, deterministically: `cargo xtask sim`.
 //!
 //! **Invariants.** Nothing shipped depends on this crate. The model is easy to check by reading; it is never made faster
@@ -11,3 +12,4 @@ pub mod model;
 pub mod oracle;
 #[cfg(tokio_unstable)]
 pub mod sim;
+pub mod workload;

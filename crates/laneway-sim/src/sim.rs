@@ -73,7 +73,7 @@ pub fn run(options: &RunOptions) -> Result<Report, RunError> {
         phase: phase_seen,
         seed: rng.random(),
         answers_lost: Cell::new(0),
-        answers_lost_count: Cell::new(0),
+        counts: RefCell::new([("answer lost", 0)].into()),
         missing: Cell::new(None),
         changing: Rc::new(()),
     });
@@ -162,9 +162,7 @@ impl Run<'_> {
         for operation in &history.operations {
             self.trace.add(&format!("{operation:?}"));
         }
-        self.nemesis
-            .counts
-            .insert("answer lost", self.shared.answers_lost_count.get());
+        self.nemesis.counts.extend(self.shared.counts.take());
         let violations = verdict.violations.iter();
         failures.extend(
             violations.map(|violation| format!("invariant {}: {}", violation.invariant, violation.what)),
@@ -206,45 +204,18 @@ impl Run<'_> {
 }
 
 fn write_history(path: &std::path::Path, history: &History) -> std::io::Result<()> {
-    let mut file = Lines {
-        output: BufWriter::new(File::create(path)?),
-        count: 0,
-    };
-    for queue in &history.queues {
-        file.write(&Record::Queue(queue.clone()))?;
+    let records = (history.queues.iter().cloned().map(Record::Queue))
+        .chain(history.operations.iter().cloned().map(Record::Operation))
+        .chain(history.digests.iter().cloned().map(Record::Digest))
+        .chain(history.faults.iter().cloned().map(Record::Fault))
+        .chain(history.promises.map(Record::Promises))
+        .chain(history.lease_ends.iter().cloned().map(Record::LeaseEnd))
+        .chain(history.leftovers.iter().cloned().map(Record::Leftovers));
+    let (mut output, mut count) = (BufWriter::new(File::create(path)?), 0);
+    for record in records {
+        record.write(&mut output)?;
+        count += 1;
     }
-    for operation in &history.operations {
-        file.write(&Record::Operation(operation.clone()))?;
-    }
-    for digest in &history.digests {
-        file.write(&Record::Digest(digest.clone()))?;
-    }
-    for fault in &history.faults {
-        file.write(&Record::Fault(fault.clone()))?;
-    }
-    if let Some(promises) = history.promises {
-        file.write(&Record::Promises(promises))?;
-    }
-    for end in &history.lease_ends {
-        file.write(&Record::LeaseEnd(end.clone()))?;
-    }
-    for left in &history.leftovers {
-        file.write(&Record::Leftovers(left.clone()))?;
-    }
-    let end = Record::End(file.count);
-    end.write(&mut file.output)?;
-    std::io::Write::flush(&mut file.output)
-}
-
-/// A history file that counts its lines.
-struct Lines {
-    output: BufWriter<File>,
-    count: u64,
-}
-
-impl Lines {
-    fn write(&mut self, record: &Record) -> std::io::Result<()> {
-        self.count += 1;
-        record.write(&mut self.output)
-    }
+    Record::End(count).write(&mut output)?;
+    std::io::Write::flush(&mut output)
 }

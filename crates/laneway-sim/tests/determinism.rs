@@ -9,10 +9,10 @@ fn run(seed: u64) -> serde_json::Value {
     let output = Command::new(env!("CARGO_BIN_EXE_laneway-sim"))
         .args(["--nodes", "3", "--seconds", "8", "--seed", &seed])
         .output()
-        .unwrap();
+        .expect("the simulation starts");
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.stdout.is_empty(), "{error}");
-    serde_json::from_slice(&output.stdout).unwrap()
+    serde_json::from_slice(&output.stdout).expect("the report is JSON")
 }
 
 #[test]

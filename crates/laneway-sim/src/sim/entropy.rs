@@ -2,18 +2,31 @@
 //!
 //! Everything that draws random numbers without being given a generator (the keys of hash maps, `rand`, openraft, tokio) takes
 //! its first ones from the C library's `getrandom`. Here that is ours and gives a sequence that the seed fixes. This is why there
-//! is one process for each seed.
+//! is one process for each seed. Programs that link this library but start no simulation get the system's randomness.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fs::File;
+use std::io::Read;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+static SEEDED: AtomicBool = AtomicBool::new(false);
 static STATE: AtomicU64 = AtomicU64::new(0);
 
 /// From now on everything random follows from `seed`. To be called before anything else.
 pub(super) fn seed(seed: u64) {
+    SEEDED.store(true, Ordering::Relaxed);
     STATE.store(mix(seed ^ 0x6c61_6e65_7761_7921), Ordering::Relaxed);
 }
 
 fn next() -> u64 {
+    if !SEEDED.load(Ordering::Relaxed) {
+        let mut word = [0; 8];
+        if File::open("/dev/urandom")
+            .and_then(|mut file| file.read_exact(&mut word))
+            .is_ok()
+        {
+            return u64::from_le_bytes(word);
+        }
+    }
     mix(STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
 }
 

@@ -1,30 +1,26 @@
-//! The load of a simulated run, and what its clients saw. As the chaos harness's, but against the node's own API.
+//! Runs [`crate::workload`] against the simulated nodes, with the checks that only a simulation can make.
 
-pub(super) mod client;
-mod consumer;
-mod courier;
-mod drain;
-mod janitor;
+mod broker;
+mod client;
+mod convert;
+mod lifecycle;
 mod plan;
-mod producer;
 mod quiet;
-mod seeker;
-mod verbs;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use laneway_core::catalog::{Patch, SettingsPatch};
-use laneway_node::{ClusterChange, ConfigureRequest};
+use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::client::{Attempt, Client};
-use self::plan::{GroupPlan, QUEUE_LEASE_SECONDS, QUEUES, QueuePlan};
-use self::verbs::PopAsk;
+use self::client::{Client, SimBroker};
+use self::plan::QUEUES;
 use super::machine::Machine;
-use crate::oracle::history::{History, Promises, QueueFacts, Record};
+use crate::oracle::history::{History, Promises, Record};
+use crate::workload::{self, Role, lane_name};
 
 /// Longest time for a step of the setup to succeed while nothing is wrong.
 const SETUP_MAX: Duration = Duration::from_secs(30);
@@ -41,6 +37,12 @@ const PROMISES: Promises = Promises {
 /// Longest wait for the clients to end what they are doing.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(90);
 
+/// Late groups start this long after the load.
+const LATE: Duration = Duration::from_secs(5);
+
+/// Failed requests that a drain tolerates: leadership may still be moving.
+const FAILURES_MAX: u32 = 100;
+
 /// Digests are asked for so often, until all nodes have applied the same.
 const DIGEST_ROUNDS_MAX: u32 = 200;
 
@@ -55,7 +57,8 @@ pub(super) struct Shared {
     pub(super) seed: u64,
     /// Share of answers that get lost on their way to the client, in thousandths.
     pub(super) answers_lost: std::cell::Cell<u32>,
-    pub(super) answers_lost_count: std::cell::Cell<u64>,
+    /// How often each disturbance on the client side happened, for the report.
+    pub(super) counts: RefCell<BTreeMap<&'static str, u64>>,
     /// A node that was taken out of the cluster, and is to be in it at the end.
     pub(super) missing: std::cell::Cell<Option<u16>>,
     /// Every change of the cluster that is under way holds a clone.
@@ -78,6 +81,10 @@ impl Shared {
         self.history.borrow_mut().add(record);
     }
 
+    fn count(&self, what: &'static str) {
+        *self.counts.borrow_mut().entry(what).or_default() += 1;
+    }
+
     pub(super) fn note_odd(&self, what: String) {
         tracing::warn!(what, "a client met something odd");
         self.odd.borrow_mut().push(what);
@@ -93,35 +100,29 @@ pub(super) fn now_us() -> u64 {
 pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -> Result<(), String> {
     let mut numbers = 0..;
     let mut client = || {
-        Client::new(
-            numbers.next().expect("client numbers do not run out"),
-            Rc::clone(&shared),
-        )
+        let number = numbers.next().expect("client numbers do not run out");
+        let shared = Rc::clone(&shared);
+        Client::new(shared.seed, number, |rng| SimBroker { shared, rng })
     };
     shared.record(Record::Promises(PROMISES));
     let mut first = client();
     for plan in QUEUES {
-        configure(&mut first, plan).await?;
-        for group in plan.groups.iter().filter(|group| !group.late) {
-            register(&mut first, plan, group).await?;
-        }
+        workload::prepare(&mut first, plan).await?;
     }
     let mut clients = JoinSet::new();
     for plan in QUEUES {
-        for _ in 0..plan.producers {
-            clients.spawn_local(producer::produce(client(), plan));
-        }
-        for group in plan.groups {
-            for _ in 0..group.consumers {
-                clients.spawn_local(consumer::consume(client(), plan, group));
-            }
-            if group.sought {
-                clients.spawn_local(seeker::seek_now_and_then(client(), plan, group));
+        for (late, delay) in [(false, Duration::ZERO), (true, LATE)] {
+            for role in Role::all(plan, late) {
+                let client = client();
+                clients.spawn_local(async move {
+                    tokio::time::sleep(delay).await;
+                    role.run(client, plan).await;
+                });
             }
         }
-        if plan.keeps_dead_letters {
-            clients.spawn_local(janitor::tend_dead_letters(client(), plan));
-        }
+    }
+    for _ in 0..lifecycle::CLIENTS {
+        clients.spawn_local(lifecycle::under_faults(client()));
     }
     loaded.set(true);
     let mut phase = shared.phase.clone();
@@ -130,9 +131,9 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
         .await
         .map_err(|_| "the run was given up".to_owned())?;
     if let Some(node) = shared.missing.get() {
-        put_back(&mut client(), node).await?;
+        put_back(&mut first.broker, node).await?;
     }
-    prove_liveness(Rc::clone(&shared)).await?;
+    prove_liveness(&mut first.broker).await?;
     let ended = async { while clients.join_next().await.is_some() {} };
     tokio::time::timeout(CLIENTS_END_MAX, ended)
         .await
@@ -140,24 +141,24 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     let mut drains = JoinSet::new();
     for plan in QUEUES {
         for group in plan.groups {
-            drains.spawn_local(drain::drain(client(), plan, group));
+            drains.spawn_local(workload::drain(client(), plan, group, FAILURES_MAX));
         }
     }
+    lifecycle::without_faults(client()).await?;
     while let Some(drained) = drains.join_next().await {
         drained.map_err(|error| error.to_string())??;
     }
     let mut last = client();
     for plan in QUEUES {
-        drain::list_dead_letters(&mut last, plan).await?;
-        drain::check_no_lease_left(&mut last, plan).await?;
+        workload::check_drained(&mut last, plan, FAILURES_MAX).await?;
     }
-    quiet::lease_ends(&mut last, &mut client()).await?;
-    quiet::note_leftovers(&mut last).await?;
-    compare_digests(&mut last).await
+    quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
+    quiet::note_leftovers(&mut last.broker).await?;
+    compare_digests(&mut last.broker).await
 }
 
 /// Makes a node a member of every group again. It is refused while the node is not there yet.
-async fn put_back(client: &mut Client, node: u16) -> Result<(), String> {
+async fn put_back(client: &mut SimBroker, node: u16) -> Result<(), String> {
     let started = tokio::time::Instant::now();
     // A removal that was asked for before the faults ended, over a node that was cut off, would still come after it.
     while Rc::strong_count(&client.shared.changing) > 1 {
@@ -190,12 +191,11 @@ async fn put_back(client: &mut Client, node: u16) -> Result<(), String> {
 }
 
 /// The queues' pushes and pops work again.
-async fn prove_liveness(shared: Rc<Shared>) -> Result<(), String> {
-    let mut client = Client::new(1_000_000, shared);
+async fn prove_liveness(client: &mut SimBroker) -> Result<(), String> {
     let by = tokio::time::Instant::now() + LIVENESS_MAX;
     for node in client.nodes() {
         for lane in 0..8 {
-            let lane = plan::lane_name(lane);
+            let lane = lane_name(lane);
             while let Err(why) = client.push_one(node, "probe", &lane).await {
                 if tokio::time::Instant::now() >= by {
                     return Err(format!(
@@ -209,63 +209,8 @@ async fn prove_liveness(shared: Rc<Shared>) -> Result<(), String> {
     Ok(())
 }
 
-async fn configure(client: &mut Client, plan: &QueuePlan) -> Result<(), String> {
-    let patch = SettingsPatch {
-        lease_seconds: Patch::Set(QUEUE_LEASE_SECONDS),
-        retry_limit: Patch::Set(plan.retry_limit),
-        dead_letter_queue: Patch::Set(plan.keeps_dead_letters),
-        dlq_after_max_retries: Patch::Set(plan.keeps_dead_letters),
-        dedup_window_seconds: Patch::Set(plan.dedup_window_seconds),
-        ..SettingsPatch::default()
-    };
-    let started = tokio::time::Instant::now();
-    loop {
-        let request = ConfigureRequest {
-            queue: plan.name.into(),
-            patch: patch.clone(),
-            merge: false,
-        };
-        let asked = client
-            .raw(|node| async move { node.configure(request).await })
-            .await;
-        match asked {
-            Some(Ok(_)) => break,
-            other if started.elapsed() > SETUP_MAX => {
-                return Err(format!("configure of {}: {other:?}", plan.name));
-            }
-            _ => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    }
-    client.shared.record(Record::Queue(QueueFacts {
-        name: plan.name.to_owned(),
-        retry_limit: plan.retry_limit,
-        keeps_dead_letters: plan.keeps_dead_letters,
-        dedup_window_seconds: plan.dedup_window_seconds,
-    }));
-    Ok(())
-}
-
-/// A group's first pop registers it, here before the first message.
-async fn register(client: &mut Client, plan: &QueuePlan, group: &GroupPlan) -> Result<(), String> {
-    let started = tokio::time::Instant::now();
-    loop {
-        let ask = PopAsk {
-            batch: 1,
-            lanes_max: 1,
-            ..PopAsk::of(plan, group)
-        };
-        match client.pop(&ask).await {
-            Attempt::Done(_) => return Ok(()),
-            _ if started.elapsed() > SETUP_MAX => {
-                return Err(format!("first pop of {} / {}", plan.name, group.name));
-            }
-            _ => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    }
-}
-
 /// Asks all nodes for their digests until they have applied the same entries.
-async fn compare_digests(client: &mut Client) -> Result<(), String> {
+async fn compare_digests(client: &mut SimBroker) -> Result<(), String> {
     let mut last = String::new();
     for _ in 0..DIGEST_ROUNDS_MAX {
         let mut seen = Vec::new();

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use laneway_core::ids::LeaseId;
-use laneway_core::settings::GroupStart;
-use laneway_node::{ClusterChange, PopLanes, PopRequest, PopSource, QUEUE_MODE_GROUP};
+use laneway_node::{ClusterChange, QUEUE_MODE_GROUP};
 use tokio::time::Instant;
 
-use super::client::Client;
+use super::client::SimBroker;
 use super::now_us;
 use crate::oracle::history::{LeaseEnd, Leftovers, Record};
 use crate::sim::machine::WAL_BYTES_MAX;
+use crate::workload::{Broker, GroupPlan, Pop, QueuePlan};
 
 /// Nobody else uses it.
 const QUEUE: &str = "left";
@@ -33,7 +33,7 @@ const PURGE_MAX: Duration = Duration::from_secs(150);
 
 /// Claims a message, does nothing with it, and has one pop wait for it, over a change of the leader. No request but these goes to
 /// the cluster: the time that the next leader goes on from must have come into the log by itself.
-pub(super) async fn lease_ends(client: &mut Client, other: &mut Client) -> Result<(), String> {
+pub(super) async fn lease_ends(client: &mut SimBroker, other: &mut SimBroker) -> Result<(), String> {
     let node = client.nodes()[0];
     client.push_one(node, QUEUE, LANE).await?;
     let (lease_id, deadline) = loop_for("the message", client, LEASE, false).await?;
@@ -54,7 +54,7 @@ pub(super) async fn lease_ends(client: &mut Client, other: &mut Client) -> Resul
 }
 
 /// Gives the lease's partition another leader.
-async fn hand_over(client: &mut Client, lease_id: &str) -> Result<(), String> {
+async fn hand_over(client: &mut SimBroker, lease_id: &str) -> Result<(), String> {
     tokio::time::sleep(HANDED_OVER_AFTER).await;
     let lease: LeaseId = lease_id
         .parse()
@@ -89,31 +89,22 @@ async fn hand_over(client: &mut Client, lease_id: &str) -> Result<(), String> {
 /// Pops until something comes; gives the lease and when the answer came.
 async fn loop_for(
     what: &str,
-    client: &mut Client,
+    client: &mut SimBroker,
     wait: Duration,
     settle: bool,
 ) -> Result<(String, u64), String> {
     let mut last = String::new();
     for _ in 0..ATTEMPTS_MAX {
-        let request = PopRequest {
-            source: PopSource::Queue(QUEUE.into()),
-            group: QUEUE_MODE_GROUP.into(),
-            start: GroupStart::Beginning,
-            batch: 1,
-            lanes: PopLanes::UpTo(1),
-            conflation: None,
-            wait: Some(wait),
+        let pop = Pop {
+            queue: QUEUE,
+            group: QUEUE_MODE_GROUP,
+            wait_ms: Some(wait.as_secs() * 1000),
             auto_ack: settle,
-            lease_ms: Some(u64::try_from(LEASE.as_millis()).unwrap_or(u64::MAX)),
+            lease_seconds: Some(LEASE.as_secs()),
+            ..Pop::of(&QueuePlan::BASE, &GroupPlan::BASE)
         };
-        let asked = client.ask(wait, |node| async move {
-            let mut reply = node.pop(request).await?;
-            reply.delivered();
-            let lease = reply.lease_id.map(|lease| lease.to_string());
-            Ok((!reply.lanes.is_empty()).then(|| lease.unwrap_or_default()))
-        });
-        match asked.await {
-            Some(Ok(Some(lease))) => return Ok((lease, now_us())),
+        match client.pop(&pop).await.result {
+            Ok(claim) if !claim.lanes.is_empty() => return Ok((claim.lease_id, now_us())),
             other => last = format!("{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -122,7 +113,7 @@ async fn loop_for(
 }
 
 /// Notes what each node still has.
-pub(super) async fn note_leftovers(client: &mut Client) -> Result<(), String> {
+pub(super) async fn note_leftovers(client: &mut SimBroker) -> Result<(), String> {
     for node in client.nodes() {
         let started = Instant::now();
         loop {

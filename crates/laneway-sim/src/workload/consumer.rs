@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use laneway_sim::oracle::history::{AckItem, AckStatus};
 use rand::Rng;
 
-use super::client::{Attempt, Client};
 use super::courier::forward;
-use super::plan::{GroupPlan, Habit, LEASE_SECONDS_MAX, QUEUE_LEASE_SECONDS, QueuePlan, lane_name};
-use super::verbs::{AckTarget, Claim, ClaimedLane};
-use crate::api::PopQuery;
-
-/// Most messages acked one by one before the rest is acked at once.
-const SINGLE_ACKS_MAX: usize = 6;
+use super::plan::LEASE_SECONDS_MAX;
+use super::{
+    AckTarget, Broker, Claim, ClaimedLane, Client, Failure, GroupPlan, Habit, Pop, QueuePlan, lane_name,
+};
+use crate::oracle::history::AckStatus;
 
 /// Share of claims handled after the group's habit, in percent.
 const HABIT_PERCENT: u32 = 60;
@@ -24,8 +21,8 @@ const DIES_WAITING_PERCENT: u32 = 25;
 const WAIT_MS: std::ops::Range<u64> = 1500..6000;
 
 /// Consumes until the load is over.
-pub(crate) async fn consume(mut client: Client, plan: &'static QueuePlan, group: &'static GroupPlan) {
-    while client.may_work().await {
+pub(super) async fn consume<B: Broker>(mut client: Client<B>, plan: &QueuePlan, group: &GroupPlan) {
+    while client.broker.may_work().await {
         let auto_ack = client.chance(group.auto_ack_percent);
         let lease_seconds = client
             .chance(70)
@@ -33,24 +30,25 @@ pub(crate) async fn consume(mut client: Client, plan: &'static QueuePlan, group:
         let lane = client
             .chance(15)
             .then(|| lane_name(client.rng.random_range(0..plan.lanes)));
-        let query = PopQuery {
-            queue: plan.name,
+        let mut pop = Pop {
             lane: lane.as_deref(),
-            group: group.parameter(),
-            mode: Some(if group.late { "new" } else { "all" }),
             batch: client.rng.random_range(1..=20),
             lanes_max: client.rng.random_range(1..=4),
             wait_ms: wait_ms(&mut client, group),
             lease_seconds,
             auto_ack,
+            ..Pop::of(plan, group)
         };
         let dies = group.habit == Habit::Die;
         if dies && client.chance(DIES_WAITING_PERCENT) {
-            client.pop_and_go(&query).await;
+            let ms = client.rng.random_range(1..=pop.wait_ms.unwrap_or(50));
+            pop.abandon_after = Some(Duration::from_millis(ms));
+            let _ = client.pop(&pop).await;
+            client.broker.hang_up();
             continue;
         }
-        let lease_ms = lease_seconds.unwrap_or(QUEUE_LEASE_SECONDS) * 1000;
-        if let Attempt::Done(claim) = client.pop(&query).await
+        let lease_ms = pop.lease_ms();
+        if let Ok(claim) = client.pop(&pop).await
             && !claim.lease_id.is_empty()
         {
             if let Some(to) = group.forwards {
@@ -67,12 +65,12 @@ pub(crate) async fn consume(mut client: Client, plan: &'static QueuePlan, group:
             .run()
             .await;
         }
-        client.pause(0, 6).await;
+        client.pause(B::PROFILE.pop_pause_ms).await;
     }
 }
 
 /// How long a pop asks to be parked.
-fn wait_ms(client: &mut Client, group: &GroupPlan) -> Option<u64> {
+fn wait_ms<B: Broker>(client: &mut Client<B>, group: &GroupPlan) -> Option<u64> {
     match group.habit {
         Habit::Wait => Some(client.rng.random_range(WAIT_MS)),
         _ => client.chance(75).then(|| client.rng.random_range(100..900)),
@@ -80,15 +78,15 @@ fn wait_ms(client: &mut Client, group: &GroupPlan) -> Option<u64> {
 }
 
 /// One claim in one consumer's hands.
-struct Handling<'a> {
-    client: &'a mut Client,
-    plan: &'static QueuePlan,
-    group: &'static GroupPlan,
+struct Handling<'a, B> {
+    client: &'a mut Client<B>,
+    plan: &'a QueuePlan,
+    group: &'a GroupPlan,
     claim: Claim,
     lease_ms: u64,
 }
 
-impl Handling<'_> {
+impl<B: Broker> Handling<'_, B> {
     async fn run(mut self) {
         let lanes = std::mem::take(&mut self.claim.lanes);
         let poisoned = lanes
@@ -106,15 +104,17 @@ impl Handling<'_> {
             45..58 => self.one_by_one(&lanes).await,
             58..68 => {
                 for lane in &lanes {
-                    let last = self.target(lane, lane.messages.len() - 1.., AckStatus::Completed);
+                    let last = self
+                        .claim
+                        .complete(lane, &lane.messages[lane.messages.len() - 1..]);
                     self.ack(&[last]).await;
                 }
             }
             68..76 => self.extend_then_complete(&lanes).await,
             76..83 => self.stall_then_complete(&lanes).await,
-            83..86 => self.client.hang_up(), // walks away; the lease runs out
+            83..86 => self.client.broker.hang_up(), // walks away; the lease runs out
             86..88 if self.group.bare_acks => {
-                let mut bare = self.target(&lanes[0], .., AckStatus::Completed);
+                let mut bare = self.claim.complete(&lanes[0], &lanes[0].messages);
                 bare.lease_id = None;
                 self.ack(&[bare]).await;
             }
@@ -148,7 +148,7 @@ impl Handling<'_> {
         let poisoned = lane.messages.iter().position(|message| message.poison);
         match poisoned {
             Some(at) if self.group.fails && self.client.chance(90) => {
-                let mut target = self.target(lane, ..=at, AckStatus::Completed);
+                let mut target = self.claim.complete(lane, &lane.messages[..=at]);
                 let item = target
                     .items
                     .last_mut()
@@ -157,7 +157,7 @@ impl Handling<'_> {
                 item.error = Some("poisoned".to_owned());
                 target
             }
-            _ => self.target(lane, .., AckStatus::Completed),
+            _ => self.claim.complete(lane, &lane.messages),
         }
     }
 
@@ -171,24 +171,28 @@ impl Handling<'_> {
         };
         let whole = self.client.chance(30);
         let end = if whole { lane.messages.len() } else { at + 1 };
-        let mut target = self.target(lane, ..end, AckStatus::Completed);
+        let mut target = self.claim.complete(lane, &lane.messages[..end]);
         target.items[at].status = status;
         if status != AckStatus::Retry && self.client.chance(70) {
-            target.items[at].error = Some(format!("said no to {}", lane.messages[at].transaction_id));
+            target.items[at].error = Some(format!(
+                "said no to {}",
+                lane.messages[at].delivery.transaction_id
+            ));
         }
         target
     }
 
     async fn one_by_one(&mut self, lanes: &[ClaimedLane]) {
+        let singles = B::PROFILE.single_acks_max;
         for lane in lanes {
-            for at in 0..lane.messages.len().min(SINGLE_ACKS_MAX) {
-                let target = self.target(lane, at..=at, AckStatus::Completed);
+            for at in 0..lane.messages.len().min(singles) {
+                let target = self.claim.complete(lane, &lane.messages[at..=at]);
                 if !self.ack(&[target]).await {
                     break;
                 }
             }
-            if lane.messages.len() > SINGLE_ACKS_MAX {
-                let rest = self.target(lane, SINGLE_ACKS_MAX.., AckStatus::Completed);
+            if B::PROFILE.acks_rest && lane.messages.len() > singles {
+                let rest = self.claim.complete(lane, &lane.messages[singles..]);
                 self.ack(&[rest]).await;
             }
         }
@@ -201,23 +205,18 @@ impl Handling<'_> {
         let request_id = self.client.chance(50).then(|| self.client.request_id());
         let mut attempts = 0;
         let lease_id = self.claim.lease_id.clone();
-        while self.client.may_work().await {
-            match self
+        while self.client.broker.may_work().await {
+            let attempt = self
                 .client
                 .extend(&lease_id, seconds, request_id.as_deref())
-                .await
-            {
-                Attempt::Done(_) | Attempt::Refused => break,
-                Attempt::NotSent => continue,
-                Attempt::Unknown => attempts += 1,
-            }
-            if !self.client.again(attempts).await {
+                .await;
+            if !self.client.retries(&attempt, &mut attempts) {
                 break;
             }
         }
         tokio::time::sleep(Duration::from_millis(self.lease_ms / 2 + 300)).await;
         for lane in lanes {
-            let target = self.target(lane, .., AckStatus::Completed);
+            let target = self.claim.complete(lane, &lane.messages);
             self.ack(&[target]).await;
         }
     }
@@ -227,30 +226,8 @@ impl Handling<'_> {
         let beyond_ms = self.client.rng.random_range(0..600);
         tokio::time::sleep(Duration::from_millis(self.lease_ms + beyond_ms)).await;
         for lane in lanes {
-            let target = self.target(lane, .., AckStatus::Completed);
+            let target = self.claim.complete(lane, &lane.messages);
             self.ack(&[target]).await;
-        }
-    }
-
-    fn target(
-        &self,
-        lane: &ClaimedLane,
-        range: impl std::slice::SliceIndex<
-            [super::verbs::ClaimedMessage],
-            Output = [super::verbs::ClaimedMessage],
-        >,
-        status: AckStatus,
-    ) -> AckTarget {
-        let items = lane.messages[range].iter().map(|message| AckItem {
-            transaction_id: message.transaction_id.clone(),
-            status,
-            error: None,
-        });
-        AckTarget {
-            lane: lane.lane.clone(),
-            lane_id: lane.lane_id.clone(),
-            lease_id: Some(self.claim.lease_id.clone()),
-            items: items.collect(),
         }
     }
 
@@ -260,26 +237,22 @@ impl Handling<'_> {
         let (plan, group) = (self.plan, self.group);
         let request_id = self.client.chance(60).then(|| self.client.request_id());
         let mut attempts = 0;
-        while self.client.may_work().await {
+        while self.client.broker.may_work().await {
             match self
                 .client
-                .ack(plan.name, group.parameter(), targets, request_id.as_deref())
+                .ack(plan.name, group.name, targets, request_id.as_deref())
                 .await
             {
-                Attempt::Done(items) => {
+                Ok(items) => {
                     if self.client.chance(4) {
                         let again = request_id.as_deref().filter(|_| self.client.rng.random_bool(0.5));
-                        self.client
-                            .ack(plan.name, group.parameter(), targets, again)
-                            .await;
+                        let _ = self.client.ack(plan.name, group.name, targets, again).await;
                     }
                     return items.iter().all(|item| item.success);
                 }
-                Attempt::NotSent => continue,
-                Attempt::Refused | Attempt::Unknown => attempts += 1,
-            }
-            if !self.client.again(attempts).await {
-                return false;
+                Err(Failure::NotSent) => {}
+                Err(_) if self.client.tries_again(&mut attempts) => {}
+                Err(_) => break,
             }
         }
         false

@@ -1,9 +1,9 @@
 //! Producers: small and large messages, one lane or several at once, repeats of what may have been lost and of what was not.
 
-use super::client::{Attempt, Client};
-use super::plan::{QueuePlan, lane_name};
-use super::verbs::{Draft, LaneDrafts};
-use crate::payload::json_payload;
+use rand::Rng;
+
+use super::payload::json_payload;
+use super::{Broker, Client, Draft, LaneDrafts, QueuePlan, lane_name};
 
 /// Most lanes of one push.
 const LANES_MAX: u32 = 3;
@@ -15,37 +15,32 @@ const MESSAGES_MAX: u32 = 5;
 const POISON_PERCENT: u32 = 2;
 
 /// Pushes until the load is over.
-pub(crate) async fn produce(mut client: Client, plan: &'static QueuePlan) {
+pub(super) async fn produce<B: Broker>(mut client: Client<B>, plan: &QueuePlan) {
     let mut number = 0;
-    let mut stored: Option<Vec<LaneDrafts>> = None;
-    while client.may_work().await {
-        let repeated = if plan.transaction_ids && client.chance(plan.repeats_percent) {
-            stored.take()
+    let mut stored: Vec<Vec<LaneDrafts>> = Vec::new();
+    while client.broker.may_work().await {
+        let lanes = if plan.transaction_ids && !stored.is_empty() && client.chance(plan.repeats_percent) {
+            stored.swap_remove(client.rng.random_range(0..stored.len()))
         } else {
-            None
+            drafts(&mut client, plan, &mut number)
         };
-        let lanes = repeated.unwrap_or_else(|| drafts(&mut client, plan, &mut number));
         if push_until_known(&mut client, plan, &lanes).await {
-            stored = Some(lanes);
+            stored.truncate(B::PROFILE.pushes_remembered - 1);
+            stored.push(lanes);
         }
-        client.pause(2, 16).await;
+        client.pause(B::PROFILE.push_pause_ms).await;
     }
 }
 
 /// Repeats an attempt of unknown outcome, by the request id or by the transaction ids; true when it surely was stored.
-async fn push_until_known(client: &mut Client, plan: &QueuePlan, lanes: &[LaneDrafts]) -> bool {
+async fn push_until_known<B: Broker>(client: &mut Client<B>, plan: &QueuePlan, lanes: &[LaneDrafts]) -> bool {
     let named = !plan.transaction_ids || client.chance(50);
     let mut request_id = named.then(|| client.request_id());
     let mut attempts = 0;
-    while client.may_work().await {
-        match client.push(plan.name, lanes, request_id.as_deref()).await {
-            Attempt::Done(()) => return true,
-            Attempt::Refused => return false,
-            Attempt::NotSent => continue,
-            Attempt::Unknown => attempts += 1,
-        }
-        if !client.again(attempts).await {
-            return false;
+    while client.broker.may_work().await {
+        let attempt = client.push(plan.name, lanes, request_id.as_deref()).await;
+        if !client.retries(&attempt, &mut attempts) {
+            return attempt.is_ok();
         }
         if plan.transaction_ids && client.chance(30) {
             request_id = None;
@@ -54,8 +49,7 @@ async fn push_until_known(client: &mut Client, plan: &QueuePlan, lanes: &[LaneDr
     false
 }
 
-fn drafts(client: &mut Client, plan: &QueuePlan, number: &mut u64) -> Vec<LaneDrafts> {
-    use rand::Rng;
+fn drafts<B: Broker>(client: &mut Client<B>, plan: &QueuePlan, number: &mut u64) -> Vec<LaneDrafts> {
     let lanes = if client.chance(80) {
         1
     } else {
@@ -74,15 +68,10 @@ fn drafts(client: &mut Client, plan: &QueuePlan, number: &mut u64) -> Vec<LaneDr
     made
 }
 
-fn draft(client: &mut Client, plan: &QueuePlan, number: &mut u64) -> Draft {
-    use rand::Rng;
+fn draft<B: Broker>(client: &mut Client<B>, plan: &QueuePlan, number: &mut u64) -> Draft {
     *number += 1;
     let poison = client.chance(POISON_PERCENT);
-    let bytes = match client.rng.random_range(0..2000) {
-        0 => 1_200_000, // more than one log entry holds
-        1..=10 => client.rng.random_range(60_000..200_000),
-        _ => client.rng.random_range(60..600),
-    };
+    let bytes = (B::PROFILE.payload_bytes)(&mut client.rng);
     Draft {
         transaction_id: plan
             .transaction_ids
