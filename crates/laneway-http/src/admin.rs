@@ -5,5 +5,5 @@ pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
-mod prometheus;
+mod series;
 pub(crate) mod status;

@@ -1,11 +1,13 @@
 //! From failure to answer: status, code, `Retry-After`, body and log level, all decided here.
 
-use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use laneway_node::{ErrorClass, RequestError};
+use laneway_wire::queues::{ErrorDetail, ErrorResponse};
 use laneway_wire::{ErrorBody, PopFailure};
 use tracing::Level;
+
+use crate::json;
 
 /// Seconds after which a client should come back, in `Retry-After` of the retryable failures.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
@@ -51,6 +53,8 @@ enum Shape {
     Success,
     /// `{"success":false,"error","code","messages":[]}`
     Pop,
+    /// `{"error":{"code","message","retryable"}}`
+    V1,
 }
 
 impl ApiError {
@@ -107,12 +111,27 @@ impl ApiError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large", message).warned()
     }
 
+    /// The lists of the body have more than `items_max` items.
+    pub(crate) fn too_many_items(items_max: usize) -> Self {
+        let message = format!(
+            "the request has more than {items_max} messages or other items; split it into several requests"
+        );
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large", message).warned()
+    }
+
+    /// As [`Self::too_many_items`], on routes whose contract makes it a 400.
+    pub(crate) fn too_many_entries(entries_max: usize) -> Self {
+        Self::bad_request(format!(
+            "the request has too many entries, the limit is {entries_max}; split it into several requests"
+        ))
+    }
+
     /// The body stopped coming.
     pub(crate) fn body_timeout() -> Self {
         Self::new(
             StatusCode::REQUEST_TIMEOUT,
             "timeout",
-            "the body stopped coming before it was whole; nothing was done, repeat the request",
+            "timed out reading the body; nothing was done, retry the request",
         )
         .warned()
     }
@@ -149,7 +168,7 @@ impl ApiError {
         let message = if names_unserved_route(path) {
             "not found: this route of Queen is not served by Laneway yet, see docs/api/queen.md"
         } else if path == "/" {
-            "not found: GET /openapi.json lists the routes, GET /readyz says how the node is"
+            "not found: GET /openapi.json lists the routes, GET /readyz reports readiness"
         } else {
             "not found"
         };
@@ -214,6 +233,31 @@ impl ApiError {
         }
     }
 
+    /// The same failure with the body and the codes of the `/v1` API.
+    pub(crate) fn on_v1(self) -> Self {
+        let code = match (self.status, self.code) {
+            (_, "bad_body" | "bad_request") => "invalid_request",
+            (StatusCode::PAYLOAD_TOO_LARGE, _) => "message_too_large",
+            (StatusCode::TOO_MANY_REQUESTS, _) => "rate_limited",
+            (StatusCode::SERVICE_UNAVAILABLE, code) if code != "outcome_unknown" => "no_leader",
+            (_, code) => code,
+        };
+        Self {
+            code,
+            shape: Shape::V1,
+            ..self
+        }
+    }
+
+    /// The `/v1` description of this failure, for a whole request or for one item.
+    pub(crate) fn detail(&self) -> ErrorDetail {
+        ErrorDetail {
+            code: self.code.to_owned(),
+            message: self.message.clone(),
+            retryable: self.retry,
+        }
+    }
+
     /// Whether the request was refused while its body was still coming.
     pub(crate) fn leaves_body(&self) -> bool {
         matches!(
@@ -265,38 +309,36 @@ impl From<RequestError> for ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let failure = self.failure();
-        let (error, code) = (self.message, self.code.to_owned());
+        let (error, code) = (self.message.clone(), self.code.to_owned());
         let mut response = match self.shape {
-            Shape::Plain => Json(ErrorBody {
-                error,
-                code,
-                path: None,
-                success: None,
-            })
-            .into_response(),
-            Shape::Path(path) => Json(ErrorBody {
-                error,
-                code,
-                path: Some(path),
-                success: None,
-            })
-            .into_response(),
-            Shape::Success => Json(ErrorBody {
-                error,
-                code,
-                path: None,
-                success: Some(false),
-            })
-            .into_response(),
-            Shape::Pop => Json(PopFailure {
-                success: false,
-                error,
-                code,
-                messages: [],
-            })
-            .into_response(),
+            Shape::V1 => json::response(self.status, &ErrorResponse { error: self.detail() }),
+            Shape::Pop => json::response(
+                self.status,
+                &PopFailure {
+                    success: false,
+                    error,
+                    code,
+                    messages: [],
+                },
+            ),
+            shape => {
+                let success = matches!(shape, Shape::Success).then_some(false);
+                let path = if let Shape::Path(path) = shape {
+                    Some(path)
+                } else {
+                    None
+                };
+                json::response(
+                    self.status,
+                    &ErrorBody {
+                        error,
+                        code,
+                        path,
+                        success,
+                    },
+                )
+            }
         };
-        *response.status_mut() = self.status;
         if self.status == StatusCode::UNAUTHORIZED {
             let scheme = HeaderValue::from_static("Bearer");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);

@@ -42,7 +42,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     // Only panics matter here: results are dropped.
     match usize::from(route) % FUZZ_ROUTES.len() {
-        0 => drop(push::parse(None, None, &body)),
+        0 => drop(push::parse(None, None, &body, 100)),
         1 => drop(ack::parse_single(None, &body)),
         2 => drop(ack::parse_batch(None, &body)),
         3 => drop(configure::parse(&body)),

@@ -4,6 +4,8 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_wire::Object;
+use laneway_wire::input::with_item_limit;
+use laneway_wire::limits::ITEMS_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
 
@@ -37,8 +39,11 @@ pub(crate) fn encoded_response(status: StatusCode, text: Bytes) -> Response {
     response
 }
 
-/// The body, or `{}` when it says nothing: clients send either for a request without parameters.
-pub(crate) fn or_empty_object(body: Bytes) -> Bytes {
+/// The body without a byte order mark, or `{}` when it says nothing: clients send either for a request without parameters.
+pub(crate) fn or_empty_object(mut body: Bytes) -> Bytes {
+    if let Some(rest) = body.strip_prefix("\u{feff}".as_bytes()) {
+        body = body.slice_ref(rest);
+    }
     let text = body.trim_ascii();
     if text.is_empty() || text == b"null" {
         Bytes::from_static(b"{}")
@@ -49,6 +54,23 @@ pub(crate) fn or_empty_object(body: Bytes) -> Bytes {
 
 /// Reads a body, which is an object.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, ApiError> {
+    parse_limited(body, ITEMS_MAX, ApiError::too_many_items)
+}
+
+/// As [`parse`], but fails with `too_many` as soon as the lists of the body exceed `items_max` items.
+pub(crate) fn parse_limited<'a, T: Deserialize<'a>>(
+    body: &'a [u8],
+    items_max: usize,
+    too_many: fn(usize) -> ApiError,
+) -> Result<T, ApiError> {
+    if body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff") {
+        return Err(ApiError::bad_body("the body is UTF-16; send UTF-8"));
+    }
+    if body.starts_with(b"\x1f\x8b") {
+        return Err(ApiError::bad_body(
+            "the body is gzip data; add Content-Encoding: gzip",
+        ));
+    }
     let text = match std::str::from_utf8(body) {
         Ok(text) => text,
         Err(error) => {
@@ -58,7 +80,7 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, ApiErro
             )));
         }
     };
-    match serde_json::from_str(text) {
+    match with_item_limit(items_max, || serde_json::from_str(text)).ok_or_else(|| too_many(items_max))? {
         Ok(Object(body)) => Ok(body),
         Err(error) => Err(ApiError::bad_body(complaint(text, &error))),
     }

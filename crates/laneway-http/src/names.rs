@@ -21,10 +21,23 @@ impl<'a> Segments<'a> {
         Self(path.split('/').collect())
     }
 
-    /// The segment after the `at`-th slash (from 0), decoded.
+    /// The segment after the `at`-th slash (from 0), decoded, without a trailing carriage return.
     pub(crate) fn get(&self, at: usize) -> Result<String, ApiError> {
+        self.exact(at).map(without_cr)
+    }
+
+    /// As [`Self::get`], for a transaction id, which may end in any character.
+    pub(crate) fn exact(&self, at: usize) -> Result<String, ApiError> {
         decode(self.0.get(at + 1).copied().unwrap_or_default())
     }
+}
+
+/// Drops the carriage return that a line of a CRLF file leaves after a value.
+pub(crate) fn without_cr(mut text: String) -> String {
+    if text.len() > 1 && text.ends_with('\r') {
+        text.pop();
+    }
+    text
 }
 
 /// Decodes percent-encoding; what is no percent-encoding or no UTF-8 is refused.

@@ -2,9 +2,13 @@
 //! values of one parameter counts.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use laneway_wire::input::{boolean, duration, is_alias};
 
 use crate::error::ApiError;
-use crate::names::decode;
+use crate::names::{decode, without_cr};
+use crate::server::warning;
 
 /// The parameters of a request.
 #[derive(Debug)]
@@ -17,7 +21,7 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             pairs.push((
                 decode(&name.replace('+', " "))?,
-                decode(&value.replace('+', " "))?,
+                without_cr(decode(&value.replace('+', " "))?),
             ));
         }
         Ok(Self(pairs))
@@ -28,31 +32,43 @@ impl Query {
     pub(crate) fn only(&self, names: &[&str]) -> Result<(), ApiError> {
         let known = || names.join(", ");
         for (name, value) in &self.0 {
-            if !names.contains(&name.as_str()) {
+            if !names.iter().any(|known| name == known || is_alias(name, known)) {
                 let message = format!(
-                    "there is no parameter {name:?} here, nothing was deleted; there are {}",
+                    "unknown parameter {name:?}, nothing was deleted; the parameters are {}",
                     known()
                 );
                 return Err(ApiError::bad_request(message));
             }
             if value.is_empty() {
-                let message =
-                    format!("{name} has no value, nothing was deleted; leave it out if all is meant");
+                let message = format!("{name} has no value, nothing was deleted; omit it to select all");
                 return Err(ApiError::bad_request(message));
             }
         }
         Ok(())
     }
 
-    /// The text given, if any.
+    /// Converts a value of `name` such as `30s` to a number of `unit`s, for the methods that read integers.
+    pub(crate) fn with_duration(mut self, name: &str, unit: Duration) -> Self {
+        if let Some(units) = self.text(name).and_then(|text| duration(text, unit)) {
+            self.0.push((name.to_owned(), units.to_string()));
+        }
+        self
+    }
+
+    /// The value of `name`, or else of an alias of it.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        let (_, value) = self.0.iter().rev().find(|(key, _)| key == name)?;
+        let exact = self.0.iter().rfind(|(key, _)| key == name);
+        let (_, value) = exact.or_else(|| self.0.iter().rfind(|(key, _)| is_alias(key, name)))?;
         if value.is_empty() { None } else { Some(value) }
     }
 
-    /// Only the word `true` is true.
+    /// A boolean. An unknown word is false, with a warning.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.text(name) == Some("true")
+        let Some(word) = self.text(name) else { return false };
+        boolean(word).unwrap_or_else(|| {
+            warning::unknown_word(name, word, "false", "true, false, yes, no, 1, 0");
+            false
+        })
     }
 
     /// An integer within `range`; all else is refused.
@@ -98,7 +114,7 @@ impl Query {
 }
 
 /// An integer in digits, of any size; what is beyond `i128` saturates.
-fn integer(text: &str) -> Option<i128> {
+pub(crate) fn integer(text: &str) -> Option<i128> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
         None => (false, text),
@@ -132,12 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn only_true_is_true() {
+    fn booleans_have_several_spellings() {
         for (raw, flag) in [
             ("w=true", true),
-            ("w=True", false),
-            ("w=1", false),
-            ("w=yes", false),
+            ("w=True", true),
+            ("w=1", true),
+            ("w=yes", true),
+            ("w=NO", false),
+            ("w=maybe", false),
             ("w", false),
             ("", false),
         ] {

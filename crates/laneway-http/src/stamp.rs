@@ -40,12 +40,30 @@ fn seconds_text(seconds: u64) -> String {
     )
 }
 
-/// Reads RFC 3339, with or without fraction. Without `Z` or an offset it is in UTC, as clients write it. What is before 1970 counts as 1970.
+/// Parses RFC 3339, or a shorter form: a date alone, no seconds, or an offset such as `+0200` or `+02`.
+///
+/// A time without an offset is in UTC. Times before 1970 become 1970.
 pub(crate) fn parse(text: &str) -> Option<WallTime> {
-    // The `+` of an offset that was not percent-encoded arrives in a query as a space.
-    let text = text.replace(' ', "+");
-    let nanos = OffsetDateTime::parse(&text, &Rfc3339)
-        .or_else(|_| OffsetDateTime::parse(&format!("{text}Z"), &Rfc3339))
+    let text = text.trim().to_ascii_uppercase();
+    let (date, rest) = text.split_once(['T', ' ']).unwrap_or((&text, "00:00"));
+    let (time, zone) = rest.split_at(rest.find(['Z', '+', '-', ' ']).unwrap_or(rest.len()));
+    let seconds = if time.len() == "hh:mm".len() { ":00" } else { "" };
+    let offset = match zone.trim_start() {
+        "" | "Z" | "UTC" => "Z".to_owned(),
+        zone => {
+            // An unencoded `+` in a query arrives as a space, so the sign may be missing.
+            let sign = if zone.starts_with('-') { '-' } else { '+' };
+            let (hours, minutes) = zone.strip_prefix(sign).unwrap_or(zone).split_at_checked(2)?;
+            let minutes = if minutes.is_empty() {
+                "00"
+            } else {
+                minutes.trim_start_matches(':')
+            };
+            format!("{sign}{hours}:{minutes}")
+        }
+    };
+    let full = format!("{date}T{time}{seconds}{offset}");
+    let nanos = OffsetDateTime::parse(&full, &Rfc3339)
         .ok()?
         .unix_timestamp_nanos();
     Some(WallTime(u64::try_from(nanos / 1000).unwrap_or(0)))
@@ -75,10 +93,25 @@ mod tests {
         assert_eq!(parse("2026-07-30T12:34:56.789012"), Some(AT));
         assert_eq!(parse("1970-01-01T00:00:00Z"), Some(WallTime(0)));
         assert_eq!(parse("1960-01-01T00:00:00Z"), Some(WallTime(0)));
+        for short in [
+            "2020-01-01",
+            "2020-01-01\r",
+            "2020-01-01 00:00",
+            "2020-01-01t00:00:00z",
+            "2020-01-01 00:00:00 UTC",
+            "2020-01-01T02:00:00+0200",
+            "2020-01-01 02:00:00 +0200",
+            "2020-01-01T02:00:00 0200",
+            "2019-12-31 19:00:00-05",
+        ] {
+            assert_eq!(parse(short), Some(WallTime(1_577_836_800_000_000)), "{short}");
+        }
         for bad in [
             "",
             "now",
-            "2026-07-30",
+            "07/08/2026",
+            "2026-07-30T12:34+020",
+            "2026-07-30T10:00 PM",
             "2026-13-30T12:34:56Z",
             "1785414896",
             "2026-07-30T12:34:56ZZ",

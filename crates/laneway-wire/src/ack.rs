@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::value::Text;
 
 /// Body of a single ack.
@@ -15,6 +16,7 @@ pub struct AckRequest<'a> {
     pub transaction_id: Text<'a>,
     /// Lane id, as the pop showed it.
     #[serde(borrow, rename = "partitionId")]
+    #[serde(deserialize_with = "input::required::<input::Id, _, _>")]
     pub partition_id: Text<'a>,
     /// `completed` (also when absent), `failed`, `retry` or `dlq`; any other word counts as `failed`.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -26,23 +28,25 @@ pub struct AckRequest<'a> {
         rename = "consumerGroup",
         skip_serializing_if = "Option::is_none"
     )]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub consumer_group: Option<Text<'a>>,
     /// Lease id; absent or empty is a bare ack.
     #[serde(borrow, default, rename = "leaseId", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub lease_id: Option<Text<'a>>,
     /// Why it failed; kept on a dead letter's row.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Text<'a>>,
 }
 
-/// One acknowledgment of a batch: the fields of a single ack. Its own `consumerGroup` beats the batch's.
+/// One acknowledgment of a batch: the fields of a single ack. Its own `consumerGroup` overrides the batch's.
 pub type AckItem<'a> = AckRequest<'a>;
 
 /// Body of a batch ack.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AckBatchRequest<'a> {
     /// In order; they may span lanes and leases.
-    #[serde(borrow, deserialize_with = "crate::value::objects")]
+    #[serde(borrow, deserialize_with = "input::objects")]
     pub acknowledgments: Vec<AckItem<'a>>,
     /// Group of items that name none; absent means queue mode.
     #[serde(
@@ -51,6 +55,7 @@ pub struct AckBatchRequest<'a> {
         rename = "consumerGroup",
         skip_serializing_if = "Option::is_none"
     )]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub consumer_group: Option<Text<'a>>,
 }
 
@@ -69,14 +74,26 @@ pub enum AckStatus {
 
 impl AckStatus {
     /// Reads a status word: none, `completed`, `success`, `acked` and `ok` are completed; `retry`; `dlq`; any other word
-    /// is failed, which loses nothing. Case matters.
+    /// is failed, which loses nothing. Letter case is ignored.
     pub fn from_word(word: Option<&str>) -> Self {
-        match word {
-            None | Some("completed" | "success" | "acked" | "ok") => Self::Completed,
-            Some("retry") => Self::Retry,
-            Some("dlq") => Self::DeadLetter,
-            Some(_) => Self::Failed,
-        }
+        word.map_or(Self::Completed, |word| Self::known(word).unwrap_or(Self::Failed))
+    }
+
+    /// The status that `word` names, or `None` for an unknown word.
+    pub fn known(word: &str) -> Option<Self> {
+        let words = [
+            ("completed", Self::Completed),
+            ("success", Self::Completed),
+            ("acked", Self::Completed),
+            ("ok", Self::Completed),
+            ("retry", Self::Retry),
+            ("failed", Self::Failed),
+            ("dlq", Self::DeadLetter),
+        ];
+        let word = word.trim();
+        words
+            .into_iter()
+            .find_map(|(name, status)| name.eq_ignore_ascii_case(word).then_some(status))
     }
 
     /// The word for it.
@@ -98,9 +115,9 @@ pub struct AckResult<'a> {
     /// As in the request.
     #[serde(rename = "transactionId")]
     pub transaction_id: Cow<'a, str>,
-    /// False: refused, nothing changed by this item.
+    /// False: rejected, nothing changed by this item.
     pub success: bool,
-    /// Why it was refused; null on success.
+    /// Why it was rejected; null on success.
     pub error: Option<Cow<'a, str>>,
     /// The lease ended with this ack.
     #[serde(rename = "leaseReleased")]
@@ -126,12 +143,13 @@ mod tests {
             Some("success"),
             Some("acked"),
             Some("ok"),
+            Some("COMPLETED"),
         ] {
             assert_eq!(AckStatus::from_word(word), AckStatus::Completed, "{word:?}");
         }
         assert_eq!(AckStatus::from_word(Some("retry")), AckStatus::Retry);
         assert_eq!(AckStatus::from_word(Some("dlq")), AckStatus::DeadLetter);
-        for word in ["failed", "Completed", "OK", "", "dead"] {
+        for word in ["failed", "", "dead"] {
             assert_eq!(AckStatus::from_word(Some(word)), AckStatus::Failed, "{word}");
         }
     }

@@ -3,16 +3,17 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::value::{Int, Text};
 
-/// Answer of `/admin/v1/cluster`: the cluster as the asked node sees it.
+/// Response of `/admin/v1/cluster`: the cluster as the responding node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterResponse {
     /// Configured name.
     pub cluster: String,
-    /// Minted when the cluster was founded.
+    /// Generated at cluster bootstrap.
     pub cluster_id: String,
-    /// The node that answers.
+    /// The responding node.
     pub node: u16,
     /// By number.
     pub nodes: Vec<ClusterNode>,
@@ -25,13 +26,13 @@ pub struct ClusterResponse {
 pub struct ClusterNode {
     /// Its number.
     pub node: u16,
-    /// `host:port` for the other nodes; absent when the answering node's cluster file does not list it.
+    /// `host:port` for the other nodes; absent when the responding node's cluster file does not list it.
     pub address: Option<String>,
-    /// It answers the answering node and is let in by it, or is it.
+    /// Whether it is connected to the responding node, or is that node.
     pub connected: bool,
-    /// Which life of its data is there, in hex; known while there is a connection.
+    /// Data generation, in hex; known while there is a connection.
     pub generation: Option<String>,
-    /// Why it does not count as connected, for people.
+    /// Why it does not count as connected (human-readable).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
@@ -41,11 +42,11 @@ pub struct ClusterNode {
 pub struct ClusterGroup {
     /// Its number, or `catalog`.
     pub partition: String,
-    /// The newest term that the answering node has seen.
+    /// The newest term that the responding node has seen.
     pub term: u64,
-    /// Node that leads, if the answering node knows.
+    /// Node that leads, if the responding node knows.
     pub leader: Option<u16>,
-    /// Why it cannot be served through the answering node now.
+    /// Why it cannot be served through the responding node now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
     /// Its replicas, voters first.
@@ -57,11 +58,11 @@ pub struct ClusterGroup {
 pub struct ClusterMember {
     /// On which node.
     pub node: u16,
-    /// Of which life of that node's data, in hex.
+    /// Data generation of that node, in hex.
     pub generation: String,
     /// It votes; one that does not is catching up.
     pub voter: bool,
-    /// Index of the last entry that it is known to have; only the group's leader knows, and only while the node answers.
+    /// Index of the last entry that it is known to have; only the group's leader knows, and only while the node responds.
     pub matched: Option<u64>,
 }
 
@@ -75,15 +76,16 @@ pub struct ClusterChangeRequest<'a> {
     pub node: Int,
     /// `transfer_leader` only: the group, as the status names it; absent means all.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<Text<'a>>,
 }
 
-/// Answer of a change that is done, or was done before.
+/// Response to a change that is done, or was done before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterChangeResponse {
-    /// Groups that were changed; the others were so already.
+    /// Groups that were changed; the others needed no change.
     pub changed: Vec<String>,
-    /// When nothing was changed: what is so already, for people.
+    /// Why nothing was changed (human-readable).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

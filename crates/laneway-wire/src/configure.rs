@@ -7,7 +7,33 @@ use schemars::JsonSchema;
 use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use crate::value::{Given, Int, Text};
+use crate::input::{Flag, Millis, Name, Seconds};
+use crate::value::{Given, Int, Object, Text};
+
+/// The option keys, which [`Object`] needs to recognize their snake_case spellings.
+const KEYS: &[&str] = &[
+    "namespace",
+    "task",
+    "leaseTime",
+    "retryLimit",
+    "retryDelay",
+    "maxSize",
+    "ttl",
+    "priority",
+    "deadLetterQueue",
+    "dlqAfterMaxRetries",
+    "delayedProcessing",
+    "windowBuffer",
+    "retentionSeconds",
+    "completedRetentionSeconds",
+    "retentionEnabled",
+    "encryptionEnabled",
+    "maxWaitTimeSeconds",
+    "minPopWaitTime",
+    "dedupWindowSeconds",
+    "retentionSinkHold",
+    "retentionSinkHoldMaxSeconds",
+];
 
 /// Body of a configure. Options may stand under `options` or, as older clients write them, at the top level.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
@@ -41,7 +67,7 @@ pub struct QueueOptionsPatch<'a> {
     /// Seconds.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub lease_time: Given<Int>,
-    /// Charged failures allowed.
+    /// Failures allowed before a message is dead-lettered.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retry_limit: Given<Int>,
     /// Milliseconds.
@@ -56,10 +82,10 @@ pub struct QueueOptionsPatch<'a> {
     /// Any integer.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub priority: Given<Int>,
-    /// Switch.
+    /// Boolean.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub dead_letter_queue: Given<bool>,
-    /// Switch.
+    /// Boolean.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub dlq_after_max_retries: Given<bool>,
     /// Seconds.
@@ -74,10 +100,10 @@ pub struct QueueOptionsPatch<'a> {
     /// Seconds.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub completed_retention_seconds: Given<Int>,
-    /// Switch.
+    /// Boolean.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub retention_enabled: Given<bool>,
-    /// Switch.
+    /// Boolean.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub encryption_enabled: Given<bool>,
     /// Seconds.
@@ -103,25 +129,29 @@ impl<'a> QueueOptionsPatch<'a> {
         match key {
             "namespace" => once(key, &mut self.namespace, map)?,
             "task" => once(key, &mut self.task, map)?,
-            "leaseTime" => once(key, &mut self.lease_time, map)?,
+            "leaseTime" => once_as::<Seconds, _, _>(key, &mut self.lease_time, map)?,
             "retryLimit" => once(key, &mut self.retry_limit, map)?,
-            "retryDelay" => once(key, &mut self.retry_delay, map)?,
+            "retryDelay" => once_as::<Millis, _, _>(key, &mut self.retry_delay, map)?,
             "maxSize" => once(key, &mut self.max_size, map)?,
-            "ttl" => once(key, &mut self.ttl, map)?,
+            "ttl" => once_as::<Seconds, _, _>(key, &mut self.ttl, map)?,
             "priority" => once(key, &mut self.priority, map)?,
-            "deadLetterQueue" => once(key, &mut self.dead_letter_queue, map)?,
-            "dlqAfterMaxRetries" => once(key, &mut self.dlq_after_max_retries, map)?,
-            "delayedProcessing" => once(key, &mut self.delayed_processing, map)?,
-            "windowBuffer" => once(key, &mut self.window_buffer, map)?,
-            "retentionSeconds" => once(key, &mut self.retention_seconds, map)?,
-            "completedRetentionSeconds" => once(key, &mut self.completed_retention_seconds, map)?,
-            "retentionEnabled" => once(key, &mut self.retention_enabled, map)?,
-            "encryptionEnabled" => once(key, &mut self.encryption_enabled, map)?,
-            "maxWaitTimeSeconds" => once(key, &mut self.max_wait_time_seconds, map)?,
-            "minPopWaitTime" => once(key, &mut self.min_pop_wait_time, map)?,
-            "dedupWindowSeconds" => once(key, &mut self.dedup_window_seconds, map)?,
+            "deadLetterQueue" => once_as::<Flag, _, _>(key, &mut self.dead_letter_queue, map)?,
+            "dlqAfterMaxRetries" => once_as::<Flag, _, _>(key, &mut self.dlq_after_max_retries, map)?,
+            "delayedProcessing" => once_as::<Seconds, _, _>(key, &mut self.delayed_processing, map)?,
+            "windowBuffer" => once_as::<Seconds, _, _>(key, &mut self.window_buffer, map)?,
+            "retentionSeconds" => once_as::<Seconds, _, _>(key, &mut self.retention_seconds, map)?,
+            "completedRetentionSeconds" => {
+                once_as::<Seconds, _, _>(key, &mut self.completed_retention_seconds, map)?
+            }
+            "retentionEnabled" => once_as::<Flag, _, _>(key, &mut self.retention_enabled, map)?,
+            "encryptionEnabled" => once_as::<Flag, _, _>(key, &mut self.encryption_enabled, map)?,
+            "maxWaitTimeSeconds" => once_as::<Seconds, _, _>(key, &mut self.max_wait_time_seconds, map)?,
+            "minPopWaitTime" => once_as::<Millis, _, _>(key, &mut self.min_pop_wait_time, map)?,
+            "dedupWindowSeconds" => once_as::<Seconds, _, _>(key, &mut self.dedup_window_seconds, map)?,
             "retentionSinkHold" => once(key, &mut self.retention_sink_hold, map)?,
-            "retentionSinkHoldMaxSeconds" => once(key, &mut self.retention_sink_hold_max_seconds, map)?,
+            "retentionSinkHoldMaxSeconds" => {
+                once_as::<Seconds, _, _>(key, &mut self.retention_sink_hold_max_seconds, map)?
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -184,7 +214,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for QueueOptionsPatch<'a> {
             }
         }
 
-        deserializer.deserialize_map(OptionsVisitor)
+        deserializer.deserialize_struct("QueueOptionsPatch", KEYS, OptionsVisitor)
     }
 }
 
@@ -202,11 +232,11 @@ impl<'de: 'a, 'a> Deserialize<'de> for ConfigureRequest<'a> {
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
                 let mut queue = Given::Absent;
                 let mut mode = Given::Absent;
-                let mut inner: Given<QueueOptionsPatch<'de>> = Given::Absent;
+                let mut inner: Given<Object<QueueOptionsPatch<'de>>> = Given::Absent;
                 let mut outer = QueueOptionsPatch::default();
                 while let Some(key) = map.next_key::<Text<'de>>()? {
                     match key.as_str() {
-                        "queue" => once("queue", &mut queue, &mut map)?,
+                        "queue" => once_as::<Name<'de>, _, _>("queue", &mut queue, &mut map)?,
                         "mode" => once("mode", &mut mode, &mut map)?,
                         "options" => once("options", &mut inner, &mut map)?,
                         other => {
@@ -219,7 +249,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for ConfigureRequest<'a> {
                 let queue = queue.value().ok_or_else(|| A::Error::missing_field("queue"))?;
                 let namespace = not_empty(std::mem::take(&mut outer.namespace));
                 let task = not_empty(std::mem::take(&mut outer.task));
-                let mut options = inner.value().unwrap_or_default();
+                let mut options = inner.value().map(|Object(options)| options).unwrap_or_default();
                 options.fill_from(outer);
                 Ok(ConfigureRequest {
                     queue,
@@ -231,7 +261,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for ConfigureRequest<'a> {
             }
         }
 
-        deserializer.deserialize_map(RequestVisitor)
+        deserializer.deserialize_struct("ConfigureRequest", KEYS, RequestVisitor)
     }
 }
 
@@ -241,10 +271,21 @@ fn once<'de, A: MapAccess<'de>, T: Deserialize<'de>>(
     field: &mut Given<T>,
     map: &mut A,
 ) -> Result<(), A::Error> {
+    once_as::<T, T, A>(key, field, map)
+}
+
+/// As [`once`], parsing the value as `Via`.
+fn once_as<'de, Via: Deserialize<'de> + Into<T>, T, A: MapAccess<'de>>(
+    key: &str,
+    field: &mut Given<T>,
+    map: &mut A,
+) -> Result<(), A::Error> {
     if !field.is_absent() {
         return Err(A::Error::custom(format_args!("duplicate field `{key}`")));
     }
-    *field = map.next_value()?;
+    *field = map
+        .next_value::<Option<Via>>()?
+        .map_or(Given::Null, |value| Given::Value(value.into()));
     Ok(())
 }
 
@@ -265,7 +306,7 @@ pub struct QueueOptions<'a> {
     pub task: Cow<'a, str>,
     /// Seconds.
     pub lease_time: u64,
-    /// Charged failures allowed.
+    /// Failures allowed before a message is dead-lettered.
     pub retry_limit: u32,
     /// Milliseconds.
     pub retry_delay: u64,
@@ -275,9 +316,9 @@ pub struct QueueOptions<'a> {
     pub ttl: u64,
     /// Any integer.
     pub priority: i64,
-    /// Switch.
+    /// Boolean.
     pub dead_letter_queue: bool,
-    /// Switch.
+    /// Boolean.
     pub dlq_after_max_retries: bool,
     /// Seconds.
     pub delayed_processing: u64,
@@ -287,9 +328,9 @@ pub struct QueueOptions<'a> {
     pub retention_seconds: u64,
     /// Seconds.
     pub completed_retention_seconds: u64,
-    /// Switch.
+    /// Boolean.
     pub retention_enabled: bool,
-    /// Switch.
+    /// Boolean.
     pub encryption_enabled: bool,
     /// Seconds.
     pub max_wait_time_seconds: u64,
@@ -303,13 +344,13 @@ pub struct QueueOptions<'a> {
     pub retention_sink_hold_max_seconds: u64,
 }
 
-/// Answer of a configure.
+/// Response to a configure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigureResponse<'a> {
     /// Always true.
     pub configured: bool,
-    /// UUID of the incarnation.
+    /// UUID; a recreated queue has a new one.
     pub queue_id: String,
     /// Always null: configure makes no lane.
     pub partition_id: Option<String>,

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::value::Int;
 
 /// Body of an extension; may be empty.
@@ -10,10 +11,11 @@ use crate::value::Int;
 pub struct ExtendRequest {
     /// New length from now; absent means 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::RoundedSeconds, _, _>")]
     pub seconds: Option<Int>,
 }
 
-/// Answer of an extension. The three times are the same: the earliest expiry among the leases renewed.
+/// Response to an extension. The three times are the same: the earliest expiry among the leases renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExtendResponse {
     /// As in the path.
@@ -21,7 +23,7 @@ pub struct ExtendResponse {
     pub lease_id: String,
     /// A live lease had this id.
     pub success: bool,
-    /// Lanes whose lease was lengthened.
+    /// Lanes whose lease was extended.
     pub renewed: u32,
     /// Expiry.
     #[serde(rename = "newExpiresAt")]

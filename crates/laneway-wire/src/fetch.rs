@@ -6,17 +6,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::value::{Int, LaneName, Text, objects};
+use crate::input;
+use crate::value::{Int, LaneName, Text};
 
 /// Body of a fetch.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FetchRequest<'a> {
     /// Lanes to read.
-    #[serde(borrow, deserialize_with = "objects")]
+    #[serde(borrow, deserialize_with = "input::objects")]
     pub entries: Vec<FetchEntry<'a>>,
     /// How long to wait for messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Millis, _, _>")]
     pub max_wait_ms: Option<Int>,
     /// Bytes of payload that end the wait; 0 = do not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -29,18 +31,20 @@ pub struct FetchRequest<'a> {
 pub struct FetchEntry<'a> {
     /// The queue.
     #[serde(borrow)]
+    #[serde(deserialize_with = "input::required::<input::Name, _, _>")]
     pub queue: Text<'a>,
     /// The lane.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<LaneName<'a>>,
     /// First offset wanted.
     pub offset: Int,
-    /// Most bytes of messages.
+    /// Maximum number of bytes of messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Int>,
 }
 
-/// Answer to a fetch.
+/// Response to a fetch.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FetchResponse<'a> {
     /// For each entry, in order.

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::queue::MessageCounts;
 
 /// A span of time, RFC 3339.
@@ -21,9 +22,9 @@ pub struct TimeRange {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StatusFigures<'a> {
-    /// What the points are of.
+    /// Time range of the points.
     pub time_range: TimeRange,
-    /// Width of a point.
+    /// Bucket width.
     pub bucket_minutes: u32,
     /// Number of points.
     pub point_count: usize,
@@ -31,7 +32,7 @@ pub struct StatusFigures<'a> {
     pub stats_age: u32,
     /// The newest point first.
     pub throughput: Vec<ThroughputPoint>,
-    /// The node that was asked.
+    /// The responding node.
     pub workers: Vec<WorkerFigures>,
     /// Queues that hold messages.
     pub queues: Vec<QueueFigures<'a>>,
@@ -45,7 +46,7 @@ pub struct StatusFigures<'a> {
     pub errors: ErrorFigures,
 }
 
-/// What was done in a few minutes.
+/// What was done in one time bucket.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ThroughputPoint {
@@ -110,7 +111,7 @@ pub struct LeaseFigures {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetterFigures {
-    /// Filed in all.
+    /// Filed in total.
     pub total_messages: u64,
     /// There now.
     pub current_messages: u64,
@@ -120,9 +121,9 @@ pub struct DeadLetterFigures {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ErrorFigures {
-    /// Dead letters filed in all.
+    /// Total number of dead-lettered messages.
     pub dlq_messages: u64,
-    /// Leases that ran out.
+    /// Leases that expired.
     pub expired_leases: u64,
 }
 
@@ -130,7 +131,7 @@ pub struct ErrorFigures {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Analytics {
-    /// Width of a point, such as `5 minutes`.
+    /// Bucket width, such as `5 minutes`.
     pub interval: String,
     /// Start of the time.
     pub from: String,
@@ -140,17 +141,17 @@ pub struct Analytics {
     pub data_points: Vec<ThroughputPoint>,
 }
 
-/// Processor and memory of the node that was asked.
+/// Processor and memory of the responding node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SystemMetrics {
-    /// What the points are of.
+    /// Time range of the points.
     pub time_range: TimeRange,
-    /// Width of a point.
+    /// Bucket width.
     pub bucket_minutes: u32,
     /// Number of points.
     pub point_count: usize,
-    /// The node that was asked.
+    /// The responding node.
     pub replicas: Vec<SystemFigures>,
 }
 
@@ -164,7 +165,7 @@ pub struct SystemFigures {
     pub time_series: Vec<SystemPoint>,
 }
 
-/// A node in a few minutes.
+/// A node in one time bucket.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SystemPoint {
@@ -178,19 +179,19 @@ pub struct SystemPoint {
     pub rss_bytes: u64,
 }
 
-/// Messages by minute, and in all.
+/// Messages by minute, and in total.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerMetrics<'a> {
-    /// What the points are of.
+    /// Time range of the points.
     pub time_range: TimeRange,
-    /// Width of a point.
+    /// Bucket width.
     pub bucket_minutes: u32,
     /// Number of points.
     pub point_count: usize,
     /// The newest first.
     pub time_series: Vec<WorkerPoint>,
-    /// The node that was asked.
+    /// The responding node.
     pub workers: Vec<WorkerFigures>,
     /// Queues that hold messages.
     pub queues: Vec<QueueFigures<'a>>,
@@ -198,7 +199,7 @@ pub struct WorkerMetrics<'a> {
     pub summary: WorkerSummary,
 }
 
-/// What was done in a few minutes.
+/// What was done in one time bucket.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerPoint {
@@ -241,10 +242,11 @@ pub struct WorkerSummary {
 pub struct MaintenanceRequest {
     /// Whether it is to be on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub enabled: Option<bool>,
 }
 
-/// Whether there is maintenance: there never is.
+/// The maintenance mode, which is always off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceResponse<'a> {

@@ -68,7 +68,7 @@ pub struct GroupOnLane<'a> {
     pub worker_id: Option<String>,
     /// Always null: only counts are kept.
     pub last_consumed_at: Option<String>,
-    /// Messages that it has settled in all.
+    /// Messages that it has settled in total.
     pub total_consumed: u64,
     /// Messages that it has not settled.
     pub offset_lag: u64,
@@ -105,7 +105,7 @@ pub struct LaggingRow<'a> {
     pub last_consumed_at: Option<String>,
 }
 
-/// Answer of the deletion of a group, on one queue or on all.
+/// Response to the deletion of a group, on one queue or on all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeleteGroupResponse {
@@ -117,7 +117,7 @@ pub struct DeleteGroupResponse {
     pub queue_name: Option<String>,
     /// Cursors that are gone, one for each lane.
     pub deleted_partitions: u64,
-    /// Where it started is forgotten, too.
+    /// Its start position was deleted too.
     pub metadata_deleted: bool,
     /// The queues that it was on.
     pub queues: Vec<String>,
@@ -127,12 +127,12 @@ pub struct DeleteGroupResponse {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionRequest<'a> {
-    /// RFC 3339. Needed.
+    /// RFC 3339. Required.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub subscription_timestamp: Option<Text<'a>>,
 }
 
-/// Answer to it.
+/// The response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionResponse {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::value::{Int, Object, Text};
 
 /// Body of a listing of lanes.
@@ -12,6 +13,7 @@ use crate::value::{Int, Object, Text};
 pub struct ChangedRequest<'a> {
     /// Queues to list; none asks for `safeTime` alone.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub entries: Option<Vec<Object<ChangedEntry<'a>>>>,
 }
 
@@ -20,6 +22,7 @@ pub struct ChangedRequest<'a> {
 pub struct ChangedEntry<'a> {
     /// The queue.
     #[serde(borrow)]
+    #[serde(deserialize_with = "input::required::<input::Name, _, _>")]
     pub queue: Text<'a>,
     /// Only lanes written to then or later, RFC 3339.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -27,16 +30,16 @@ pub struct ChangedEntry<'a> {
     /// The `next` of the page before.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Text<'a>>,
-    /// Most lanes of the page.
+    /// Maximum number of lanes of the page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<Int>,
 }
 
-/// Answer to it.
+/// The response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangedResponse<'a> {
-    /// What was pushed until then counts in the answer, what is pushed later has a later time.
+    /// What was pushed until then counts in the response, what is pushed later has a later time.
     pub safe_time: String,
     /// Always false.
     pub safe_time_degraded: bool,

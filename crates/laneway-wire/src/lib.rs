@@ -15,6 +15,7 @@ mod extend;
 mod fetch;
 mod figures;
 mod group;
+pub mod input;
 mod lanes;
 pub mod limits;
 mod message;
@@ -23,6 +24,7 @@ mod openapi;
 mod pop;
 mod push;
 mod queue;
+pub mod queues;
 mod redrive;
 mod resources;
 mod routes;
@@ -54,7 +56,8 @@ pub use message::{
     BusStatus, ConsumerGroup, DeliveryMode, MessageDetail, MessageList, MessageRow, SegmentPlace,
 };
 pub use metrics::{
-    CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsResponse, RequestMetrics,
+    CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsReport, MetricsResponse,
+    RequestMetrics,
 };
 pub use openapi::openapi;
 pub use pop::{Message, PopFailure, PopResponse};

@@ -18,6 +18,12 @@ pub const WANT_POSITION_HEADER: &str = "x-laneway-want-position";
 /// Response header with the entries of the log that the answer rests on: `partition/term/index`, separated by commas.
 pub const POSITION_HEADER: &str = "x-laneway-position";
 
+/// Response header that reports input which was accepted but may not do what the client meant.
+pub const WARNING_HEADER: &str = "laneway-warning";
+
+/// Maximum number of list items in a request body, unless the route has a limit of its own.
+pub const ITEMS_MAX: usize = 262_144;
+
 /// Most positions of one [`POSITION_HEADER`], the newest ones.
 pub const POSITIONS_MAX: usize = 1024;
 

@@ -132,7 +132,7 @@ pub struct BusStatus {
     pub total_groups: usize,
 }
 
-/// A message's place as other brokers of this contract tell it; ours is its offset.
+/// A message's position in Queen's format, derived from its offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SegmentPlace {
@@ -155,7 +155,7 @@ pub struct DeliveryMode<'a> {
     pub kind: Cow<'a, str>,
 }
 
-/// A group's stand on a message.
+/// A consumer group's state for a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerGroup<'a> {

@@ -5,7 +5,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::{GroupStatus, StorageStatus};
 
-/// Answer of `/metrics` to whoever does not prefer text.
+/// The JSON response of `/metrics`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MetricsReport {
+    /// The measurements.
+    #[serde(flatten)]
+    pub metrics: MetricsResponse,
+    /// Whether every partition has a reachable leader with a quorum.
+    pub quorum: bool,
+    /// If false, ignore `ready`, `leased` and `dead` in `messages`: a partition did not report them.
+    pub counts_known: bool,
+}
+
+/// Metrics of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MetricsResponse {
@@ -50,15 +63,15 @@ pub struct RequestMetrics {
 pub struct MessageMetrics {
     /// Pushed since the start.
     pub pushed: u64,
-    /// Pushed items answered as duplicates since the start.
+    /// Pushed items reported as duplicates since the start.
     pub duplicates: u64,
     /// Delivered since the start.
     pub delivered: u64,
     /// Settled since the start.
     pub settled: u64,
-    /// Filed as dead letters since the start.
+    /// Dead-lettered since the start.
     pub dead_lettered: u64,
-    /// Leases that ran out since the start.
+    /// Leases that expired since the start.
     pub expired_leases: u64,
     /// Ready now.
     pub ready: u64,

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Answer of a pop that found something. Nothing found is 204 without a body, but for what there is to say of `conflation`.
+/// Response to a pop that found something. Nothing found is 204 without a body, unless `conflation` is reported.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PopResponse {
     /// Always true.
@@ -18,7 +18,7 @@ pub struct PopResponse {
     /// Id of the first lane claimed.
     #[serde(rename = "partitionId")]
     pub partition_id: String,
-    /// The lease, shared by all lanes of the answer; empty under auto-ack.
+    /// The lease, shared by all lanes of the response; empty under auto-ack.
     #[serde(rename = "leaseId")]
     pub lease_id: String,
     /// The group popped for.
@@ -81,14 +81,14 @@ pub struct Message {
     pub offset: u64,
 }
 
-/// Answer of a pop that failed.
+/// Response to a pop that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PopFailure {
     /// Always false.
     pub success: bool,
-    /// For a person.
+    /// Human-readable message.
     pub error: String,
-    /// For a program.
+    /// Machine-readable code.
     pub code: String,
     /// Always empty.
     pub messages: [(); 0],

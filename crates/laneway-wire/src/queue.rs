@@ -27,7 +27,7 @@ pub struct QueueList<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueRow<'a> {
-    /// UUID of the incarnation.
+    /// UUID; a recreated queue has a new one.
     pub id: String,
     /// Its name.
     pub name: Cow<'a, str>,
@@ -49,7 +49,7 @@ pub struct QueueRow<'a> {
     pub retained_bytes: u64,
     /// Its options.
     pub options: QueueOptions<'a>,
-    /// When it came into being.
+    /// Creation time.
     pub created_at: String,
 }
 
@@ -57,7 +57,7 @@ pub struct QueueRow<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueDetail<'a> {
-    /// UUID of the incarnation.
+    /// UUID; a recreated queue has a new one.
     pub id: String,
     /// Its name.
     pub name: Cow<'a, str>,
@@ -65,7 +65,7 @@ pub struct QueueDetail<'a> {
     pub namespace: Cow<'a, str>,
     /// For pops by namespace and task.
     pub task: Cow<'a, str>,
-    /// When it came into being.
+    /// Creation time.
     pub created_at: String,
     /// Its options.
     pub options: QueueOptions<'a>,
@@ -101,7 +101,7 @@ pub struct QueueStatus<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueHead<'a> {
-    /// UUID of the incarnation.
+    /// UUID; a recreated queue has a new one.
     pub id: String,
     /// Its name.
     pub name: Cow<'a, str>,
@@ -111,7 +111,7 @@ pub struct QueueHead<'a> {
     pub task: Cow<'a, str>,
     /// As configured.
     pub priority: i64,
-    /// When it came into being.
+    /// Creation time.
     pub created_at: String,
     /// Its options.
     pub config: QueueOptions<'a>,
@@ -124,7 +124,7 @@ pub struct QueueTotals {
     pub messages: MessageCounts,
 }
 
-/// Answer of a request to count anew. Counts are those of the moment: there is never anything to do.
+/// Response to a refresh, which has no effect: counts are always current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefreshResponse<'a> {
     /// Always true.
@@ -206,13 +206,13 @@ pub struct LaneStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LaneCursor {
-    /// Messages settled in all.
+    /// Messages settled in total.
     pub total_consumed: u64,
     /// Always 0: batches are not counted.
     pub batches_consumed: u64,
 }
 
-/// Answer of a deletion.
+/// Response to a deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeleteQueueResponse<'a> {
     /// It was deleted now.

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::input;
 use crate::push::PushStatus;
 use crate::value::Text;
 
@@ -24,7 +25,7 @@ pub struct DeadLetterList<'a> {
 /// Part of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pagination {
-    /// Most rows.
+    /// Maximum number of rows.
     pub limit: usize,
     /// Rows skipped.
     pub offset: usize,
@@ -56,11 +57,11 @@ pub struct DeadLetterRow<'a> {
     pub payload: Cow<'a, RawValue>,
     /// Why.
     pub error_message: Cow<'a, str>,
-    /// Charged failures at filing.
+    /// Failure count when it was dead-lettered.
     pub retry_count: u32,
-    /// When it was filed.
+    /// When it was dead-lettered.
     pub created_at: String,
-    /// When it was filed.
+    /// When it was dead-lettered.
     pub failed_at: String,
     /// Who pushed it: the `sub` of the token that came with it.
     pub producer_sub: Option<String>,
@@ -71,9 +72,11 @@ pub struct DeadLetterRow<'a> {
 pub struct ReplayDestination<'a> {
     /// Another queue.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub queue: Option<Text<'a>>,
     /// Another lane.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<Text<'a>>,
     /// Another payload, any JSON value; `data` means the same.
     #[serde(
@@ -86,7 +89,7 @@ pub struct ReplayDestination<'a> {
     pub payload: Option<&'a RawValue>,
 }
 
-/// Answer of a replay: the dead letter became a new message, at the tail of its own lane or of another one.
+/// Response to a replay: the dead letter became a new message, at the tail of its own lane or of another one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplayResponse<'a> {
@@ -132,7 +135,7 @@ pub struct ReplayedAs<'a> {
     pub offset: u64,
 }
 
-/// Answer of the deletion of a queue's dead letters.
+/// Response to the deletion of a queue's dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PurgeDeadLettersResponse<'a> {
@@ -146,7 +149,7 @@ pub struct PurgeDeadLettersResponse<'a> {
     pub deleted: u64,
 }
 
-/// Answer of the deletion of a message's dead letters.
+/// Response to the deletion of a message's dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeleteDeadLettersResponse<'a> {

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::input;
 use crate::value::Text;
 
 /// Body of a seek; an empty one asks for the end.
@@ -11,13 +12,14 @@ use crate::value::Text;
 pub struct SeekRequest<'a> {
     /// Behind the newest message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub to_end: Option<bool>,
     /// To the first message pushed at or after this time, RFC 3339.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<Text<'a>>,
 }
 
-/// Answer of a seek.
+/// Response to a seek.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SeekResponse {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Answer of `/health` and `/livez`.
+/// Response of `/health` and `/livez`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HealthResponse {
     /// `healthy`, or `settling` while the node cannot serve.
@@ -14,7 +14,7 @@ pub struct HealthResponse {
     pub version: String,
 }
 
-/// Answer of `/readyz`.
+/// Response of `/readyz`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReadyResponse {
     /// The node serves all partitions.
@@ -23,7 +23,7 @@ pub struct ReadyResponse {
     pub reasons: Vec<String>,
 }
 
-/// Answer of `/admin/v1/status`.
+/// Response of `/admin/v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StatusResponse {
     /// Of the program.
@@ -44,7 +44,7 @@ pub struct StatusResponse {
     pub data_dir: String,
     /// Free bytes of its file system.
     pub disk_free_bytes: u64,
-    /// Pushes are refused because the disk is low.
+    /// Pushes are rejected because the disk is low.
     pub disk_low: bool,
     /// Pops that wait.
     pub parked_pops: u64,
@@ -101,13 +101,13 @@ pub struct StorageStatus {
 pub struct HttpStatus {
     /// Open connections.
     pub connections: u64,
-    /// Requests answered since the start.
+    /// Requests served since the start.
     pub requests: u64,
     /// Bytes of request bodies held.
     pub body_bytes: u64,
 }
 
-/// Answer of `/admin/v1/digest`.
+/// Response of `/admin/v1/digest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DigestResponse {
     /// The catalog, then the partitions.

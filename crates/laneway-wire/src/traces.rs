@@ -6,24 +6,28 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use crate::input;
 use crate::redrive::Pagination;
 use crate::value::Text;
 
-/// A note about a message; also what is stored of it.
+/// A trace event of a message, as sent and stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TraceRequest<'a> {
-    /// Transaction id of the message. Needed.
+    /// Transaction id of the message. Required.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub transaction_id: Option<Text<'a>>,
-    /// Lane id of the message. Needed.
+    /// Lane id of the message. Required.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition_id: Option<Text<'a>>,
-    /// Who notes it.
+    /// The consumer group that records it.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub consumer_group: Option<Text<'a>>,
     /// Names that it is found by, too.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub trace_names: Option<Vec<Text<'a>>>,
     /// Such as `info`, `error` or `step`.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -33,7 +37,7 @@ pub struct TraceRequest<'a> {
     pub data: Option<&'a RawValue>,
 }
 
-/// Answer to it.
+/// The response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TraceResponse {
@@ -90,7 +94,7 @@ pub struct TraceRow<'a> {
     /// As it was given.
     #[serde(borrow)]
     pub data: Option<&'a RawValue>,
-    /// When it was noted.
+    /// When it was recorded.
     pub created_at: String,
     /// The same.
     #[serde(rename = "createdAt")]
@@ -123,6 +127,6 @@ pub struct TraceNameRow {
     pub trace_count: u64,
     /// Messages that these are about.
     pub message_count: u64,
-    /// When the newest was noted.
+    /// When the newest was recorded.
     pub last_seen: String,
 }

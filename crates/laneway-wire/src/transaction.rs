@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use crate::input;
 use crate::value::{Object, Text};
 
 /// A value that is there, null too.
@@ -20,20 +21,24 @@ pub(crate) fn given<'de: 'a, 'a, D: Deserializer<'de>>(
 pub struct TransactionRequest<'a> {
     /// Acks and pushes, in any order.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub operations: Option<Vec<Object<TransactionOperation<'a>>>>,
-    /// Leases that must live for any of it to be done.
+    /// Leases that must be active for the transaction to commit.
     #[serde(
         borrow,
         default,
         rename = "requiredLeases",
         skip_serializing_if = "Option::is_none"
     )]
+    #[serde(deserialize_with = "input::optional_list")]
     pub required_leases: Option<Vec<Text<'a>>>,
     /// Changes of the key-value store.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub kv: Option<Vec<&'a RawValue>>,
     /// Changes of timers.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub timers: Option<Vec<&'a RawValue>>,
 }
 
@@ -45,12 +50,15 @@ pub struct TransactionOperation<'a> {
     pub kind: Option<Text<'a>>,
     /// Messages of a push. Without them its own fields are those of its one message.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional_list")]
     pub items: Option<Vec<Object<TransactionPush<'a>>>>,
     /// Push: queue name.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub queue: Option<Text<'a>>,
     /// Push: lane name.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<Text<'a>>,
     /// Push: any JSON value.
     #[serde(
@@ -86,6 +94,7 @@ pub struct TransactionOperation<'a> {
         rename = "partitionId",
         skip_serializing_if = "Option::is_none"
     )]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition_id: Option<Text<'a>>,
     /// Ack: status word.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -97,9 +106,11 @@ pub struct TransactionOperation<'a> {
         rename = "consumerGroup",
         skip_serializing_if = "Option::is_none"
     )]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub consumer_group: Option<Text<'a>>,
     /// Ack: lease id; without one the lane's own lease counts, if the transaction names it elsewhere.
     #[serde(borrow, default, rename = "leaseId", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub lease_id: Option<Text<'a>>,
     /// Ack: why it failed; kept on a dead letter's row.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -111,9 +122,11 @@ pub struct TransactionOperation<'a> {
 pub struct TransactionPush<'a> {
     /// Queue name.
     #[serde(borrow, default)]
+    #[serde(deserialize_with = "input::optional::<input::Name, _, _>")]
     pub queue: Option<Text<'a>>,
     /// Lane name; absent or empty means `Default`.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<Text<'a>>,
     /// Any JSON value.
     #[serde(
@@ -123,7 +136,7 @@ pub struct TransactionPush<'a> {
         skip_serializing_if = "Option::is_none"
     )]
     pub payload: Option<&'a RawValue>,
-    /// The same, by its older name; `payload` beats it.
+    /// The same, by its older name; `payload` overrides it.
     #[serde(
         borrow,
         default,
@@ -144,18 +157,18 @@ pub struct TransactionPush<'a> {
     pub trace_id: Option<Text<'a>>,
 }
 
-/// Answer to a transaction, done or not.
+/// Response to a transaction, done or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TransactionResponse<'a> {
-    /// An id of this answer.
+    /// An id of this response.
     #[serde(rename = "transactionId")]
     pub transaction_id: Cow<'a, str>,
-    /// All of it is done; else nothing of it is.
+    /// Whether it committed; otherwise it was rolled back.
     pub success: bool,
-    /// Why not, for a program: `bad_request`, `duplicate` or `ack_rejected`.
+    /// Why not (machine-readable): `bad_request`, `duplicate` or `ack_rejected`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Cow<'a, str>>,
-    /// Why not, for a person.
+    /// Why not (human-readable).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Cow<'a, str>>,
     /// One for each message and each ack, in order of writing; empty when nothing is done.
@@ -176,7 +189,7 @@ pub struct TransactionCounts {
     pub acked: usize,
 }
 
-/// What became of one message or ack.
+/// Outcome of one message or ack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum TransactionResult<'a> {

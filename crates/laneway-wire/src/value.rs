@@ -6,8 +6,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 /// For switches that an answer has only when they are on.
@@ -229,7 +228,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
-                T::deserialize(MapAccessDeserializer::new(map))
+                T::deserialize(crate::input::Aliased::new(map))
             }
         }
 
@@ -265,31 +264,6 @@ described_as!(LaneName<'_>, String);
 described_as!(Int, i64);
 described_as!(Given<T>, Option<T>, T);
 described_as!(Object<T>, T, T);
-
-/// Reads an array of objects; for `#[serde(deserialize_with)]`.
-pub(crate) fn objects<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
-    struct ObjectsVisitor<T>(PhantomData<T>);
-
-    impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectsVisitor<T> {
-        type Value = Vec<T>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an array of objects")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Vec<T>, A::Error> {
-            let mut objects = Vec::new();
-            while let Some(Object(object)) = array.next_element()? {
-                objects.push(object);
-            }
-            Ok(objects)
-        }
-    }
-
-    deserializer.deserialize_seq(ObjectsVisitor(PhantomData))
-}
 
 #[cfg(test)]
 mod tests {
@@ -343,7 +317,7 @@ mod tests {
         }
         #[derive(Debug, Deserialize)]
         struct Pairs<'a> {
-            #[serde(borrow, deserialize_with = "objects")]
+            #[serde(borrow, deserialize_with = "crate::input::objects")]
             pairs: Vec<Pair<'a>>,
         }
         let read = |text| serde_json::from_str::<Object<Pairs<'_>>>(text).map(|object| object.0.pairs);

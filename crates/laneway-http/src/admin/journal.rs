@@ -77,7 +77,7 @@ fn send(journal: &Journal, from: u64, first: Vec<u8>, to: &mpsc::Sender<io::Resu
         match record {
             Ok(record) => put(&mut chunk, &record),
             Err(error) => {
-                tracing::warn!(%error, "the journal for finding faults cannot be read on");
+                tracing::warn!(%error, "cannot read the debug journal");
                 // The client sees a broken answer rather than one that seems whole.
                 drop(to.blocking_send(Err(error)));
                 return;

@@ -1,58 +1,91 @@
 //! `GET /metrics` (JSON, or text for who prefers it), `/metrics/prometheus` and `/metrics/detailed` (text)
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use laneway_node::{Histogram, Metrics, NodeStatus, QueueMetrics};
+use laneway_node::{ClusterStatus, Histogram, Metrics, Node, NodeStatus, QueueMetrics};
 use laneway_wire::{
-    CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsResponse, RequestMetrics,
+    CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsReport, MetricsResponse,
+    RequestMetrics,
 };
 
-use super::prometheus::{GatewayFigures, prometheus};
+use super::series;
 use super::status::{group_status, storage};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
+use crate::server::exposition::Page;
 
-/// The text format's version that is written.
-const TEXT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+/// How long a scrape waits for the partition leaders.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The state of the node at one scrape.
+struct Scrape {
+    status: NodeStatus,
+    cluster: ClusterStatus,
+    metrics: Metrics,
+    /// Whether `metrics.queues` has the counts of every partition.
+    counts_known: bool,
+}
+
+impl Scrape {
+    async fn of(node: &Node) -> Self {
+        let (mut status, cluster, mut metrics) = tokio::join!(node.status(), node.cluster(), node.metrics());
+        for group in &mut status.groups {
+            group.leads &= !cluster.unserved.contains_key(&group.partition);
+        }
+        let mut counts_known = cluster.unserved.is_empty();
+        // An empty list means either that there are no queues or that a leader did not respond.
+        if counts_known && metrics.queues.is_empty() {
+            match tokio::time::timeout(LEADER_TIMEOUT, node.queue_gauges()).await {
+                Ok(Ok(queues)) => metrics.queues = queues,
+                _ => counts_known = false,
+            }
+        }
+        Self {
+            status,
+            cluster,
+            metrics,
+            counts_known,
+        }
+    }
+}
 
 pub(crate) async fn negotiated(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     if prefers_text(request.headers()) {
         return text(gateway, request).await;
     }
-    let (status, metrics) = (gateway.node.status().await, gateway.node.metrics().await);
-    Ok(json::response(
-        StatusCode::OK,
-        &answer(&status, metrics, &figures(&gateway)),
-    ))
+    let scrape = Scrape::of(&gateway.node).await;
+    let report = MetricsReport {
+        quorum: scrape.cluster.unserved.is_empty(),
+        counts_known: scrape.counts_known,
+        metrics: answer(&scrape.status, scrape.metrics, &gateway),
+    };
+    Ok(json::response(StatusCode::OK, &report))
 }
 
 pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let (status, metrics) = (gateway.node.status().await, gateway.node.metrics().await);
-    let text = prometheus(&status, &metrics, &figures(&gateway), &gateway.counts);
-    Ok(([(header::CONTENT_TYPE, TEXT_TYPE)], text).into_response())
-}
-
-/// Figures of each queue and consumer group, as text.
-pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let (queues, groups) = (
-        gateway.node.queue_gauges().await?,
-        gateway.node.groups(None, false).await?,
-    );
-    let text = super::prometheus::detailed(&queues, &groups);
-    Ok(([(header::CONTENT_TYPE, TEXT_TYPE)], text).into_response())
-}
-
-fn figures(gateway: &Gateway) -> GatewayFigures {
-    GatewayFigures {
-        requests: gateway.counts.total(),
-        request_rate: gateway.counts.rate(),
-        connections: gateway.counts.connections.load(Ordering::Relaxed),
-        body_bytes: gateway.bodies.held_bytes(),
+    let scrape = Scrape::of(&gateway.node).await;
+    let mut page = Page::default();
+    series::node(&mut page, &scrape.status, &scrape.metrics);
+    series::cluster(&mut page, &scrape.cluster);
+    series::http(&mut page, &gateway);
+    if scrape.counts_known {
+        series::lane_queue_totals(&mut page, &scrape.metrics.queues);
     }
+    Ok(page.into_response())
+}
+
+/// Metrics per queue and consumer group.
+pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    let queues = gateway.node.queue_gauges().await?;
+    let groups = gateway.node.groups(None, false).await?;
+    let mut page = Page::default();
+    series::lane_queues(&mut page, &queues, &groups);
+    Ok(page.into_response())
 }
 
 /// Whether `Accept` prefers text (as Prometheus does) to JSON. A bare `*/*` gets JSON, which the published clients read.
@@ -79,13 +112,13 @@ fn prefers_text(headers: &HeaderMap) -> bool {
     text > json
 }
 
-fn answer(status: &NodeStatus, metrics: Metrics, figures: &GatewayFigures) -> MetricsResponse {
+fn answer(status: &NodeStatus, metrics: Metrics, gateway: &Gateway) -> MetricsResponse {
     let sum = |of: fn(&QueueMetrics) -> u64| metrics.queues.iter().map(of).sum();
     MetricsResponse {
         uptime: status.uptime.as_secs_f64(),
         requests: RequestMetrics {
-            total: figures.requests,
-            rate: figures.request_rate,
+            total: gateway.counts.total(),
+            rate: gateway.counts.rate(),
         },
         messages: MessageMetrics {
             pushed: metrics.pushed,
@@ -106,7 +139,7 @@ fn answer(status: &NodeStatus, metrics: Metrics, figures: &GatewayFigures) -> Me
             system: metrics.cpu_seconds.1,
         },
         parked_pops: status.parked_pops,
-        connections: figures.connections,
+        connections: gateway.counts.connections.load(Ordering::Relaxed),
         disk_free_bytes: status.disk_free_bytes,
         partitions: status.groups.iter().map(group_status).collect(),
         storage: storage(&status.storage),
@@ -132,7 +165,7 @@ mod tests {
         let check = |accept: &str, text: bool| {
             let mut headers = HeaderMap::new();
             if !accept.is_empty() {
-                headers.insert(header::ACCEPT, HeaderValue::from_str(accept).unwrap());
+                headers.insert(header::ACCEPT, accept.parse().unwrap());
             }
             assert_eq!(prefers_text(&headers), text, "{accept}");
         };

@@ -48,7 +48,7 @@ pub(super) async fn require_loopback(request: Request) -> Result<Request, ApiErr
     let (parts, body) = request.into_parts();
     discard(&parts.headers, body).await;
     Err(ApiError::forbidden(
-        "admin routes answer only to callers on this machine",
+        "admin routes accept only callers on this machine",
     ))
 }
 

@@ -15,10 +15,8 @@ use laneway_wire::{AckBatchRequest, AckResult};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
-use crate::names::{check_group, check_transaction_id, request_id};
-
-/// Bytes of an unknown status word that a reason shows.
-const STATUS_SHOWN_BYTES_MAX: usize = 100;
+use crate::names::{check_group, check_transaction_id, quoted, request_id};
+use crate::server::warning;
 
 pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
@@ -44,9 +42,7 @@ async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiE
         gateway.node.ack(request).await?
     };
     if replies.len() != ids.len() {
-        return Err(ApiError::internal(
-            "the ack was answered for another number of items",
-        ));
+        return Err(ApiError::internal("the ack returned the wrong number of results"));
     }
     for reply in &replies {
         if let AckOutcome::Refused(error) = &reply.outcome {
@@ -145,14 +141,17 @@ fn result<'a>(index: usize, transaction_id: &'a str, reply: &'a AckReply) -> Ack
 
 /// Kept on a dead letter. A word that is no status would else make one without a reason.
 fn reason(given: &laneway_wire::AckItem<'_>) -> Option<Arc<str>> {
-    if let Some(error) = given.error.as_deref() {
-        return Some(Arc::from(&error[..error.floor_char_boundary(REASON_BYTES_MAX)]));
+    let unknown = given
+        .status
+        .as_deref()
+        .filter(|word| laneway_wire::AckStatus::known(word).is_none());
+    if let Some(word) = unknown {
+        warning::unknown_word("status", word, "failed", "completed, failed, retry, dlq");
     }
-    let word = given.status.as_deref()?;
-    let unknown = laneway_wire::AckStatus::from_word(Some(word)) == laneway_wire::AckStatus::Failed
-        && word != laneway_wire::AckStatus::Failed.as_word();
-    let shown = &word[..word.floor_char_boundary(STATUS_SHOWN_BYTES_MAX)];
-    unknown.then(|| format!("status {shown:?} is none that is known, and was taken as \"failed\"").into())
+    match given.error.as_deref() {
+        Some(error) => Some(Arc::from(&error[..error.floor_char_boundary(REASON_BYTES_MAX)])),
+        None => unknown.map(|word| format!("unknown status {} was read as \"failed\"", quoted(word)).into()),
+    }
 }
 
 /// Why an ack was not accepted; `None` if it was.
@@ -210,7 +209,7 @@ mod tests {
         let statuses: Vec<AckStatus> = items.iter().map(|item| item.status).collect();
         assert_eq!(
             statuses,
-            [AckStatus::Failed, AckStatus::Failed, AckStatus::DeadLetter]
+            [AckStatus::Failed, AckStatus::Completed, AckStatus::DeadLetter]
         );
         assert_eq!(items[0].lease_id, Some(LEASE.parse()));
         assert_eq!(
@@ -249,7 +248,7 @@ mod tests {
                 .contains("partitionId")
         );
         assert!(
-            single(r#"{"transactionId":"t","partitionId":17}"#)
+            single(r#"{"transactionId":"t","partitionId":true}"#)
                 .parts()
                 .2
                 .contains("bad body at partitionId")

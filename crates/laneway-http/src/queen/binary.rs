@@ -99,6 +99,11 @@ pub(crate) fn transaction(
     })
 }
 
+/// Maximum number of messages in one push.
+pub(crate) fn messages_max(bodies: &BodyReader) -> usize {
+    usize::try_from(bodies.bytes_max() / MESSAGE_BYTES).unwrap_or(usize::MAX)
+}
+
 /// Has a body count for what its messages take beside their text.
 ///
 /// Errors: as [`BodyReader::charge`].
@@ -108,7 +113,7 @@ pub(crate) fn charge_messages(
     messages: u64,
 ) -> Result<(), ApiError> {
     let bytes = messages.saturating_mul(MESSAGE_BYTES);
-    let messages_max = bodies.bytes_max() / MESSAGE_BYTES;
+    let messages_max = messages_max(bodies) as u64;
     if messages > messages_max {
         return Err(ApiError::too_many_messages(messages, messages_max));
     }
@@ -176,7 +181,7 @@ impl<'a> Groups<'a> {
         payload: &Bytes,
     ) -> Result<(), ApiError> {
         let json: &RawValue = serde_json::from_slice(payload)
-            .map_err(|error| ApiError::bad_body(format!("{} is no JSON: {error}", place())))?;
+            .map_err(|error| ApiError::bad_body(format!("{} is not valid JSON: {error}", place())))?;
         let (queue, lane) = (text(queue), text(lane));
         let item = self
             .lanes
@@ -190,7 +195,7 @@ impl<'a> Groups<'a> {
 fn unpacked_bytes(packed: &[u8]) -> Result<u32, ApiError> {
     let told = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten();
     told.and_then(|bytes| u32::try_from(bytes).ok())
-        .ok_or_else(|| ApiError::bad_body("a group is no zstd frame that says how large its content is"))
+        .ok_or_else(|| ApiError::bad_body("a group is not a zstd frame with a content size"))
 }
 
 /// Of a [`Reader::text`].
@@ -272,7 +277,7 @@ impl Reader {
             return Ok(());
         }
         Err(ApiError::bad_body(format!(
-            "the binary body has {} bytes more than it says",
+            "the binary body has {} bytes more than it declares",
             self.rest.len()
         )))
     }
@@ -401,7 +406,7 @@ mod tests {
         check(b"{}".to_vec(), 400, "must begin with QPB1").await;
         check(b"QPB1\x80".to_vec(), 400, "flags 0x80").await;
         let no_json = [&b"QPB1"[..], &[0], &group(0, &[("", "{")])].concat();
-        check(no_json, 400, "groups[0].messages[0] is no JSON").await;
+        check(no_json, 400, "groups[0].messages[0] is not valid JSON").await;
         let zeros = vec![b'0'; UNPACKED_BYTES_MAX + 1];
         let tiny = [("", "1"); UNPACKED_BYTES_MAX / 256 + 1];
         check(

@@ -19,21 +19,60 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{check_name, check_names, request_id};
+use crate::server::warning;
 
 pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     // Configuring twice is the same as once: the id is checked like on every write, but needs no kept answer.
     request_id(&parts.headers)?;
     let row = gateway.node.configure(parse(&received.bytes)?).await;
-    let row = row.map_err(|error| error.advising("repeat it: done twice is the same as once"))?;
+    let row = row.map_err(|error| error.advising("retry: the request is idempotent"))?;
+    warn_of_unenforced(&row.settings);
     Ok(json::response(StatusCode::OK, &answer(&row)))
+}
+
+fn warn_of_unenforced(settings: &QueueSettings) {
+    let defaults = QueueSettings::configured();
+    let changed = [
+        ("retryDelay", settings.retry_delay_ms != defaults.retry_delay_ms),
+        ("ttl", settings.ttl_seconds != defaults.ttl_seconds),
+        ("maxSize", settings.messages_max != defaults.messages_max),
+        ("priority", settings.priority != defaults.priority),
+        (
+            "maxWaitTimeSeconds",
+            settings.wait_seconds_max != defaults.wait_seconds_max,
+        ),
+        (
+            "minPopWaitTime",
+            settings.pop_wait_ms_min != defaults.pop_wait_ms_min,
+        ),
+        (
+            "retentionSinkHold",
+            settings.retention_sink_hold != defaults.retention_sink_hold,
+        ),
+        (
+            "retentionSinkHoldMaxSeconds",
+            settings.retention_sink_hold_seconds_max != defaults.retention_sink_hold_seconds_max,
+        ),
+    ];
+    let names: Vec<&str> = changed
+        .into_iter()
+        .filter_map(|(name, changed)| changed.then_some(name))
+        .collect();
+    if !names.is_empty() {
+        warning::add(format!("stored but not enforced: {}", names.join(", ")));
+    }
 }
 
 /// Reads and checks a body.
 pub(crate) fn parse(body: &[u8]) -> Result<ConfigureRequest, ApiError> {
     let request: laneway_wire::ConfigureRequest<'_> = json::parse(body)?;
     check_names(&request.queue, None, None)?;
-    let merge = match request.mode.as_deref() {
+    let merge = match request
+        .mode
+        .map(|mode| mode.trim().to_ascii_lowercase())
+        .as_deref()
+    {
         None | Some("replace") => false,
         Some("merge") => true,
         Some(_) => return Err(ApiError::bad_request("mode must be merge or replace")),
@@ -328,7 +367,7 @@ mod tests {
             (r#""leaseTime":-1"#, "bad_request", "options.leaseTime"),
             (r#""leaseTime":0"#, "bad_request", "options.leaseTime"),
             (
-                r#""leaseTime":"5""#,
+                r#""leaseTime":"soon""#,
                 "bad_body",
                 "bad body at options.leaseTime: ",
             ),
@@ -372,7 +411,7 @@ mod tests {
             ),
             (&long_sink, "bad_request", "at most 64"),
             (
-                r#""deadLetterQueue":"true""#,
+                r#""deadLetterQueue":"maybe""#,
                 "bad_body",
                 "bad body at options.deadLetterQueue: ",
             ),

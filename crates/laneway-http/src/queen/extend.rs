@@ -36,12 +36,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<u64, ApiError> {
     let Some(Int(seconds)) = request.seconds else {
         return Ok(EXTEND_SECONDS_DEFAULT * 1000);
     };
-    match u64::try_from(seconds) {
-        Ok(seconds) if (1..=LEASE_SECONDS_MAX).contains(&seconds) => Ok(seconds * 1000),
-        _ => Err(ApiError::bad_request(format!(
-            "seconds must be an integer from 1 to {LEASE_SECONDS_MAX}"
-        ))),
-    }
+    Ok(u64::try_from(seconds).unwrap_or(0).clamp(1, LEASE_SECONDS_MAX) * 1000)
 }
 
 fn answer(lease_id: String, reply: ExtendReply) -> ExtendResponse {
@@ -72,20 +67,18 @@ mod tests {
     }
 
     #[test]
-    fn absurd_lengths_are_refused() {
-        for bad in ["0", "-1", "9e18", "9223372036854775807", "31536001"] {
-            let error = parse(format!(r#"{{"seconds":{bad}}}"#).as_bytes()).unwrap_err();
-            assert_eq!(
-                error.parts(),
-                (
-                    400,
-                    "bad_request",
-                    "seconds must be an integer from 1 to 31536000"
-                ),
-                "{bad}"
-            );
+    fn any_number_is_rounded_up_and_clamped() {
+        for (given, seconds) in [
+            ("0", 1),
+            ("-1", 1),
+            ("1.5", 2),
+            ("9e30", LEASE_SECONDS_MAX),
+            ("\"2m\"", 120),
+        ] {
+            let body = format!(r#"{{"seconds":{given}}}"#);
+            assert_eq!(parse(body.as_bytes()).unwrap(), seconds * 1000, "{given}");
         }
-        for bad in ["\"5\"", "1.5", "true", "[]"] {
+        for bad in ["\"soon\"", "\"5M\"", "true", "[]"] {
             let error = parse(format!(r#"{{"seconds":{bad}}}"#).as_bytes()).unwrap_err();
             assert_eq!((error.parts().0, error.parts().1), (400, "bad_body"), "{bad}");
             assert!(

@@ -41,8 +41,7 @@ pub(crate) async fn fetch(gateway: Gateway, request: Request) -> Result<Response
 
 /// Reads and checks a body.
 pub(crate) fn parse(body: &[u8]) -> Result<laneway_node::FetchRequest, ApiError> {
-    let request: FetchRequest<'_> = json::parse(body)?;
-    check_count(request.entries.len())?;
+    let request: FetchRequest<'_> = json::parse_limited(body, ENTRIES_MAX, ApiError::too_many_entries)?;
     let wait_ms = clamped(request.max_wait_ms, 0, FETCH_WAIT_MS_MAX).unwrap_or(0);
     let bytes_min = clamped(request.min_bytes, 0, u64::MAX).unwrap_or(1);
     let reads = request.entries.iter().enumerate();
@@ -55,16 +54,6 @@ pub(crate) fn parse(body: &[u8]) -> Result<laneway_node::FetchRequest, ApiError>
     })
 }
 
-/// The bound on what one request lists.
-pub(super) fn check_count(entries: usize) -> Result<(), ApiError> {
-    if entries <= ENTRIES_MAX {
-        return Ok(());
-    }
-    Err(ApiError::bad_request(format!(
-        "the request has {entries} entries, the limit is {ENTRIES_MAX}; send several"
-    )))
-}
-
 fn clamped(number: Option<Int>, min: u64, max: u64) -> Option<u64> {
     number.map(|number| u64::try_from(number.0).unwrap_or(0).clamp(min, max))
 }
@@ -74,7 +63,7 @@ fn read(at: usize, entry: &FetchEntry<'_>) -> Result<FetchRead, ApiError> {
     check_names(&entry.queue, Some(lane), None)?;
     let from = u64::try_from(entry.offset.0).map_err(|_| {
         ApiError::bad_request(format!(
-            "entries[{at}].offset must be 0 or more: every answer says where the partition starts and ends"
+            "entries[{at}].offset must be 0 or more: every response says where the partition starts and ends"
         ))
     })?;
     Ok(FetchRead {

@@ -135,7 +135,7 @@ fn no_maintenance() -> Response {
         pop_maintenance_mode: false,
         buffered_messages: 0,
         buffer_healthy: true,
-        message: Cow::Borrowed("Laneway has no maintenance mode: there is no database that could be away"),
+        message: Cow::Borrowed("Laneway has no maintenance mode"),
     };
     json::response(StatusCode::OK, &answer)
 }
@@ -146,7 +146,7 @@ pub(crate) async fn set_maintenance(gateway: Gateway, request: Request) -> Resul
     match wanted.enabled {
         Some(false) => Ok(no_maintenance()),
         Some(true) => Err(ApiError::not_supported(
-            "Laneway has no maintenance mode; to take a node out of service stop it: the others go on",
+            "Laneway has no maintenance mode; to take a node out of service stop it: the other nodes keep serving",
         )),
         None => Err(ApiError::bad_request("enabled must be true or false")),
     }

@@ -2,6 +2,7 @@
 //! `DELETE /api/v1/consumer-groups/:group/queues/:queue`, `POST /api/v1/consumer-groups/:group/subscription`
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -52,6 +53,7 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
 pub(crate) async fn lagging(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let seconds_min = query
+        .with_duration("minLagSeconds", Duration::from_secs(1))
         .integer("minLagSeconds", 0..=SECONDS_MAX)?
         .unwrap_or(LAG_SECONDS_DEFAULT);
     let groups = gateway.node.groups(None, true).await?;
@@ -88,7 +90,7 @@ impl Deletion {
         request_id(request.headers())?;
         let query = Query::parse(request.uri().query().unwrap_or_default())?;
         // Published clients always say it; who does not wants the group gone.
-        let with_start = query.text("deleteMetadata").is_none_or(|word| word == "true");
+        let with_start = query.text("deleteMetadata").is_none() || query.flag("deleteMetadata");
         Ok(Self {
             group,
             queue,
@@ -107,8 +109,7 @@ async fn forget(gateway: Gateway, deletion: Deletion) -> Result<Response, ApiErr
         .node
         .delete_group(&group, queue.as_deref(), !with_start)
         .await;
-    let deleted = deleted
-        .map_err(|error| error.advising("repeat it: a group that is deleted already is answered as well"))?;
+    let deleted = deleted.map_err(|error| error.advising("retry: the request is idempotent"))?;
     let answer = DeleteGroupResponse {
         success: true,
         consumer_group: group,

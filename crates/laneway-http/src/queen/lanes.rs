@@ -7,10 +7,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::ids::LaneId;
 use laneway_node::{LaneListing, LanePage, WrittenLane};
-use laneway_wire::limits::CHANGED_LANES_MAX;
+use laneway_wire::limits::{CHANGED_LANES_MAX, ENTRIES_MAX};
 use laneway_wire::{ChangedEntry, ChangedLane, ChangedLanes, ChangedRequest, ChangedResponse};
 
-use super::fetch::check_count;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -46,9 +45,8 @@ pub(crate) async fn changed(gateway: Gateway, request: Request) -> Result<Respon
 
 /// Reads and checks a body.
 pub(crate) fn parse(body: &[u8]) -> Result<Vec<Listing>, ApiError> {
-    let request: ChangedRequest<'_> = json::parse(body)?;
+    let request: ChangedRequest<'_> = json::parse_limited(body, ENTRIES_MAX, ApiError::too_many_entries)?;
     let entries = request.entries.unwrap_or_default();
-    check_count(entries.len())?;
     entries.iter().map(|entry| listing(&entry.0)).collect()
 }
 
@@ -60,7 +58,7 @@ fn listing(entry: &ChangedEntry<'_>) -> Result<Listing, ApiError> {
         Some(text) => Some(stamp::parse(text).ok_or_else(|| {
             let text = quoted(text);
             ApiError::bad_request(format!(
-                "since must be a time such as 2026-08-01T10:00:00Z, and is {text}"
+                "since must be a time such as 2026-08-01T10:00:00Z, got {text}"
             ))
         })?),
     };

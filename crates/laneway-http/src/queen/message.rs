@@ -89,7 +89,7 @@ pub(super) fn time(query: &Query, name: &str) -> Result<Option<WallTime>, ApiErr
     let time = stamp::parse(text).ok_or_else(|| {
         let text = quoted(text);
         ApiError::bad_request(format!(
-            "{name} must be a time like 2026-07-30T12:34:56Z, and is {text}"
+            "{name} must be a time like 2026-07-30T12:34:56Z, got {text}"
         ))
     })?;
     Ok(Some(time))
@@ -102,12 +102,14 @@ fn status_named(name: &str) -> Result<MessageStatus, ApiError> {
         MessageStatus::Completed,
         MessageStatus::DeadLetter,
     ];
-    all.into_iter().find(|one| status(*one) == name).ok_or_else(|| {
-        let name = quoted(name);
-        ApiError::bad_request(format!(
-            "status must be pending, processing, completed or dead_letter, and is {name}"
-        ))
-    })
+    all.into_iter()
+        .find(|one| status(*one).eq_ignore_ascii_case(name))
+        .ok_or_else(|| {
+            let name = quoted(name);
+            ApiError::bad_request(format!(
+                "status must be pending, processing, completed or dead_letter, got {name}"
+            ))
+        })
 }
 
 /// Lane and transaction id of a path below `/api/v1/messages`.
@@ -126,7 +128,7 @@ impl Address {
         Ok(Self {
             lane: lane_text.parse().ok(),
             lane_text,
-            transaction_id: segments.get(4)?,
+            transaction_id: segments.exact(4)?,
         })
     }
 
@@ -138,7 +140,7 @@ impl Address {
                 quoted(&self.transaction_id)
             ),
             None => format!(
-                "{} is no lane id: take the partitionId of a message, or the id that laneway ctl queue get shows",
+                "{} is not a lane id: take the partitionId of a message, or the id that laneway ctl queue get shows",
                 quoted(&self.lane_text)
             ),
         }
@@ -150,7 +152,7 @@ pub(super) fn raw(payload: &Bytes) -> Result<&RawValue, ApiError> {
     let payload: &[u8] = if payload.is_empty() { b"null" } else { payload };
     serde_json::from_slice(payload).map_err(|error| {
         ApiError::internal(format!(
-            "a stored payload is no JSON, which no push takes: the data on disk is damaged ({error})"
+            "a stored payload is not JSON: the data on disk is corrupt ({error})"
         ))
     })
 }

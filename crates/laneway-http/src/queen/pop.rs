@@ -21,7 +21,8 @@ use laneway_wire::limits::{
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, check_group, check_name, check_names};
-use crate::query::Query;
+use crate::query::{Query, integer};
+use crate::server::warning;
 use crate::stamp;
 
 mod encode;
@@ -31,11 +32,11 @@ const _: () = assert!(LANES_PER_POP_MAX == POP_LANES_MAX);
 
 /// What to do when nobody knows what became of a pop.
 const POP_AGAIN: &str =
-    "nothing is lost: what it may have claimed comes back when its lease ends, so pop again";
+    "nothing is lost: leased messages are redelivered when the lease expires, so pop again";
 
 /// The same with `autoAck`.
 const POP_AGAIN_AUTO_ACK: &str =
-    "pop again: what it may have claimed comes back, but what it may have settled (autoAck) does not";
+    "pop again: leased messages are redelivered, but those already acknowledged by autoAck are not";
 
 /// All lanes of one queue.
 pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -134,7 +135,9 @@ pub(crate) fn parse(
     raw_query: &str,
     start_default: GroupStart,
 ) -> Result<PopRequest, ApiError> {
-    let query = Query::parse(raw_query)?;
+    let query = Query::parse(raw_query)?
+        .with_duration("timeout", Duration::from_millis(1))
+        .with_duration("leaseSeconds", Duration::from_secs(1));
     let named_group = query.text("consumerGroup");
     match &source {
         PopSource::Queue(queue) => check_names(queue, None, named_group)?,
@@ -150,7 +153,7 @@ pub(crate) fn parse(
     let queue_mode = named_group.is_none_or(|group| group == GROUP_DEFAULT);
     if conflation == Some(true) && (queue_mode || auto_ack) {
         return Err(ApiError::bad_request(
-            "conflation needs a consumerGroup, and messages that are acknowledged: not autoAck",
+            "conflation needs a consumerGroup and cannot be combined with autoAck",
         ));
     }
     let batch = query.integer("batch", 1..=u64::from(BATCH_MAX))?;
@@ -159,9 +162,10 @@ pub(crate) fn parse(
         .clamped("timeout", 1..=WAIT_MS_MAX)?
         .unwrap_or(WAIT_MS_DEFAULT);
     // The contract: a lease length beats the queue's when it is above 0.
-    let lease_seconds = query
-        .integer("leaseSeconds", 0..=LEASE_SECONDS_MAX)?
-        .filter(|&seconds| seconds > 0);
+    let lease_seconds = match query.text("leaseSeconds").and_then(integer) {
+        Some(..=0) => None,
+        _ => query.integer("leaseSeconds", 0..=LEASE_SECONDS_MAX)?,
+    };
     let lanes = match lanes_max.and_then(|lanes| u16::try_from(lanes).ok()) {
         Some(lanes) => PopLanes::UpTo(lanes),
         None if query.flag("autopilot") => PopLanes::Share,
@@ -189,7 +193,7 @@ pub(crate) fn parse(
 /// Where a group begins that this pop registers: an instant beats the mode, an unknown mode is the default.
 fn group_start(query: &Query, default: GroupStart) -> Result<GroupStart, ApiError> {
     match query.text("subscriptionFrom") {
-        Some("now") => return Ok(GroupStart::Registration),
+        Some(text) if text.eq_ignore_ascii_case("now") => return Ok(GroupStart::Registration),
         Some(text) => {
             let Some(at) = stamp::parse(text) else {
                 return Err(ApiError::bad_request(
@@ -200,11 +204,22 @@ fn group_start(query: &Query, default: GroupStart) -> Result<GroupStart, ApiErro
         }
         None => {}
     }
-    Ok(match query.text("subscriptionMode") {
-        // The published clients' own tests say the latter.
-        Some("all" | "from_beginning") => GroupStart::Beginning,
-        Some("new") => GroupStart::Registration,
-        _ => default,
+    let Some(mode) = query.text("subscriptionMode") else {
+        return Ok(default);
+    };
+    Ok(match mode.trim().to_ascii_lowercase().as_str() {
+        // The published clients' tests use `from_beginning`.
+        "all" | "earliest" | "from_beginning" => GroupStart::Beginning,
+        "new" | "latest" => GroupStart::Registration,
+        _ => {
+            let meaning = if default == GroupStart::Beginning {
+                "all"
+            } else {
+                "new"
+            };
+            warning::unknown_word("subscriptionMode", mode, meaning, "all, earliest, new, latest");
+            default
+        }
     })
 }
 
@@ -299,8 +314,8 @@ mod tests {
             conflation("consumerGroup=g&conflation=true&autoAck=true"),
             Err(400)
         );
-        let pop = read("wait=1&autoAck=TRUE").unwrap();
-        assert_eq!((pop.wait, pop.auto_ack), (None, false));
+        let pop = read("wait=0&autoAck=TRUE").unwrap();
+        assert_eq!((pop.wait, pop.auto_ack), (None, true));
     }
 
     #[test]
@@ -322,7 +337,6 @@ mod tests {
                 "leaseSeconds must be an integer from 0 to 31536000",
             ),
             ("leaseSeconds=9223372036854775807", "leaseSeconds"),
-            ("leaseSeconds=-1", "leaseSeconds"),
             ("leaseSeconds=ten", "leaseSeconds"),
             ("batch=0", "batch must be an integer from 1 to 1000000"),
             ("batch=-5", "batch"),
@@ -358,7 +372,7 @@ mod tests {
             Ok(GroupStart::Beginning)
         );
         assert_eq!(
-            start("consumerGroup=g&subscriptionMode=earliest"),
+            start("consumerGroup=g&subscriptionMode=LATEST"),
             Ok(GroupStart::Registration)
         );
         assert_eq!(

@@ -33,7 +33,12 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, &mut received, producer)?;
         (PushRequest { request_id, items }, counts)
     } else {
-        let request = parse(request_id, producer, &received.bytes)?;
+        let request = parse(
+            request_id,
+            producer,
+            &received.bytes,
+            binary::messages_max(&gateway.bodies),
+        )?;
         binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
         (request, false)
     };
@@ -45,7 +50,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     };
     if replies.len() != items.len() {
         return Err(ApiError::internal(
-            "the push was answered for another number of items",
+            "the push returned the wrong number of results",
         ));
     }
     for reply in &replies {
@@ -126,8 +131,10 @@ pub(crate) fn parse(
     request_id: Option<RequestId>,
     producer: Option<Arc<str>>,
     body: &Bytes,
+    items_max: usize,
 ) -> Result<PushRequest, ApiError> {
-    let request: laneway_wire::PushRequest<'_> = json::parse(body)?;
+    let request: laneway_wire::PushRequest<'_> =
+        json::parse_limited(body, items_max, ApiError::too_many_items)?;
     let mut items = Vec::with_capacity(request.items.len());
     let mut lanes = Lanes::of(producer);
     for (index, item) in request.items.iter().enumerate() {
@@ -222,7 +229,7 @@ mod tests {
     use super::*;
 
     fn read(body: &str) -> Result<PushRequest, ApiError> {
-        parse(None, None, &Bytes::copy_from_slice(body.as_bytes()))
+        parse(None, None, &Bytes::copy_from_slice(body.as_bytes()), 100)
     }
 
     #[test]

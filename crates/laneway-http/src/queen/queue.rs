@@ -89,13 +89,12 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
     let conditions = ["if_empty", "ifEmpty", "if_unused", "ifUnused"];
     if let Some(condition) = conditions.into_iter().find(|name| query.text(name).is_some()) {
         return Err(ApiError::bad_request(format!(
-            "a queue is deleted with all that it has; {condition} is not served, and nothing was deleted"
+            "a queue is deleted with all its messages; {condition} is not supported, and nothing was deleted"
         )));
     }
     request_id(request.headers())?;
     let existed = gateway.node.delete_queue(&queue).await;
-    let existed = existed
-        .map_err(|error| error.advising("repeat it: a queue that is deleted already is answered as well"))?;
+    let existed = existed.map_err(|error| error.advising("retry: the request is idempotent"))?;
     Ok(json::response(StatusCode::OK, &deleted(&queue, existed)))
 }
 

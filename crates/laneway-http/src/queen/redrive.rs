@@ -50,7 +50,7 @@ pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Respons
     replayed.ok_or_else(|| {
         missing(match row {
             Some(row) => format!("none has the id {row}"),
-            None => format!("{} is no id of one", quoted(&text)),
+            None => format!("{} is not a dead letter id", quoted(&text)),
         })
     })
 }
@@ -86,7 +86,7 @@ async fn replayed(
     let reply = match letter {
         Some(letter) if destination != Destination::default() => {
             let moved = gateway.node.replay_to(letter, destination).await;
-            moved.map_err(|error| error.advising("the dead letter is still there; repeat the replay"))?
+            moved.map_err(|error| error.advising("the dead letter is still there; retry the replay"))?
         }
         Some(letter) => gateway.node.replay(request_id, letter).await?,
         None => None,
@@ -121,14 +121,14 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
         .only(&["queue", "consumerGroup"])
         .map_err(ApiError::with_success_key)?;
     let Some(queue) = query.text("queue") else {
-        let message = "queue is required: the dead letters of one queue are deleted, those of all never";
+        let message = "queue is required: dead letters are deleted one queue at a time";
         return Err(ApiError::bad_request(message).with_success_key());
     };
     let group = query.text("consumerGroup");
     check_names(queue, None, group)?;
     let purged = gateway.node.purge_dead_letters(queue, group).await;
     let purged =
-        purged.map_err(|error| error.advising("some may be deleted; repeat it, and the rest follows"))?;
+        purged.map_err(|error| error.advising("some may have been deleted; retry to delete the rest"))?;
     let deleted = purged.ok_or_else(|| no_such_queue(queue).with_success_key())?;
     let answer = PurgeDeadLettersResponse {
         success: true,

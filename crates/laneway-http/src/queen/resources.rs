@@ -81,7 +81,7 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
 pub(crate) async fn depth(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
-    let named = query.text("group");
+    let named = query.text("group").or_else(|| query.text("consumerGroup"));
     let group = named.unwrap_or(GROUP_DEFAULT);
     check_group(group)?;
     if let Some(info) = gateway.node.group_on(&queue, group).await? {

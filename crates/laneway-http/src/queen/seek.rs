@@ -81,10 +81,10 @@ pub(crate) fn parse(body: &[u8]) -> Result<(SeekTarget, Option<String>), ApiErro
             )),
         },
         (Some(true), Some(_)) => Err(ApiError::bad_request(
-            "toEnd and timestamp exclude each other: give one of them",
+            "toEnd and timestamp are mutually exclusive",
         )),
         (None | Some(false), None) => Err(ApiError::bad_request(
-            "say where to: {\"toEnd\":true} or {\"timestamp\":\"2026-08-01T10:00:00Z\"}",
+            "a target is required: {\"toEnd\":true} or {\"timestamp\":\"2026-08-01T10:00:00Z\"}",
         )),
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<Trace, ApiError> {
     let lane = lane.parse().map_err(|_| {
         let lane = quoted(&lane);
         ApiError::not_found(format!(
-            "Partition not found: {lane} is no lane id; take the partitionId of the message"
+            "Partition not found: {lane} is not a lane id; take the partitionId of the message"
         ))
     })?;
     check_group(request.consumer_group.as_deref().unwrap_or_default())?;
@@ -164,7 +164,7 @@ fn list(page: &TracePage, pagination: Pagination) -> Result<Response, ApiError> 
 fn row(trace: &PoppedMessage) -> Result<TraceRow<'_>, ApiError> {
     let stored: TraceRequest<'_> = serde_json::from_slice(&trace.payload).map_err(|error| {
         ApiError::internal(format!(
-            "a stored trace cannot be read: the data on disk is damaged ({error})"
+            "a stored trace cannot be read: the data on disk is corrupt ({error})"
         ))
     })?;
     let text = |text: Option<Text<'_>>| text.map(|text| Cow::Owned(text.0.into_owned()));
@@ -214,7 +214,7 @@ mod tests {
             (
                 r#"{"transactionId":"t","partitionId":"x"}"#,
                 404,
-                "\"x\" is no lane id",
+                "\"x\" is not a lane id",
             ),
             (
                 r#"{"transactionId":"t","partitionId":"1","traceNames":["\u0002"]}"#,

@@ -198,9 +198,9 @@ fn told(request: &TransactRequest, rollback: Rollback) -> (&'static str, String)
         Rollback::Lease { place } => {
             let lease = request.leases[place]
                 .as_ref()
-                .map_or_else(|_| "that is no lease id".to_owned(), ToString::to_string);
+                .map_or_else(|_| "with a malformed id".to_owned(), ToString::to_string);
             let text = format!(
-                "QTXN the required lease {lease} does not live; the transaction is rolled back, nothing was done: pop again"
+                "QTXN the required lease {lease} is not active; the transaction is rolled back, nothing was done: pop again"
             );
             ("ack_rejected", text)
         }
@@ -221,7 +221,7 @@ pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, 
     let given: laneway_wire::TransactionRequest<'_> = json::parse(body)?;
     for (name, riders) in [("kv", &given.kv), ("timers", &given.timers)] {
         if riders.as_ref().is_some_and(|riders| !riders.is_empty()) {
-            let text = format!("{name} operations are not served by Laneway yet; nothing was done");
+            let text = format!("{name} operations are not supported; nothing was done");
             return Err(Unfit::Operation(text));
         }
     }
@@ -244,7 +244,7 @@ pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, 
     }
     let (mut lanes, mut groups) = (Lanes::of(producer), Groups::default());
     for (at, Object(operation)) in given.operations.iter().flatten().enumerate() {
-        match operation.kind.as_deref() {
+        match operation.kind.as_deref().map(str::to_ascii_lowercase).as_deref() {
             Some("ack") => {
                 let ack = ack_of(at, operation)?;
                 parsed.order.push(Kind::Ack);

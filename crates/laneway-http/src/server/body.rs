@@ -1,11 +1,13 @@
 //! Receiving request bodies: bounded each, bounded together, and not for ever.
 
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
+use flate2::bufread::MultiGzDecoder;
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -26,6 +28,9 @@ const DISCARD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// How long a refused body is still received.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Bytes that are decompressed before the limits are checked and other tasks may run.
+const GZIP_STEP_BYTES: u64 = 256 * 1024;
 
 /// Receives bodies. One per gateway.
 #[derive(Debug)]
@@ -79,7 +84,36 @@ impl BodyReader {
             // Whoever waited for `100 Continue` got it with the first look at the body.
             drain(body).await;
         }
-        result
+        let mut received = result?;
+        if is_gzip(headers, &received.bytes) {
+            self.gunzip(&mut received).await?;
+        }
+        received.bytes = json::or_empty_object(received.bytes);
+        Ok(received)
+    }
+
+    /// Replaces a gzip body by its content, to which the limits apply.
+    async fn gunzip(&self, received: &mut Received) -> Result<(), ApiError> {
+        let compressed = std::mem::take(&mut received.bytes);
+        let mut decoder = MultiGzDecoder::new(&compressed[..]);
+        let mut decoded = Vec::new();
+        let corrupt = |error| ApiError::bad_body(format!("the gzip body is corrupt: {error}"));
+        while decoder
+            .by_ref()
+            .take(GZIP_STEP_BYTES)
+            .read_to_end(&mut decoded)
+            .map_err(corrupt)?
+            > 0
+        {
+            if decoded.len() > self.body_bytes_max {
+                return Err(ApiError::payload_too_large(self.body_bytes_max));
+            }
+            self.reserve(&mut received.units, decoded.len())?;
+            tokio::task::yield_now().await;
+        }
+        received.length = decoded.len();
+        received.bytes = decoded.into();
+        Ok(())
     }
 
     async fn collect(&self, announced: Option<usize>, body: &mut Body) -> Result<Received, ApiError> {
@@ -115,11 +149,7 @@ impl BodyReader {
             }
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
-        Ok(Received {
-            bytes: json::or_empty_object(bytes),
-            length,
-            units,
-        })
+        Ok(Received { bytes, length, units })
     }
 
     /// Unpacks a zstd frame that a body holds, of `bytes` bytes by its word. They count as if they had been received.
@@ -136,7 +166,7 @@ impl BodyReader {
         match zstd::bulk::decompress(packed, bytes) {
             Ok(unpacked) if unpacked.len() == bytes => Ok(unpacked.into()),
             Ok(_) | Err(_) => Err(ApiError::bad_body(format!(
-                "a part of the body is no zstd frame of {bytes} bytes"
+                "a part of the body is not a zstd frame of {bytes} bytes"
             ))),
         }
     }
@@ -180,6 +210,14 @@ impl BodyReader {
         }
         Ok(())
     }
+}
+
+/// The magic number is checked too, because some proxies decompress a body and leave the header.
+fn is_gzip(headers: &HeaderMap, body: &[u8]) -> bool {
+    let encoding = headers
+        .get(header::CONTENT_ENCODING)
+        .and_then(|value| value.to_str().ok());
+    body.starts_with(b"\x1f\x8b") && encoding.is_some_and(|name| name.to_ascii_lowercase().contains("gzip"))
 }
 
 /// Receives and drops the rest of a refused body: closing a connection with unread bytes would reset it, and its sender

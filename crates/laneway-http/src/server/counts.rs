@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use prometheus_client::metrics::histogram::Histogram;
 
 /// Seconds over which the request rate is taken.
 const RATE_SECONDS: u64 = 10;
@@ -15,11 +17,41 @@ const _: () = assert!(RING_SLOTS as u64 > RATE_SECONDS + 1);
 /// Status classes that are counted: 2xx to 5xx.
 pub(crate) const STATUS_CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
+/// Bucket bounds of request latency, in seconds.
+const LATENCY_BOUNDS: [f64; 13] = [
+    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
+];
+
+/// Counters of the routes that share a label.
+#[derive(Debug)]
+pub(crate) struct VerbCounts {
+    by_class: [AtomicU64; STATUS_CLASSES.len()],
+    pub(crate) latency: Histogram,
+}
+
+impl Default for VerbCounts {
+    fn default() -> Self {
+        Self {
+            by_class: Default::default(),
+            latency: Histogram::new(LATENCY_BOUNDS),
+        }
+    }
+}
+
+impl VerbCounts {
+    /// Requests in each of the [`STATUS_CLASSES`].
+    pub(crate) fn requests(&self) -> [u64; STATUS_CLASSES.len()] {
+        self.by_class
+            .each_ref()
+            .map(|count| count.load(Ordering::Relaxed))
+    }
+}
+
 /// Counters of the gateway since its start.
 #[derive(Debug)]
 pub(crate) struct Counts {
     started: Instant,
-    requests: BTreeMap<&'static str, [AtomicU64; STATUS_CLASSES.len()]>,
+    pub(crate) verbs: BTreeMap<&'static str, VerbCounts>,
     /// Per second: its number in the upper half, its count in the lower.
     ring: [AtomicU64; RING_SLOTS],
     pub(crate) connections: AtomicU64,
@@ -29,7 +61,7 @@ impl Counts {
     pub(crate) fn new() -> Self {
         Self {
             started: Instant::now(),
-            requests: super::router::labels()
+            verbs: super::router::labels()
                 .map(|label| (label, Default::default()))
                 .collect(),
             ring: Default::default(),
@@ -38,26 +70,19 @@ impl Counts {
     }
 
     /// Counts one answered request.
-    pub(crate) fn answered(&self, verb: &str, status: u16) {
+    pub(crate) fn record(&self, verb: &str, status: u16, latency: Duration) {
         let class = usize::from(status / 100)
             .saturating_sub(2)
             .min(STATUS_CLASSES.len() - 1);
-        self.requests[verb][class].fetch_add(1, Ordering::Relaxed);
+        let counts = &self.verbs[verb];
+        counts.latency.observe(latency.as_secs_f64());
+        counts.by_class[class].fetch_add(1, Ordering::Relaxed);
         self.tick(self.started.elapsed().as_secs());
-    }
-
-    /// Requests of one verb and status class.
-    pub(crate) fn requests(&self, verb: &str, class: usize) -> u64 {
-        self.requests[verb][class].load(Ordering::Relaxed)
     }
 
     /// All requests.
     pub(crate) fn total(&self) -> u64 {
-        self.requests
-            .values()
-            .flatten()
-            .map(|count| count.load(Ordering::Relaxed))
-            .sum()
+        self.verbs.values().flat_map(VerbCounts::requests).sum()
     }
 
     /// Requests per second over the last [`RATE_SECONDS`] full seconds, or since the start if that is shorter.
@@ -130,15 +155,10 @@ mod tests {
     fn requests_are_counted_by_verb_and_class() {
         let counts = Counts::new();
         for status in [200, 204, 404, 503, 100] {
-            counts.answered("pop", status);
+            counts.record("pop", status, Duration::ZERO);
         }
-        assert_eq!(
-            (0..4)
-                .map(|class| counts.requests("pop", class))
-                .collect::<Vec<_>>(),
-            [3, 0, 1, 1]
-        );
+        assert_eq!(counts.verbs["pop"].requests(), [3, 0, 1, 1]);
+        assert_eq!(counts.verbs["push"].requests(), [0; 4]);
         assert_eq!(counts.total(), 5);
-        assert_eq!(counts.requests("push", 0), 0);
     }
 }

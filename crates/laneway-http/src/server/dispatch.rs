@@ -1,16 +1,20 @@
 //! The steps that every request goes through: routing, access check, handler, metrics and logging.
 
+use std::time::Instant;
+
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use laneway_node::with_positions;
-use laneway_wire::limits::{POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER};
+use laneway_wire::limits::{
+    POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER, WARNING_HEADER,
+};
 use tracing::{Instrument, debug_span};
 
 use super::body::discard;
-use super::guard;
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
 use crate::browser::Cors;
+use super::{guard, warning};
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::names::only_value;
@@ -20,6 +24,7 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;
     }
+    let started = Instant::now();
     let (label, mut response) = match router::find(&mut request) {
         Ok(route) => (route.label, run(&gateway, route, request).await),
         Err(miss) => (UNROUTED_LABEL, unrouted(miss, request).await),
@@ -27,7 +32,14 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     if let Some(cors) = cors {
         cors.allow(&mut response);
     }
-    gateway.counts.answered(label, response.status().as_u16());
+    // A pop is a GET, so a cache could otherwise deliver its messages twice.
+    response
+        .headers_mut()
+        .entry(header::CACHE_CONTROL)
+        .or_insert(const { HeaderValue::from_static("no-store") });
+    gateway
+        .counts
+        .record(label, response.status().as_u16(), started.elapsed());
     if let Some(failure) = response.extensions().get::<Failure>() {
         gateway.failures.note(label, failure);
     }
@@ -42,7 +54,17 @@ async fn run(gateway: &Gateway, route: &Route, mut request: Request) -> Response
     };
     let span = debug_span!("request", verb = route.label, request_id);
     let handled = (route.handler)(gateway.clone(), request).instrument(span);
-    let response = async { handled.await.into_response() };
+    let response = async {
+        let (result, warning) = warning::collect(handled).await;
+        let mut response = result.unwrap_or_else(|error| error_response(error, route.operation.path));
+        if let Some(warning) = warning {
+            gateway
+                .failures
+                .note_warning(route.label, warning.to_str().unwrap_or_default());
+            response.headers_mut().insert(WARNING_HEADER, warning);
+        }
+        response
+    };
     if wants_position {
         positioned(response).await
     } else {
@@ -64,6 +86,15 @@ async fn unrouted(miss: Miss, request: Request) -> Response {
 async fn reject(error: ApiError, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     discard(&parts.headers, body).await;
+    error_response(error, parts.uri.path())
+}
+
+fn error_response(error: ApiError, path: &str) -> Response {
+    let error = if path.starts_with("/v1/") {
+        error.on_v1()
+    } else {
+        error
+    };
     error.into_response()
 }
 

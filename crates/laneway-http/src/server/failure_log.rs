@@ -41,6 +41,13 @@ impl FailureLog {
         }
     }
 
+    /// Logs the warning of a response, at the same bounded rate.
+    pub(crate) fn note_warning(&self, verb: &'static str, warning: &str) {
+        if let Some(suppressed) = self.due(verb, "warning", Instant::now()) {
+            warn!(verb, warning, suppressed, "request has a warning");
+        }
+    }
+
     /// Whether a line is due, and how many were left out since the last one.
     fn due(&self, verb: &'static str, code: &'static str, now: Instant) -> Option<u64> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);

@@ -157,7 +157,7 @@ impl Connection {
         let silence = gateway.options.body_read_timeout.max(SILENCE_MIN);
         let silence_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, silence_ms) {
-            debug!(%peer, %error, "cannot bound the silence of a client");
+            debug!(%peer, %error, "cannot set the write timeout");
         }
         let from_here = own == Some(peer.ip());
         let service = service_fn(|mut request: hyper::Request<Incoming>| {

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use laneway_http::HttpOptions;
-use laneway_node::{EncryptionKey, Node, NodeLimits, NodeOptions, StorageOptions};
+use laneway_node::{
+    ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, PeerNetOptions, StorageOptions,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -55,6 +57,36 @@ impl Broker {
         let mut options = node_options(&dir);
         options.encryption_keys = keys.to_vec();
         Self::start_node(dir, options, HttpOptions::default()).await
+    }
+
+    /// A cluster with one partition: node 1, which leads, and the two others.
+    pub(crate) async fn start_three() -> (Self, Vec<Self>) {
+        let ports = [1, 2, 3].map(|node| (node, std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
+        let addresses = ports.map(|(node, port)| (node, port.local_addr().unwrap().to_string()));
+        let mut brokers = Vec::new();
+        for (node, listen) in addresses.clone() {
+            let dir = tempfile::tempdir().unwrap();
+            let mut options = node_options(&dir);
+            options.node = node;
+            options.partitions = 1;
+            options.peers = Some(PeerNetOptions {
+                listen,
+                addresses: addresses.clone().into(),
+                fingerprint: 1,
+                takeover_ms: 500,
+            });
+            brokers.push(Self::start_node(dir, options, HttpOptions::default()).await);
+        }
+        let lead = ClusterChange::TransferLeader(None, 1);
+        let ready = async {
+            while !brokers.iter().all(|broker| broker.node.readiness().ready)
+                || brokers[0].node.change_cluster(lead).await.is_err()
+            {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(Duration::from_secs(90), ready).await.unwrap();
+        (brokers.remove(0), brokers)
     }
 
     /// On the data of an earlier one.

@@ -154,13 +154,13 @@ async fn replay_by_row_does_the_same() {
         ),
         (
             "nonsense",
-            "\"nonsense\" is no id of one, see laneway ctl dlq list".to_owned(),
+            "\"nonsense\" is not a dead letter id, see laneway ctl dlq list".to_owned(),
         ),
         (
             "18446744073709551615",
             "none has the id 18446744073709551615".to_owned(),
         ),
-        ("99999999999999999999999", "is no id of one".to_owned()),
+        ("99999999999999999999999", "is not a dead letter id".to_owned()),
     ] {
         let answer = broker
             .request("POST", &format!("/api/v1/dlq/{missing}/replay"), "")

@@ -315,7 +315,7 @@ async fn message_that_is_not_there_is_told_by_its_address() {
             format!("{lane}/none"),
             "has no message with the transaction id \"none\"",
         ),
-        ("nolane/t0".to_owned(), "\"nolane\" is no lane id"),
+        ("nolane/t0".to_owned(), "\"nolane\" is not a lane id"),
         ("99/t0".to_owned(), "lane 99 has no message"),
     ] {
         let answer = broker

@@ -6,7 +6,7 @@ use super::Kind::Number;
 use super::{Operation, describe, doc};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, HealthResponse,
-    MetricsResponse, ReadyResponse, StatusResponse,
+    MetricsReport, ReadyResponse, StatusResponse,
 };
 
 #[doc(hidden)]
@@ -21,7 +21,7 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/readyz" => admin::health::ready, Public, "health",
         doc("Readiness probe, with the reasons for not being ready").json::<ReadyResponse>();
     get "/metrics" => admin::metrics::negotiated, Public, "metrics",
-        doc("Get metrics as JSON, or as Prometheus text if Accept prefers it").json::<MetricsResponse>();
+        doc("Get metrics as JSON, or as Prometheus text if Accept prefers it").json::<MetricsReport>();
     get "/metrics/prometheus" => admin::metrics::text, Public, "metrics",
         doc("Get metrics as Prometheus text").text();
     get "/metrics/detailed" => admin::metrics::detailed, Public, "metrics",

@@ -89,7 +89,7 @@ const OWNERS: [(&str, &[&str]); 17] = [
 /// Crates whose whole list of outside dependencies is fixed: they stay pure data and pure machines.
 const CLOSED: [(&str, &[&str]); 2] = [
     ("laneway-core", &["bytes", "serde", "thiserror", "xxhash-rust"]),
-    ("laneway-wire", &["schemars", "serde", "serde_json"]),
+    ("laneway-wire", &["humantime", "schemars", "serde", "serde_json"]),
 ];
 
 #[derive(Deserialize)]

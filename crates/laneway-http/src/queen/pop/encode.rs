@@ -174,10 +174,9 @@ impl Writer {
     }
 
     fn cut(&mut self) {
-        // The capacity left over is for the text to come.
-        let rest = self.text.capacity() - self.text.len();
-        let text = std::mem::replace(&mut self.text, Vec::with_capacity(rest));
-        self.frames.push(text.into());
+        // Copied, so that the frame does not hold the spare capacity of the buffer.
+        self.frames.push(Bytes::copy_from_slice(&self.text));
+        self.text.clear();
     }
 
     fn finish(mut self) -> Vec<Bytes> {

@@ -1,0 +1,133 @@
+//! The Prometheus series. Labels are bounded: queues, groups, partitions, peers and verbs, but never lanes.
+
+use std::sync::atomic::Ordering;
+
+use laneway_node::{ClusterStatus, GroupInfo, Metrics, NodeStatus, QueueMetrics};
+
+use crate::gateway::Gateway;
+use crate::server::counts::STATUS_CLASSES;
+use crate::server::exposition::{Page, Value};
+use crate::stamp::age;
+
+#[rustfmt::skip]
+pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
+    page.add_all(&[("version", status.version)], &[("build_info", 1, "Always 1; the label has the version.")]);
+    page.add("uptime_seconds", "Time since the start.", &[], Value::Float(status.uptime.as_secs_f64()));
+    for (mode, seconds) in [("user", metrics.cpu_seconds.0), ("system", metrics.cpu_seconds.1)] {
+        page.add("cpu_seconds_total", "CPU time of the process.", &[("mode", mode)], Value::Float(seconds));
+    }
+    let storage = &status.storage;
+    page.add_all(&[], &[
+        ("memory_resident_bytes", metrics.memory_bytes, "Resident memory of the process."),
+        ("disk_free_bytes", status.disk_free_bytes, "Free space on the data directory's file system."),
+        ("disk_low", status.disk_low.into(), "1 while pushes are rejected because the disk is low."),
+        ("parked_pops", status.parked_pops, "Waiting long polls."),
+        ("messages_pushed_total", metrics.pushed, "Messages pushed."),
+        ("messages_duplicate_total", metrics.duplicates, "Pushed messages that were duplicates."),
+        ("messages_delivered_total", metrics.delivered, "Messages delivered."),
+        ("messages_settled_total", metrics.settled, "Messages settled by acks."),
+        ("messages_dead_lettered_total", metrics.dead_lettered, "Messages dead-lettered."),
+        ("leases_expired_total", metrics.expired_leases, "Leases that expired."),
+        ("wal_bytes", storage.wal_bytes, "Size of the WAL segments in use."),
+        ("wal_syncs_total", storage.wal_syncs, "Syncs of the WAL."),
+        ("backlog_bytes", storage.backlog_bytes, "Size of the backlog files."),
+        ("backlog_live_bytes", storage.backlog_live_bytes, "Live bytes in the backlog files."),
+        ("dedup_bytes", storage.dedup_bytes, "Size of the deduplication store."),
+        ("checkpoint_bytes", storage.checkpoint_bytes, "Size of the checkpoint files."),
+        ("damaged_files", storage.damaged_files, "Corrupt files that are still needed; /readyz names them."),
+    ]);
+    for (name, histogram, help) in [
+        ("wal_sync_seconds", &metrics.sync_seconds, "Duration of a WAL sync."),
+        ("commit_seconds", &metrics.commit_seconds, "Time from proposing an entry to applying it."),
+    ] {
+        page.add(name, help, &[], Value::NodeHistogram(histogram.clone()));
+    }
+    for group in &status.groups {
+        page.add_all(&[("partition", &group.partition.to_string())], &[
+            ("partition_term", group.term, "Raft term."),
+            ("partition_leader_node", group.leader.unwrap_or(0).into(), "The leader; 0 if none is known."),
+            ("partition_leads", group.leads.into(), "1 if this node leads the partition and has a quorum."),
+            ("partition_last_index", group.last_index, "Last index in the log."),
+            ("partition_commit_index", group.commit_index, "Last committed index."),
+            ("partition_applied_index", group.applied_index, "Last applied index."),
+            ("partition_checkpoint_index", group.checkpoint_index, "Index of the newest checkpoint."),
+            ("partition_stopped", group.stopped.is_some().into(), "1 if stopped after repeated faults."),
+        ]);
+    }
+}
+
+#[rustfmt::skip]
+pub(super) fn cluster(page: &mut Page, cluster: &ClusterStatus) {
+    let quorum = cluster.unserved.is_empty().into();
+    page.add_all(&[], &[("quorum", quorum, "1 if every partition has a reachable leader with a quorum.")]);
+    for group in &cluster.groups {
+        let quorum = !cluster.unserved.contains_key(&group.partition);
+        page.add_all(&[("partition", &group.partition.to_string())], &[
+            ("partition_quorum", quorum.into(), "1 if the partition has a reachable leader with a quorum."),
+        ]);
+    }
+    for peer in cluster.nodes.iter().filter(|peer| peer.node != cluster.node) {
+        page.add_all(&[("peer", &peer.node.to_string())], &[
+            ("peer_up", peer.connected.into(), "1 if the peer is connected and responding."),
+        ]);
+    }
+}
+
+pub(super) fn http(page: &mut Page, gateway: &Gateway) {
+    for (verb, counts) in &gateway.counts.verbs {
+        let requests = counts.requests();
+        for (class, count) in STATUS_CLASSES
+            .into_iter()
+            .zip(requests)
+            .filter(|(_, count)| *count > 0)
+        {
+            let labels = [("verb", *verb), ("status", class)];
+            page.add_all(&labels, &[("http_requests_total", count, "HTTP requests.")]);
+        }
+        if requests.iter().any(|count| *count > 0) {
+            let help = "Time until the response starts, including the wait of a long poll.";
+            let latency = Value::Histogram(counts.latency.clone());
+            page.add("http_request_duration_seconds", help, &[("verb", verb)], latency);
+        }
+    }
+    let connections = gateway.counts.connections.load(Ordering::Relaxed);
+    let bodies = gateway.bodies.held_bytes();
+    page.add_all(
+        &[],
+        &[
+            ("http_connections", connections, "Open HTTP connections."),
+            ("http_body_bytes", bodies, "Request bodies in memory."),
+        ],
+    );
+}
+
+#[rustfmt::skip]
+pub(super) fn lane_queue_totals(page: &mut Page, queues: &[QueueMetrics]) {
+    let sum = |count: fn(&QueueMetrics) -> u64| queues.iter().map(count).sum();
+    page.add_all(&[], &[
+        ("queues", queues.len() as u64, "Lane queues."),
+        ("messages_ready", sum(|queue| queue.ready), "Sum of laneway_queue_ready_messages."),
+        ("messages_leased", sum(|queue| queue.leased), "Leased messages."),
+        ("dead_letters", sum(|queue| queue.dead), "Stored dead letters."),
+        ("lanes", sum(|queue| queue.lanes), "Lanes of all queues."),
+    ]);
+}
+
+#[rustfmt::skip]
+pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], groups: &[GroupInfo]) {
+    for queue in queues {
+        page.add_all(&[("queue", &queue.queue)], &[
+            ("queue_ready_messages", queue.ready, "Unleased backlog of each lane's slowest group, summed."),
+            ("queue_leased_messages", queue.leased, "Leased messages."),
+            ("queue_dead_letters", queue.dead, "Stored dead letters."),
+            ("queue_lanes", queue.lanes, "Lanes."),
+        ]);
+    }
+    for group in groups {
+        let oldest = age(group.oldest_ready, group.now);
+        page.add_all(&[("queue", &group.queue), ("group", &group.row.name)], &[
+            ("group_lag_messages", group.lag, "Unsettled messages, including leased ones."),
+            ("group_oldest_ready_seconds", oldest, "Longest wait of a message in an unleased lane; 0 if none."),
+        ]);
+    }
+}

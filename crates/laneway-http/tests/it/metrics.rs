@@ -1,0 +1,82 @@
+//! The Prometheus series, with and without a quorum.
+
+use std::time::{Duration, Instant};
+
+use crate::broker::Broker;
+
+/// `released_series.txt` is what version 0.1.0 exposed after the same requests, without values and help texts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_series_keep_their_names_labels_and_types() {
+    let broker = Broker::start().await;
+    broker.push_numbers("a\"b\\c", "p", 0..1).await;
+    broker.pop("a%22b%5Cc", "").await;
+    let page = broker.get("/metrics/prometheus").await.body + &broker.get("/metrics/detailed").await.body;
+    for series in include_str!("released_series.txt").lines() {
+        let mut rests = page.lines().filter_map(|line| line.strip_prefix(series));
+        assert!(
+            rests.any(|rest| rest.is_empty() || rest.starts_with(' ') || rest.starts_with("{version=")),
+            "no {series} in {page}"
+        );
+    }
+    assert!(page.contains("\nlaneway_http_request_duration_seconds_count{verb=\"push\"} 1\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
+    let (broker, others) = Broker::start_three().await;
+    let page = page_with(
+        &broker,
+        &[
+            "laneway_quorum 1",
+            "laneway_messages_ready 0",
+            "laneway_peer_up{peer=\"2\"} 1",
+            "laneway_partition_leads{partition=\"0\"} 1",
+        ],
+    )
+    .await;
+    assert!(!page.contains("peer=\"1\""));
+    for other in others {
+        let (_, node, _dir) = other.stop_serving();
+        node.shutdown().await;
+    }
+    let page = page_with(
+        &broker,
+        &[
+            "laneway_quorum 0",
+            "laneway_partition_quorum{partition=\"0\"} 0",
+            "laneway_peer_up{peer=\"2\"} 0",
+        ],
+    )
+    .await;
+    assert!(
+        page.contains("\nlaneway_partition_leads{partition=\"0\"} 0\n"),
+        "{page}"
+    );
+    for unknown in [
+        "queues",
+        "messages_ready",
+        "messages_leased",
+        "dead_letters",
+        "lanes",
+    ] {
+        assert!(!page.contains(&format!("\nlaneway_{unknown} ")), "{page}");
+    }
+    let json = broker.get("/metrics").await.json();
+    assert!(json["quorum"] == false && json["countsKnown"] == false, "{json}");
+}
+
+/// Scrapes until the page has all of `lines`.
+pub(crate) async fn page_with(broker: &Broker, lines: &[&str]) -> String {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let page = broker.get("/metrics/prometheus").await.expect(200).body;
+        if lines
+            .iter()
+            .all(|wanted| page.lines().any(|line| line == *wanted))
+        {
+            return page;
+        }
+        assert!(Instant::now() < deadline, "no {lines:?} in {page}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}

@@ -1,0 +1,12 @@
+//! Rules for reading requests: alternative spellings of keys and values, and the limit on lists.
+
+mod keys;
+mod lists;
+mod values;
+
+pub(crate) use keys::Aliased;
+pub use keys::is_alias;
+pub use lists::with_item_limit;
+pub(crate) use lists::{list, objects, optional_list};
+pub(crate) use values::{Flag, Id, Millis, Name, RoundedSeconds, Seconds, optional, required};
+pub use values::{boolean, duration};

@@ -1,0 +1,113 @@
+//! Bodies of the message queue API (`/v1`). Unlike the Queen API, it rejects unknown request fields.
+
+use schemars::JsonSchema;
+use serde::de::{Deserializer, Error};
+use serde::{Deserialize, Serialize};
+
+use crate::{Int, input};
+
+/// Declares an enum of words that are parsed in any letter case.
+macro_rules! words {
+    ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal),* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+        pub enum $name {
+            $(#[serde(rename = $word)] $variant),*
+        }
+
+        impl $name {
+            /// The word in JSON.
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $word),*
+                }
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = String;
+
+            fn from_str(word: &str) -> Result<Self, String> {
+                let word = word.trim().replace(['_', '-'], "");
+                let mut all = [$(Self::$variant),*].into_iter();
+                all.find(|variant| variant.as_str().eq_ignore_ascii_case(&word))
+                    .ok_or_else(|| format!("must be one of {}", [$($word),*].join(", ")))
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+            }
+        }
+    };
+}
+
+mod message;
+mod queue;
+mod redrive;
+mod settle;
+
+pub use message::{
+    Attributes, MessageState, PeekPage, PeekedMessage, ReceiveRequest, ReceiveResponse, ReceivedMessage,
+    SendMessage, SendRequest, SendResponse, SendResult,
+};
+pub use queue::{
+    Backoff, DedupScope, PurgeResponse, Queue, QueueCounts, QueuePage, QueueRequest, QueueType,
+    RedrivePolicy, RetryPolicy,
+};
+pub use redrive::{Redrive, RedrivePage, RedriveRequest, RedriveStatus};
+pub use settle::{
+    Nack, NackRequest, ReceiptsRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
+};
+
+/// Request header that makes a POST safe to retry for 10 minutes.
+pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
+
+/// Maximum length of an idempotency key.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+
+/// Maximum number of messages or receipts in one request.
+pub const BATCH_MAX: usize = 100;
+
+/// Maximum number of attributes of a message.
+pub const ATTRIBUTES_MAX: usize = 10;
+
+/// Default `limit` of a list.
+pub const PAGE_DEFAULT: usize = 20;
+
+/// Maximum `limit` of a list.
+pub const PAGE_MAX: usize = 100;
+
+/// Body of every error response below `/v1`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ErrorResponse {
+    /// What went wrong.
+    pub error: ErrorDetail,
+}
+
+/// Why a request or one of its items failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ErrorDetail {
+    /// Stable identifier of the cause.
+    pub code: String,
+    /// Human-readable explanation.
+    pub message: String,
+    /// Whether the same request may succeed later.
+    pub retryable: bool,
+}
+
+/// Reads an optional duration in seconds: `30` or `"30s"`.
+pub(crate) fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    let seconds = input::optional::<input::Seconds, Int, D>(deserializer)?;
+    let checked = |Int(seconds)| {
+        u32::try_from(seconds).map_err(|_| Error::custom(format_args!("{seconds} seconds is out of range")))
+    };
+    seconds.map(checked).transpose()
+}
+
+fn required_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    seconds(deserializer)?.ok_or_else(|| Error::custom("expected a number of seconds"))
+}

@@ -1,0 +1,133 @@
+//! Ack, nack, release and visibility changes.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use schemars::JsonSchema;
+use serde::de::value::MapDeserializer;
+use serde::de::{Deserializer, Error, MapAccess, Visitor};
+use serde::{Deserialize, Serialize};
+
+use super::ErrorDetail;
+use crate::input;
+
+/// Body of an ack or a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReceiptsRequest {
+    /// 1 to 100 receipts.
+    #[serde(deserialize_with = "receipts")]
+    pub receipts: Vec<String>,
+}
+
+/// Body of a nack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NackRequest {
+    /// 1 to 100 failed deliveries.
+    #[serde(deserialize_with = "entries")]
+    pub receipts: Vec<Nack>,
+}
+
+/// A failed delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Nack {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds until the message is visible again. Default: the queue's retry policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub delay: Option<u32>,
+    /// Kept with the message; becomes the dead-letter reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Body of a visibility change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct VisibilityRequest {
+    /// 1 to 100 changes.
+    #[serde(deserialize_with = "entries")]
+    pub receipts: Vec<VisibilityChange>,
+}
+
+/// A new deadline for a delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct VisibilityChange {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds from now; 0 makes the message visible. At most 12 hours after the receive.
+    #[serde(deserialize_with = "super::required_seconds")]
+    pub visibility_timeout: u32,
+}
+
+/// Response to an ack, nack, release or visibility change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SettleResponse {
+    /// One result per receipt, in request order.
+    pub results: Vec<SettleResult>,
+}
+
+/// Result for one receipt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SettleResult {
+    /// As in the request.
+    pub receipt: String,
+    /// If false, the message is unchanged.
+    pub ok: bool,
+    /// Why the receipt was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorDetail>,
+}
+
+fn receipts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Bare {
+        receipt: String,
+    }
+
+    Ok(entries(deserializer)?
+        .into_iter()
+        .map(|Bare { receipt }| receipt)
+        .collect())
+}
+
+fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    Ok(input::list(deserializer)?
+        .into_iter()
+        .map(|Entry(entry)| entry)
+        .collect())
+}
+
+/// An item of `receipts`. Every route accepts `"r"` for `{"receipt":"r"}`, and the reverse.
+struct Entry<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Entry<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(EntryVisitor(PhantomData)).map(Self)
+    }
+}
+
+struct EntryVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for EntryVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a receipt, or an object with a receipt")
+    }
+
+    fn visit_str<E: Error>(self, receipt: &str) -> Result<T, E> {
+        T::deserialize(MapDeserializer::new([("receipt", receipt)].into_iter()))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+        T::deserialize(input::Aliased::new(map))
+    }
+}
