@@ -1,13 +1,12 @@
 //! From failure to answer: status, code, `Retry-After`, body and log level, all decided here.
 
+use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::queues::{ErrorDetail, ErrorResponse};
 use laneway_wire::{ErrorBody, PopFailure};
 use tracing::Level;
-
-use crate::json;
 
 /// Seconds after which a client should come back, in `Retry-After` of the retryable failures.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
@@ -311,8 +310,8 @@ impl IntoResponse for ApiError {
         let failure = self.failure();
         let (error, code) = (self.message.clone(), self.code.to_owned());
         let mut response = match self.shape {
-            Shape::V1 => json::response(self.status, &ErrorResponse { error: self.detail() }),
-            Shape::Pop => json::response(
+            Shape::V1 => respond(self.status, &ErrorResponse { error: self.detail() }),
+            Shape::Pop => respond(
                 self.status,
                 &PopFailure {
                     success: false,
@@ -328,7 +327,7 @@ impl IntoResponse for ApiError {
                 } else {
                     None
                 };
-                json::response(
+                respond(
                     self.status,
                     &ErrorBody {
                         error,
@@ -351,6 +350,10 @@ impl IntoResponse for ApiError {
         response.extensions_mut().insert(failure);
         response
     }
+}
+
+fn respond(status: StatusCode, body: &impl serde::Serialize) -> Response {
+    (status, Json(body)).into_response()
 }
 
 fn names_unserved_route(path: &str) -> bool {

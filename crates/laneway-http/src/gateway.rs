@@ -8,11 +8,19 @@ use axum::http::request::Parts;
 use laneway_node::Node;
 use tokio::sync::watch;
 
+use self::body::{BodyReader, Received};
+use self::counts::Counts;
+use self::failure_log::FailureLog;
 use crate::error::ApiError;
 use crate::options::{HttpOptions, HttpSettings};
-use crate::server::body::{BodyReader, Received};
-use crate::server::counts::Counts;
-use crate::server::failure_log::FailureLog;
+
+pub(crate) mod body;
+pub(crate) mod counts;
+mod failure_log;
+
+/// Marks a request of this machine that came to another address of it than a loopback one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FromOwnAddress;
 
 /// State of the gateway. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -43,6 +51,7 @@ impl Gateway {
         node: Node,
         options: HttpOptions,
         settings: HttpSettings,
+        labels: impl Iterator<Item = &'static str>,
         closing: watch::Receiver<bool>,
     ) -> Self {
         Self(Arc::new(Shared {
@@ -50,7 +59,7 @@ impl Gateway {
             bodies: BodyReader::new(&options),
             options,
             settings,
-            counts: Counts::new(),
+            counts: Counts::new(labels),
             failures: FailureLog::default(),
             closing,
         }))

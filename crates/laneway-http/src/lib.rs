@@ -14,6 +14,7 @@ mod admin;
 mod auth;
 mod browser;
 mod error;
+mod exposition;
 mod fuzz;
 mod gateway;
 mod json;
@@ -23,6 +24,7 @@ mod queen;
 mod query;
 mod server;
 mod stamp;
+mod warning;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
 pub use browser::Origin;

@@ -8,7 +8,7 @@ use laneway_wire::input::{boolean, duration, is_alias};
 
 use crate::error::ApiError;
 use crate::names::{decode, without_cr};
-use crate::server::warning;
+use crate::warning;
 
 /// The parameters of a request.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use laneway_wire::{
 use super::series;
 use super::status::{group_status, storage};
 use crate::error::ApiError;
+use crate::exposition::Page;
 use crate::gateway::Gateway;
 use crate::json;
-use crate::server::exposition::Page;
 
 /// How long a scrape waits for the partition leaders.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,6 +72,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     let mut page = Page::default();
     series::node(&mut page, &scrape.status, &scrape.metrics);
     series::cluster(&mut page, &scrape.cluster);
+    series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     if scrape.counts_known {
         series::lane_queue_totals(&mut page, &scrape.metrics.queues);

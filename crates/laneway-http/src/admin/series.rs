@@ -2,11 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use laneway_node::{ClusterStatus, GroupInfo, Metrics, NodeStatus, QueueMetrics};
+use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
+use crate::exposition::{Page, Value};
 use crate::gateway::Gateway;
-use crate::server::counts::STATUS_CLASSES;
-use crate::server::exposition::{Page, Value};
+use crate::gateway::counts::STATUS_CLASSES;
 use crate::stamp::age;
 
 #[rustfmt::skip]
@@ -71,6 +71,12 @@ pub(super) fn cluster(page: &mut Page, cluster: &ClusterStatus) {
             ("peer_up", peer.connected.into(), "1 if the peer is connected and responding."),
         ]);
     }
+}
+
+pub(super) fn clock(page: &mut Page, node: &Node) {
+    let seconds = node.clock_jump().unwrap_or_default().as_secs();
+    let help = "Size of a clock jump that awaits confirmation; 0 if none.";
+    page.add("clock_jump_seconds", help, &[], Value::Int(seconds));
 }
 
 pub(super) fn http(page: &mut Page, gateway: &Gateway) {

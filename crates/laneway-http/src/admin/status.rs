@@ -10,10 +10,9 @@ use laneway_node::{GroupDigest, GroupStatus, NodeStatus, Readiness, StorageStatu
 use laneway_wire::{DigestResponse, HttpStatus, StatusResponse};
 
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::body::discard;
+use crate::gateway::{FromOwnAddress, Gateway};
 use crate::json;
-use crate::server::body::discard;
-use crate::server::listener::FromOwnAddress;
 
 pub(crate) async fn status(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     require_loopback(request).await?;

@@ -16,7 +16,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{check_group, check_transaction_id, quoted, request_id};
-use crate::server::warning;
+use crate::warning;
 
 pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;

@@ -21,7 +21,7 @@ use serde_json::value::RawValue;
 
 use super::push::Lanes;
 use crate::error::ApiError;
-use crate::server::body::{BodyReader, Received};
+use crate::gateway::body::{BodyReader, Received};
 
 /// `Content-Type` of both.
 const CONTENT_TYPE: &str = "application/x-queen-push";

@@ -19,7 +19,7 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{check_name, check_names, request_id};
-use crate::server::warning;
+use crate::warning;
 
 pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;

@@ -22,8 +22,8 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, check_group, check_name, check_names};
 use crate::query::{Query, integer};
-use crate::server::warning;
 use crate::stamp;
+use crate::warning;
 
 mod encode;
 mod frames;

@@ -25,8 +25,8 @@ use super::binary;
 use super::push::{self, Lanes};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::gateway::body::Received;
 use crate::json;
-use crate::server::body::Received;
 
 /// A body that can be put to the node.
 #[derive(Debug)]

@@ -5,19 +5,21 @@ use std::time::Instant;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
-use laneway_node::with_positions;
+use http_body::Body as _;
+use laneway_node::{offload_future, with_positions};
 use laneway_wire::limits::{
     POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER, WARNING_HEADER,
 };
 use tracing::{Instrument, debug_span};
 
-use super::body::discard;
+use super::guard;
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
 use crate::browser::Cors;
-use super::{guard, warning};
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
+use crate::gateway::body::discard;
 use crate::names::only_value;
+use crate::warning;
 
 pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
     let cors = Cors::of(&request, &gateway.settings.allowed_origins);
@@ -53,7 +55,9 @@ async fn run(gateway: &Gateway, route: &Route, mut request: Request) -> Response
         Err(error) => return reject(error, request).await,
     };
     let span = debug_span!("request", verb = route.label, request_id);
-    let handled = (route.handler)(gateway.clone(), request).instrument(span);
+    let bytes = expected_body_bytes(&request);
+    let mut handler = (route.handler)(gateway.clone(), request);
+    let handled = offload_future(bytes, handler.as_mut()).instrument(span);
     let response = async {
         let (result, warning) = warning::collect(handled).await;
         let mut response = result.unwrap_or_else(|error| error_response(error, route.operation.path));
@@ -70,6 +74,15 @@ async fn run(gateway: &Gateway, route: &Route, mut request: Request) -> Response
     } else {
         response.await
     }
+}
+
+/// Parsing a large body would delay Raft heartbeats. A chunked or compressed body may be of any size.
+fn expected_body_bytes(request: &Request) -> usize {
+    let compressed = request.headers().contains_key(header::CONTENT_ENCODING);
+    let exact = request.body().size_hint().exact().filter(|_| !compressed);
+    exact
+        .and_then(|bytes| usize::try_from(bytes).ok())
+        .unwrap_or(usize::MAX)
 }
 
 async fn unrouted(miss: Miss, request: Request) -> Response {

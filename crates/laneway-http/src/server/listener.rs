@@ -22,8 +22,8 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::dispatch;
-use crate::gateway::Gateway;
+use super::{dispatch, router};
+use crate::gateway::{FromOwnAddress, Gateway};
 use crate::options::{HttpOptions, HttpSettings};
 
 /// Pause after a failed accept that says something of this process (no file descriptors left), not of one peer.
@@ -55,7 +55,7 @@ pub async fn serve_with(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let (close, closing) = watch::channel(false);
-    let gateway = Gateway::new(node, options, settings, closing.clone());
+    let gateway = Gateway::new(node, options, settings, router::labels(), closing.clone());
     let permits = Arc::new(Semaphore::new(
         gateway.options.connections_max.clamp(1, Semaphore::MAX_PERMITS),
     ));
@@ -127,10 +127,6 @@ fn report(ended: Result<(), JoinError>) {
         error!(error = %failed, "a request handler panicked");
     }
 }
-
-/// Marks a request of this machine that came to another address of it than a loopback one.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FromOwnAddress;
 
 struct Connection {
     stream: TcpStream,

@@ -143,7 +143,7 @@ async fn seek_without_a_target_or_of_nothing_changes_nothing() {
     let cases = [
         ("g/queues/q", json!({"position":"beginning"}), 400),
         ("g/queues/q", json!({"timestamp":"yesterday"}), 400),
-        ("g/queues/q", json!({"toEnd":"yes"}), 400),
+        ("g/queues/q", json!({"toEnd":"maybe"}), 400),
         ("g/queues/none", json!({"toEnd":true}), 404),
         ("g/queues/q/partitions/none", json!({"toEnd":true}), 404),
         ("new/queues/q/partitions/none", json!({"toEnd":true}), 404),

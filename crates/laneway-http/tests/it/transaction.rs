@@ -244,7 +244,7 @@ async fn bad_bodies_and_empty_ones() {
         .json();
     assert_eq!(riders["reason"], "bad_request", "{riders}");
     assert!(
-        riders["error"].as_str().unwrap().contains("not served"),
+        riders["error"].as_str().unwrap().contains("not supported"),
         "{riders}"
     );
     let misspelt = post(json!({"operation": [push("q", "p", 1, "t")]})).await;

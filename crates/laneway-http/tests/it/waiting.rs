@@ -149,7 +149,7 @@ async fn quiet_queue_holds_a_pop_for_its_timeout() {
     );
     assert_eq!(
         broker
-            .get("/api/v1/pop/queue/q?wait=1&timeout=60000")
+            .get("/api/v1/pop/queue/q?wait=0&timeout=60000")
             .await
             .status,
         204

@@ -58,12 +58,10 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(labels: impl Iterator<Item = &'static str>) -> Self {
         Self {
             started: Instant::now(),
-            verbs: super::router::labels()
-                .map(|label| (label, Default::default()))
-                .collect(),
+            verbs: labels.map(|label| (label, Default::default())).collect(),
             ring: Default::default(),
             connections: AtomicU64::new(0),
         }
@@ -135,7 +133,7 @@ mod tests {
 
     #[test]
     fn rate_covers_the_last_ten_full_seconds() {
-        let counts = Counts::new();
+        let counts = Counts::new(["pop", "push"].into_iter());
         assert!(counts.rate_at(0).abs() < 1e-9);
         for second in 0..40 {
             for _ in 0..=second {
@@ -153,7 +151,7 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_verb_and_class() {
-        let counts = Counts::new();
+        let counts = Counts::new(["pop", "push"].into_iter());
         for status in [200, 204, 404, 503, 100] {
             counts.record("pop", status, Duration::ZERO);
         }

@@ -14,7 +14,7 @@ tokio::task_local! {
 }
 
 /// Runs a handler and returns its warnings as one header value.
-pub(super) async fn collect<T>(handler: impl Future<Output = T>) -> (T, Option<HeaderValue>) {
+pub(crate) async fn collect<T>(handler: impl Future<Output = T>) -> (T, Option<HeaderValue>) {
     let collecting = async { (handler.await, WARNINGS.with(RefCell::take)) };
     let (output, warnings) = WARNINGS.scope(RefCell::default(), collecting).await;
     if warnings.is_empty() {
