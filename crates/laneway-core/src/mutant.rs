@@ -1,10 +1,8 @@
-//! Seeded faults: each breaks the product in one known way, so that it can be shown that the checks find it.
-//!
-//! With the feature `mutants`, which no release build has, the environment variable [`VARIABLE`] switches one of them on for the
-//! whole process. Without it [`is_on`] is a constant `false` and the faults are not in the binary. They are listed here for all
-//! crates, because every crate sees this one. `cargo xtask mutants` runs the checks against each.
+//! Kept so that programs written against 0.1.0 compile. Nothing here affects the broker.
+#![deprecated(note = "mutants are patch files: see `cargo xtask mutants`")]
+#![allow(deprecated, reason = "the deprecated items refer to each other")]
 
-/// Names the seeded fault of a process.
+/// An environment variable that is no longer read.
 pub const VARIABLE: &str = "LANEWAY_MUTANT";
 
 macro_rules! mutants {
@@ -19,7 +17,7 @@ macro_rules! mutants {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$variant),+];
 
-            /// The name by which it is switched on.
+            /// The name of its patch file.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -99,73 +97,21 @@ mutants! {
     NoTicks = "no-ticks",
 }
 
-/// Whether the process runs with this fault.
-#[cfg(not(feature = "mutants"))]
-#[inline(always)]
+/// Always `false`: no build contains a mutant.
 #[must_use]
 pub const fn is_on(_mutant: Mutant) -> bool {
     false
 }
 
-#[cfg(feature = "mutants")]
-pub use selected::{UnknownMutant, is_on, selected};
-
-#[cfg(feature = "mutants")]
-mod selected {
-    use std::sync::OnceLock;
-
-    use super::{Mutant, VARIABLE};
-
-    /// [`VARIABLE`] names no seeded fault.
-    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-    #[error("{VARIABLE}={name:?} names no seeded fault; `cargo xtask mutants --list` names them")]
-    pub struct UnknownMutant {
-        /// What it names.
-        pub name: String,
-    }
-
-    static SELECTED: OnceLock<Result<Option<Mutant>, UnknownMutant>> = OnceLock::new();
-
-    /// The fault of this process, if it has one.
-    pub fn selected() -> Result<Option<Mutant>, UnknownMutant> {
-        SELECTED.get_or_init(from_environment).clone()
-    }
-
-    fn from_environment() -> Result<Option<Mutant>, UnknownMutant> {
-        let Some(name) = std::env::var_os(VARIABLE) else {
-            return Ok(None);
-        };
-        let found = Mutant::ALL.iter().find(|mutant| *mutant.name() == *name);
-        found.copied().map(Some).ok_or_else(|| UnknownMutant {
-            name: name.to_string_lossy().into_owned(),
-        })
-    }
-
-    /// Whether the process runs with this fault. Panics on a name that does not exist: a run without its fault would pass
-    /// for one that caught nothing.
-    #[must_use]
-    pub fn is_on(mutant: Mutant) -> bool {
-        match SELECTED.get_or_init(from_environment) {
-            Ok(selected) => *selected == Some(mutant),
-            Err(error) => panic!("{error}"),
-        }
-    }
+/// Always `Ok(None)`: no build contains a mutant.
+pub fn selected() -> Result<Option<Mutant>, UnknownMutant> {
+    Ok(None)
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn names_are_words_of_their_own() {
-        let names: BTreeSet<&str> = Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
-        assert_eq!(names.len(), Mutant::ALL.len());
-        for mutant in Mutant::ALL {
-            let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte == b'-';
-            assert!(mutant.name().bytes().all(is_plain), "{}", mutant.name());
-            assert!(mutant.breaks().ends_with('.'), "{}", mutant.breaks());
-        }
-    }
+/// The error type of [`selected`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is no mutant {name:?}")]
+pub struct UnknownMutant {
+    /// The unknown name.
+    pub name: String,
 }

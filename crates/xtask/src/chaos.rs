@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::Result;
 use clap::Args;
 
-use crate::repo::{cargo, release_binary, run, say, target_dir};
+use crate::repo::{binary, release_binary, run, say};
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
@@ -17,8 +17,7 @@ pub(crate) struct ChaosArgs {
 
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
-    run(cargo().args(["build", "--release", "--package", "chaos-tests"]))?;
-    let chaos = target_dir().join("release").join("chaos");
+    let chaos = binary("chaos-tests", "chaos")?;
     let mut matrix = Command::new(&chaos);
     matrix.arg("matrix");
     let named = |option: &String| option == "--binary" || option.starts_with("--binary=");

@@ -1,141 +1,226 @@
-//! What `.ci/run` runs.
+//! The steps of `.ci/run`.
+//!
+//! The workspace is compiled once, in the profile `ci`, and every step runs those binaries. Tests of real clusters spend much of
+//! their time waiting, so the steps that only compute run beside them at the lowest priority.
 
-use std::collections::VecDeque;
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+mod output;
+
+use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
-use clap::ValueEnum;
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use clap::builder::PossibleValuesParser;
 
-use crate::fuzz::TargetName;
-use crate::repo::{cargo, say};
+use self::Phase::{Background, Build, Foreground, Source};
+use self::Program::{Cargo, Xtask};
+use self::output::{StepFailure, run_step};
+use crate::repo::{self, say};
 
-/// Last lines of a failed step that are shown once more at the end, where a long log is still read.
-const TAIL_LINES_MAX: usize = 40;
-
-/// Lines that name a failure, shown once more likewise.
-const TELLING_LINES_MAX: usize = 60;
-
-/// A telling line and so many after it: a panic's message is on the next.
-const FOLLOWING_LINES: usize = 3;
-
-/// The steps but for the fuzz runs: what cargo is to do.
-const STEPS: [(&str, &str); 10] = [
-    ("format", "fmt --all --check -- --files-with-diff"),
-    (
+const STEPS: [Step; 11] = [
+    Step::new("tidy", Source, Xtask("tidy")),
+    Step::new("scripts", Source, Xtask("lint-scripts")),
+    // Packages and features must match those of `test`, or cargo compiles again.
+    Step::new(
+        "build",
+        Build,
+        Cargo("test --workspace --features failpoints --no-run"),
+    ),
+    Step::new(
+        "test",
+        Foreground,
+        Cargo("test --workspace --features failpoints --no-fail-fast"),
+    ),
+    Step::new("walkthrough", Foreground, Xtask("walkthrough")),
+    Step::new("clients", Foreground, Xtask("clients --nodes 1")),
+    Step::new("chaos", Foreground, Xtask("chaos --smoke")),
+    // Fixed seeds, so that a failure comes from the change and not from the draw.
+    Step::new("sim", Background, Xtask("sim 50 --seed 1 --seconds 20")),
+    Step::new(
+        "determinism",
+        Background,
+        Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),
+    ),
+    Step::new(
         "clippy",
-        "clippy --workspace --all-targets --all-features -- -D warnings",
+        Background,
+        Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
     ),
-    ("test", "test --workspace --no-fail-fast"),
-    (
-        "every durability step",
-        "test --package laneway-storage --package laneway-server --features laneway-storage/failpoints,laneway-server/failpoints failpoints",
-    ),
-    ("tidy", "xtask tidy"),
-    ("release build", "build --release"),
-    ("walk-through", "xtask walkthrough"),
-    ("chaos, a few faults", "xtask chaos --smoke"),
-    // Always the same seeds: what fails is the change, not the draw.
-    ("simulation, 50 seeds", "xtask sim 50 --seed 1 --seconds 20"),
-    (
-        "simulation, each seed twice",
-        "xtask sim 4 --seed 1 --seconds 10 --twice",
+    // The shared build has test features on, which could hide an error in what users compile.
+    Step::new(
+        "default-features",
+        Background,
+        Cargo("check --package laneway-server"),
     ),
 ];
 
-/// Runs every step, also after one failed, prints how long each took, and fails when one did.
-pub(crate) fn run_all(fuzz_seconds: u64) -> Result<()> {
-    let steps = STEPS.map(|(name, words)| (name.to_owned(), words.to_owned()));
-    let fuzz = TargetName::value_variants().iter().map(|target| {
-        let target = target.text();
-        (
-            format!("fuzz {target}"),
-            format!("xtask fuzz {target} --seconds {fuzz_seconds}"),
-        )
-    });
-    let steps: Vec<(String, String)> = steps.into_iter().chain(fuzz).collect();
-    let mut failed = Vec::new();
-    let mut summary = Vec::new();
-    for (name, words) in &steps {
-        say(format_args!("=== {name}: cargo {words}"));
-        let started = Instant::now();
-        let result = run_step(cargo().args(words.split(' ')));
-        let seconds = started.elapsed().as_secs();
-        let word = if result.is_ok() { "ok    " } else { "FAILED" };
-        summary.push(format!("{seconds:>6} s  {word}  {name}"));
-        if let Err(failure) = result {
-            failed.push((name.as_str(), failure));
-        }
-    }
-    for (name, failure) in &failed {
-        say(format_args!("=== again, of the failed step {name}"));
-        failure.lines().for_each(say);
-    }
-    say("=== summary");
-    summary.iter().for_each(say);
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        let names: Vec<_> = failed.iter().map(|(name, _)| *name).collect();
-        bail!("failed: {}", names.join(", "))
-    }
+#[derive(Args, Debug)]
+pub(crate) struct CiArgs {
+    /// Only these steps, and `build` if they need it.
+    #[arg(value_parser = PossibleValuesParser::new(STEPS.map(|step| step.name)))]
+    steps: Vec<String>,
+    /// Run one step at a time.
+    #[arg(long)]
+    serial: bool,
+    /// Also fuzz each target for this long, which takes an instrumented build.
+    #[arg(long, env = "FUZZ_SECONDS", default_value_t = 0)]
+    fuzz_seconds: u64,
 }
 
-/// What a failed step printed, as far as it tells why.
-struct StepFailure {
-    telling: Vec<String>,
-    tail: VecDeque<String>,
-    end: String,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Reads source files only.
+    Source,
+    Build,
+    /// Depends on real time.
+    Foreground,
+    /// Gives the same result however little CPU it gets.
+    Background,
 }
 
-impl StepFailure {
-    fn lines(&self) -> impl Iterator<Item = &String> {
-        self.telling.iter().chain(&self.tail).chain([&self.end])
-    }
+/// A program and its arguments.
+#[derive(Clone, Copy)]
+enum Program {
+    Cargo(&'static str),
+    Xtask(&'static str),
 }
 
-/// Runs a step to its end and prints what it prints.
-fn run_step(command: &mut Command) -> Result<(), StepFailure> {
-    let (mut telling, mut tail) = (Vec::new(), VecDeque::new());
-    let end = match piped(command, &mut telling, &mut tail) {
-        Ok(()) => return Ok(()),
-        Err(error) => format!("{error:#}"),
+#[derive(Clone, Copy)]
+struct Step {
+    name: &'static str,
+    phase: Phase,
+    program: Program,
+}
+
+struct Report {
+    name: &'static str,
+    seconds: u64,
+    failure: Option<StepFailure>,
+}
+
+/// Runs the chosen steps and prints how long each took. Only a failed build stops the run early.
+pub(crate) fn run_all(args: &CiArgs) -> Result<()> {
+    let started = Instant::now();
+    let steps = chosen(&args.steps);
+    let run = |phase| -> Result<Vec<Report>> {
+        steps
+            .iter()
+            .filter(|step| step.phase == phase)
+            .map(Step::run)
+            .collect()
     };
-    say(&end);
-    Err(StepFailure { telling, tail, end })
-}
-
-fn piped(command: &mut Command, telling: &mut Vec<String>, tail: &mut VecDeque<String>) -> Result<()> {
-    let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
-    let stderr = writer.try_clone().context("cannot make a pipe")?;
-    command.stdin(Stdio::null()).stdout(writer).stderr(stderr);
-    let mut child = command.spawn().context("cannot start cargo")?;
-    // The command holds the pipe's writing ends; while it does, reading does not end.
-    command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut follows = 0;
-    for line in BufReader::new(reader).split(b'\n') {
-        let line = String::from_utf8_lossy(&line.context("cannot read what the step prints")?).into_owned();
-        say(&line);
-        if is_telling(&line) {
-            follows = FOLLOWING_LINES;
-        }
-        if follows > 0 && telling.len() < TELLING_LINES_MAX {
-            follows -= 1;
-            telling.push(line.clone());
-        }
-        if tail.len() == TAIL_LINES_MAX {
-            tail.pop_front();
-        }
-        tail.push_back(line);
+    let mut reports = run(Source)?;
+    let build = run(Build)?;
+    let is_built = build.iter().all(|report| report.failure.is_none());
+    reports.extend(build);
+    if is_built {
+        let (foreground, background) = if args.serial {
+            (run(Foreground), run(Background))
+        } else {
+            std::thread::scope(|scope| {
+                let background = scope.spawn(|| run(Background));
+                (run(Foreground), background.join().expect("steps do not panic"))
+            })
+        };
+        reports.extend(foreground?.into_iter().chain(background?));
     }
-    let status = child.wait().context("cannot wait for cargo")?;
-    if !status.success() {
-        bail!("cargo: {status}");
+    summarize(&reports, started)?;
+    if args.fuzz_seconds > 0 {
+        crate::fuzz::run_each(args.fuzz_seconds)?;
     }
     Ok(())
 }
 
-fn is_telling(line: &str) -> bool {
-    line.contains("FAILED") || line.contains("panicked at") || line.starts_with("error")
+fn chosen(names: &[String]) -> Vec<Step> {
+    let is_named = |step: &Step| names.is_empty() || names.iter().any(|name| name == step.name);
+    let needs_build = STEPS.iter().any(|step| is_named(step) && step.needs_build());
+    let is_chosen = |step: &Step| is_named(step) || (needs_build && step.phase == Build);
+    STEPS.into_iter().filter(is_chosen).collect()
+}
+
+fn summarize(reports: &[Report], started: Instant) -> Result<()> {
+    let mut failed = Vec::new();
+    for report in reports {
+        if let Some(failure) = &report.failure {
+            say(format_args!("=== why {} failed", report.name));
+            failure.lines().for_each(say);
+            failed.push(report.name);
+        }
+    }
+    say(format_args!("=== summary: {} s", started.elapsed().as_secs()));
+    for report in reports {
+        let word = if report.failure.is_none() { "ok" } else { "FAILED" };
+        say(format_args!(
+            "{:>6} s  {word:<6}  {}",
+            report.seconds, report.name
+        ));
+    }
+    ensure!(
+        failed.is_empty(),
+        "to repeat the failed steps: cargo xtask ci {}",
+        failed.join(" ")
+    );
+    Ok(())
+}
+
+impl Step {
+    const fn new(name: &'static str, phase: Phase, program: Program) -> Self {
+        Self { name, phase, program }
+    }
+
+    fn needs_build(&self) -> bool {
+        matches!(
+            (self.phase, self.program),
+            (Foreground, _) | (Background, Xtask(_))
+        )
+    }
+
+    fn run(&self) -> Result<Report> {
+        say(format_args!("=== {}", self.name));
+        let started = Instant::now();
+        let failure = run_step(self.name, &mut self.command()?).err();
+        Ok(Report {
+            name: self.name,
+            seconds: started.elapsed().as_secs(),
+            failure,
+        })
+    }
+
+    fn command(&self) -> Result<Command> {
+        let mut command = repo::command("nice");
+        command.args(["-n", if self.phase == Background { "19" } else { "0" }]);
+        command.env(repo::PREBUILT, repo::target_dir().join("ci"));
+        match self.program {
+            Cargo(arguments) => {
+                let mut arguments = arguments.split(' ');
+                command.arg(repo::cargo().get_program()).args(arguments.next());
+                command.args(["--profile", "ci"]).args(arguments);
+                command.env("RUSTFLAGS", crate::sim::rustflags());
+            }
+            Xtask(arguments) => {
+                command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
+                command.args(arguments.split(' '));
+                if self.needs_build() {
+                    command.env("CARGO", repo::root().join("crates/xtask/scripts/prebuilt-cargo"));
+                }
+            }
+        }
+        Ok(command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn build_is_added_only_for_steps_that_run_its_binaries() {
+        let names =
+            |name: &str| -> Vec<_> { chosen(&[name.to_owned()]).iter().map(|step| step.name).collect() };
+        assert_eq!(names("tidy"), ["tidy"]);
+        assert_eq!(names("clippy"), ["clippy"]);
+        assert_eq!(names("sim"), ["build", "sim"]);
+        assert_eq!(names("chaos"), ["build", "chaos"]);
+        assert_eq!(chosen(&[]).len(), STEPS.len());
+    }
 }

@@ -1,140 +1,93 @@
-//! A small mutation fuzzer for the stable toolchain.
-//!
-//! `cargo xtask fuzz` starts a release build of itself with the feature `fuzz`, which links the parsers; so the other tasks need
-//! not build them. The input at hand is always in a file, so that an abort (stack overflow, out of memory) leaves it behind too.
+//! Builds `laneway-fuzz` with coverage instrumentation and runs a libFuzzer campaign.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
-use clap::{Args, ValueEnum};
+use anyhow::{Context, Result};
+use clap::Args;
 
 use crate::repo::{self, cargo};
 
-#[cfg(feature = "fuzz")]
-mod engine;
-#[cfg(feature = "fuzz")]
-mod mutate;
-#[cfg(feature = "fuzz")]
-mod repair;
-#[cfg(feature = "fuzz")]
-mod targets;
+/// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
+const TARGETS: [&str; 8] = [
+    "http-bodies",
+    "wal",
+    "checkpoint",
+    "backlog",
+    "dedup",
+    "entry",
+    "config",
+    "peer",
+];
 
-/// Which parser.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TargetName {
-    /// Bodies and queries of HTTP requests.
-    HttpBodies,
-    /// The write-ahead log's segments.
-    Wal,
-    /// Checkpoint files and manifests.
-    Checkpoint,
-    /// Backlog files.
-    Backlog,
-    /// Dedup files.
-    Dedup,
-    /// Bodies of log entries.
-    Entry,
-    /// Configuration files.
-    Config,
-    /// What a peer sends.
-    Peer,
-}
+const PROFILE: &str = "sim";
 
 #[derive(Args, Debug)]
 pub(crate) struct FuzzArgs {
     /// Which parser.
-    target: TargetName,
+    #[arg(value_parser = TARGETS)]
+    target: String,
     /// How long.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Start of the random numbers; the same seed and corpus give the same inputs.
+    /// Seed of the mutations; 0 draws one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Run this one input instead.
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// Already the release build.
-    #[arg(long, hide = true)]
-    inner: bool,
-}
-
-impl TargetName {
-    /// As on the command line.
-    pub(crate) fn text(self) -> String {
-        let value = self.to_possible_value().expect("no target is hidden");
-        value.get_name().to_owned()
-    }
-
-    fn work_folder(self) -> PathBuf {
-        repo::target_dir().join("fuzz").join(self.text())
-    }
+    /// Cargo profile; `dev` builds sooner and runs slower.
+    #[arg(long, default_value = PROFILE)]
+    profile: String,
 }
 
 pub(crate) fn run(args: &FuzzArgs) -> Result<()> {
-    if args.inner {
-        return inner(args);
-    }
-    let folder = args.target.work_folder();
-    fs::create_dir_all(&folder)?;
-    let current = folder.join("current");
+    let folder = repo::target_dir().join("fuzz").join(&args.target);
+    let corpus = folder.join("corpus");
+    fs::create_dir_all(&corpus)?;
     let mut command = cargo();
-    command.args([
-        "run",
-        "--quiet",
-        "--release",
-        "--package",
-        "xtask",
-        "--features",
-        "fuzz",
-        "--",
-        "fuzz",
-    ]);
-    command.arg(args.target.text()).arg("--inner");
-    command.args([
-        "--seconds",
-        &args.seconds.to_string(),
-        "--seed",
-        &args.seed.to_string(),
-    ]);
-    if let Some(input) = &args.input {
-        command.arg("--input").arg(std::path::absolute(input)?);
+    command
+        .args(["run", "--package", "laneway-fuzz", "--features", "libfuzzer"])
+        .args([
+            "--profile",
+            &args.profile,
+            "--",
+            "-timeout=20",
+            "-rss_limit_mb=4096",
+        ])
+        // To libFuzzer, 0 seconds means no limit.
+        .arg(format!("-max_total_time={}", args.seconds.max(1)))
+        .arg(format!("-seed={}", args.seed))
+        .arg(format!("-artifact_prefix={}/", folder.display()))
+        .env(
+            "RUSTC_WORKSPACE_WRAPPER",
+            repo::root().join("crates/xtask/scripts/instrument-rustc"),
+        )
+        .env("FUZZ_TARGET", &args.target)
+        .env("FUZZ_CORPUS", &corpus);
+    let dictionary = format!("crates/laneway-fuzz/dictionaries/{}.dict", args.target);
+    if repo::root().join(&dictionary).exists() {
+        command.arg(format!("-dict={dictionary}"));
     }
-    let status = command.status().context("cannot start cargo")?;
-    if status.success() {
-        return Ok(());
-    }
-    if status.code() == Some(1) {
-        bail!("fuzz {}: failed, see above", args.target.text());
-    }
-    let kept = keep(&folder, &fs::read(&current).unwrap_or_default(), "abort")?;
-    bail!(
-        "fuzz {}: {status}; the input is {}",
-        args.target.text(),
-        kept.display()
-    );
-}
-
-/// Saves an input that failed.
-fn keep(folder: &Path, input: &[u8], kind: &str) -> Result<PathBuf> {
-    let path = folder.join(format!("{kind}-{:016x}", hash(input)));
-    fs::write(&path, input).with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(path)
-}
-
-/// FNV-1a: names files, nothing else.
-fn hash(input: &[u8]) -> u64 {
-    input.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    command.arg(std::path::absolute(args.input.as_ref().unwrap_or(&corpus))?);
+    repo::run(&mut command).with_context(|| {
+        format!(
+            "fuzz {} failed; failing inputs are kept in {}",
+            args.target,
+            folder.display()
+        )
     })
 }
 
-#[cfg(feature = "fuzz")]
-fn inner(args: &FuzzArgs) -> Result<()> {
-    engine::run(args)
-}
-
-#[cfg(not(feature = "fuzz"))]
-fn inner(_args: &FuzzArgs) -> Result<()> {
-    bail!("this build has no parsers: leave out --inner")
+/// Fuzzes the targets in turn, up to the first failure.
+pub(crate) fn run_each(seconds: u64) -> Result<()> {
+    TARGETS.into_iter().try_for_each(|target| {
+        run(&FuzzArgs {
+            target: target.to_owned(),
+            seconds,
+            seed: 1,
+            input: None,
+            profile: PROFILE.to_owned(),
+        })
+    })
 }

@@ -15,6 +15,7 @@ mod clients;
 mod cluster;
 mod config_reference;
 mod fuzz;
+mod lint_scripts;
 mod mutants;
 mod repo;
 mod sim;
@@ -31,13 +32,15 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Checks what no compiler checks: format, dependency arrows, golden files, doc links, log-message style, the
-    /// configuration reference. Lists the largest files. Seconds.
+    /// Checks what no compiler checks: format, dependency arrows, module layers, top-level folders, mutant patches, golden
+    /// files, doc links, log-message style, the configuration reference. Lists the largest files. Seconds.
     Tidy,
-    /// Feeds mutated inputs to one parser until the time is up. Runs a release build of itself.
+    /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under `target/`.
+    LintScripts,
+    /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
-    /// Starts from the corpus in `crates/laneway-fuzz/corpus/TARGET/`. A panic, a hang or an abort ends the run with exit code 1; the input
-    /// is then in `fuzz/failures/TARGET/`, and `--input FILE` runs it again.
+    /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort ends the run with exit
+    /// code 1; the input is then in `target/fuzz/TARGET/`, and `--input FILE` runs it again.
     Fuzz(fuzz::FuzzArgs),
     /// Runs the published Python client (PyPI `queen-mq` 2.6.0) against a release build: one node, each node of three, one of them
     /// while another is killed every five seconds, and with the addresses of all three while each of them is killed once.
@@ -48,11 +51,10 @@ enum Task {
     ///
     /// Every fault runs with a workload, on hosts that are made for the nodes on this machine; that needs root. Without root, or
     /// without a program that a fault needs, it says what is missing and runs the rest. `--list` names faults and workloads,
-    /// `--smoke` is a run of less than five minutes that needs no rights. See docs/verification.md.
+    /// `--smoke` is a run of less than five minutes that needs no rights. See docs/testing.md.
     #[command(disable_help_flag = true)]
     Chaos(chaos::ChaosArgs),
-    /// Runs the checks against builds with seeded faults, each of which one of them must find: property tests of the machine,
-    /// power-loss tests of the storage, simulated clusters, real processes. Hours, for all of them.
+    /// Applies each patch in `crates/xtask/mutants/` to a scratch copy and expects the test that it names to fail.
     Mutants(mutants::MutantsArgs),
     /// Runs simulated clusters of real nodes, deterministically, under faults: one process for each seed.
     ///
@@ -69,13 +71,8 @@ enum Task {
     },
     /// Writes docs/configuration.md from the doc comments of the configuration keys.
     ConfigReference,
-    /// Everything that `.ci/run` runs: format, clippy, tests, tidy, the walk-through, a few faults, a short fuzz run
-    /// of each target.
-    Ci {
-        /// Seconds for each fuzz target.
-        #[arg(long, default_value_t = 5)]
-        fuzz_seconds: u64,
-    },
+    /// Runs the steps of `.ci/run`, or only those named.
+    Ci(ci::CiArgs),
 }
 
 fn main() -> ExitCode {
@@ -88,7 +85,8 @@ fn main() -> ExitCode {
         Task::Sim(args) => sim::run(&args),
         Task::Walkthrough { show } => walkthrough::run_all(show),
         Task::ConfigReference => config_reference::write(),
-        Task::Ci { fuzz_seconds } => ci::run_all(fuzz_seconds),
+        Task::Ci(args) => ci::run_all(&args),
+        Task::LintScripts => lint_scripts::run_all(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,305 +1,208 @@
-//! Seeded faults: each is to be found by a check that was not written for it.
+//! Mutation testing: each patch in `crates/xtask/mutants/` breaks the broker in one way and names the test that must notice.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+mod patch;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use laneway_core::mutant::{Mutant, VARIABLE};
 
-use crate::repo::{self, cargo, run, say};
+use self::patch::{Mutant, Test};
+use crate::Breach;
+use crate::repo::{self, cargo, say};
 
-/// Lines of a failed baseline that are shown.
-const TAIL_LINES: usize = 30;
-
-/// What may find a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Check {
-    /// The property tests of the machine against the reference model.
-    Model,
-    /// The storage's tests against models, with a loss of power at every step.
-    PowerLoss,
-    /// The same of the log as Raft uses it.
-    PowerLossOfLog,
-    /// Simulated clusters, judged by the oracle.
-    Simulation,
-    /// Real processes, judged by the oracle: the words of a `chaos` run.
-    Chaos(&'static [&'static str]),
-}
-
-impl Check {
-    fn name(self) -> String {
-        match self {
-            Self::Model => "property tests of the machine".to_owned(),
-            Self::PowerLoss => "power-loss tests of the storage".to_owned(),
-            Self::PowerLossOfLog => "power-loss test of the Raft log".to_owned(),
-            Self::Simulation => "simulation".to_owned(),
-            Self::Chaos(words) => format!("chaos {}", words.join(" ")),
-        }
-    }
-}
-
-const STOPPED_LEADER: Check = Check::Chaos(&[
-    "cluster",
-    "--fault",
-    "stop-leader",
-    "--rounds",
-    "8",
-    "--stop-seconds",
-    "3",
-]);
-const KILLED_LEADER: Check = Check::Chaos(&["cluster", "--fault", "kill-leader", "--rounds", "25"]);
-const WIPED: Check = Check::Chaos(&[
-    "matrix",
-    "--fault",
-    "wipe",
-    "--workload",
-    "dedup",
-    "--minutes",
-    "1",
-]);
-const TRANSFERS: Check = Check::Chaos(&[
-    "matrix",
-    "--fault",
-    "kill-leader",
-    "--workload",
-    "transfers",
-    "--minutes",
-    "1",
-]);
-const CLOCK: Check = Check::Chaos(&["clock"]);
-const LEASES: Check = Check::Chaos(&["lease-over-failover"]);
-
-/// Which checks are to find it: the first that does is enough.
-fn checks(mutant: Mutant) -> &'static [Check] {
-    match mutant {
-        Mutant::ExpiryCharges
-        | Mutant::RetryCharges
-        | Mutant::DeadLetterLeavesCursor
-        | Mutant::BudgetOneShort
-        | Mutant::PartialAckResetsBudget
-        | Mutant::LeaseIdNotCompared
-        | Mutant::AckBeyondBatch
-        | Mutant::RepeatIsRunAgain
-        | Mutant::KeptAnswersNotInCheckpoint
-        | Mutant::LeasesNotInCheckpoint
-        | Mutant::ReplayKeepsRow
-        | Mutant::ExtensionShortens
-        | Mutant::NewGroupStartsAtBeginning
-        | Mutant::AckMovesAllGroups
-        | Mutant::ExpiredLaneForgotten
-        | Mutant::DelayIgnored
-        | Mutant::TrimPassesCursor
-        | Mutant::PreparedIsNotHeld => &[Check::Model],
-        Mutant::PreparedDropsAlone => &[Check::Simulation, TRANSFERS],
-        Mutant::AnswerBeforeSync | Mutant::DirectoryNotSynced | Mutant::TornTailTaken => &[Check::PowerLoss],
-        Mutant::VoteNotSynced => &[Check::PowerLossOfLog],
-        Mutant::DedupNotInSnapshot => &[Check::Simulation, WIPED],
-        Mutant::ReadWithoutQuorum => &[Check::Simulation, STOPPED_LEADER],
-        Mutant::LeaseByWallClock => &[Check::Simulation, CLOCK],
-        Mutant::DuplicatesInFlightStored => &[Check::Simulation, KILLED_LEADER],
-        Mutant::UnknownIsRepeated => &[Check::Simulation, KILLED_LEADER],
-        Mutant::NoTicks => &[Check::Simulation, LEASES],
-    }
-}
+const FOLDER: &str = "crates/xtask/mutants";
 
 #[derive(Args, Debug)]
 pub(crate) struct MutantsArgs {
     /// Only these; `--list` names them all.
     names: Vec<String>,
-    /// Name them, with what each breaks and what is to find it, and run nothing.
+    /// Print what each breaks and which test catches it, and run nothing.
     #[arg(long)]
     list: bool,
 }
 
-/// How the checks fared against one fault.
-struct Line {
-    mutant: Mutant,
-    found: Option<(Check, Duration)>,
-}
-
-/// Runs the checks without a fault, where they must pass, then against each; fails when one stays unfound.
+/// Fails unless each named test passes without its mutant and fails with it.
 pub(crate) fn run_all(args: &MutantsArgs) -> Result<()> {
     let mutants = chosen(&args.names)?;
     if args.list {
-        for mutant in mutants {
-            let finders: Vec<String> = checks(mutant).iter().map(|check| check.name()).collect();
+        for mutant in &mutants {
             say(format_args!(
-                "{}: {} Found by: {}",
-                mutant.name(),
-                mutant.breaks(),
-                finders.join("; else ")
+                "{}: {} Caught by {}",
+                mutant.name, mutant.summary, mutant.test.name
             ));
         }
         return Ok(());
     }
-    let bench = Bench::default();
-    let mut sound: Vec<Check> = Vec::new();
-    let mut lines = Vec::new();
-    for mutant in mutants {
-        let mut found = None;
-        for check in checks(mutant) {
-            if !sound.contains(check) {
-                say(format_args!("=== {}, without a fault", check.name()));
-                bench.passes(*check)?;
-                sound.push(*check);
-            }
-            say(format_args!("=== {}: {}", mutant.name(), check.name()));
-            let started = Instant::now();
-            let (finds, took) = (bench.finds(*check, mutant)?, started.elapsed());
-            let word = if finds { "found" } else { "NOT found" };
-            say(format_args!("{word} in {:.0} s", took.as_secs_f64()));
-            if finds {
-                found = Some((*check, took));
-                break;
+    let tree = scratch_copy()?;
+    say("running the tests without mutants");
+    let baselines: Vec<_> = mutants
+        .iter()
+        .map(|mutant| baseline(&tree, &mutant.test))
+        .collect();
+    let mut missed = Vec::new();
+    for (mutant, baseline) in mutants.iter().zip(baselines) {
+        let started = Instant::now();
+        match baseline.and_then(|()| catch(&tree, mutant)) {
+            Ok(()) => say(format_args!(
+                "{}: caught in {} s",
+                mutant.name,
+                started.elapsed().as_secs()
+            )),
+            Err(error) => {
+                say(format_args!("{}: NOT caught: {error:#}", mutant.name));
+                missed.push(mutant.name.as_str());
             }
         }
-        lines.push(Line { mutant, found });
     }
-    report(&lines)
-}
-
-fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
-    if names.is_empty() {
-        return Ok(Mutant::ALL.to_vec());
-    }
-    let named = names.iter().map(|name| {
-        let found = Mutant::ALL.iter().find(|mutant| mutant.name() == name);
-        found
-            .copied()
-            .with_context(|| format!("{name:?} is no seeded fault: `cargo xtask mutants --list` names them"))
-    });
-    named.collect()
-}
-
-fn report(lines: &[Line]) -> Result<()> {
-    say("\n| Fault | Breaks | Found by | Seconds |\n| --- | --- | --- | --- |");
-    for Line { mutant, found } in lines {
-        let (by, seconds) = match found {
-            Some((check, took)) => (check.name(), format!("{:.0}", took.as_secs_f64())),
-            None => ("NOTHING".to_owned(), String::new()),
-        };
-        say(format_args!(
-            "| {} | {} | {by} | {seconds} |",
-            mutant.name(),
-            mutant.breaks()
-        ));
-    }
-    let found = lines.iter().filter(|line| line.found.is_some()).count();
-    say(format_args!("{found} of {} found", lines.len()));
-    ensure!(found == lines.len(), "{} not found", lines.len() - found);
+    say(format_args!(
+        "{} of {} mutants caught",
+        mutants.len() - missed.len(),
+        mutants.len()
+    ));
+    ensure!(missed.is_empty(), "not caught: {}", missed.join(" "));
     Ok(())
 }
 
-/// How a check ended.
-struct Ended {
-    success: bool,
-    output: String,
-}
-
-/// Builds with seeded faults, in a folder of their own so that other builds stay as they are.
-struct Bench {
-    target: PathBuf,
-}
-
-impl Default for Bench {
-    fn default() -> Self {
-        Self {
-            target: repo::target_dir().join("mutants"),
-        }
+/// For tidy: every patch applies, and the test that it names exists.
+pub(crate) fn check() -> Result<Vec<Breach>> {
+    let mut functions = BTreeSet::new();
+    for path in repo::files("rs")? {
+        let text = repo::read(&path)?;
+        functions.extend(
+            text.split("fn ")
+                .filter_map(|rest| Some(rest.split_once('(')?.0.to_owned())),
+        );
     }
+    let fits = |path: &Path| -> Result<()> {
+        let mutant = Mutant::read(path)?;
+        mutant.apply(&repo::read(&mutant.file)?)?;
+        ensure!(
+            functions.contains(&mutant.test.name),
+            "there is no test {}",
+            mutant.test.name
+        );
+        Ok(())
+    };
+    let breaches = patches()?.into_iter().filter_map(|path| {
+        let text = format!("{:#}", fits(&path).err()?);
+        Some(Breach { path, line: 0, text })
+    });
+    Ok(breaches.collect())
 }
 
-impl Bench {
-    fn passes(&self, check: Check) -> Result<()> {
-        let ended = self.run(check, None)?;
-        if ended.success {
-            return Ok(());
-        }
-        let lines: Vec<&str> = ended.output.lines().collect();
-        let tail = lines.len().saturating_sub(TAIL_LINES);
-        lines[tail..].iter().for_each(say);
-        bail!(
-            "{} fails without any fault: what it finds proves nothing",
-            check.name()
+fn patches() -> Result<Vec<PathBuf>> {
+    let mut paths = repo::files("patch")?;
+    paths.retain(|path| path.starts_with(FOLDER));
+    Ok(paths)
+}
+
+fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
+    let paths = match names {
+        [] => patches()?,
+        _ => names
+            .iter()
+            .map(|name| format!("{FOLDER}/{name}.patch").into())
+            .collect(),
+    };
+    let mut mutants = paths
+        .iter()
+        .map(|path| Mutant::read(path))
+        .collect::<Result<Vec<_>>>()?;
+    // Dependants first: patching a crate makes everything above it stale.
+    mutants.sort_by_key(|mutant| {
+        let lower_crates = [
+            "crates/laneway-replica",
+            "crates/laneway-raft",
+            "crates/laneway-storage",
+            "crates/laneway-core",
+        ];
+        (
+            lower_crates.iter().position(|name| mutant.file.starts_with(name)),
+            mutant.file.clone(),
         )
-    }
+    });
+    Ok(mutants)
+}
 
-    /// Whether the check says that the product is wrong; not that it could not run.
-    fn finds(&self, check: Check, mutant: Mutant) -> Result<bool> {
-        let ended = self.run(check, Some(mutant))?;
-        let told = match check {
-            Check::Model | Check::PowerLoss | Check::PowerLossOfLog => "test result: FAILED",
-            Check::Simulation => "seeds failed",
-            Check::Chaos(_) => "VIOLATION",
-        };
-        Ok(!ended.success && ended.output.contains(told))
+fn scratch_copy() -> Result<PathBuf> {
+    let tree = repo::target_dir().join("mutants/tree");
+    if tree.exists() {
+        fs::remove_dir_all(&tree)?;
     }
-
-    fn run(&self, check: Check, mutant: Option<Mutant>) -> Result<Ended> {
-        let mut command = match check {
-            Check::Model => self.tests("laneway-sim", &["--test", "it"], "mutants", &["machine::"]),
-            Check::PowerLoss => self.tests(
-                "laneway-storage",
-                &["--test", "it"],
-                "mutants,failpoints",
-                &["crash::", "model::", "twin"],
-            ),
-            Check::PowerLossOfLog => self.tests("laneway-raft", &["--lib"], "mutants", &["log_store::"]),
-            Check::Simulation => self.simulation(),
-            Check::Chaos(words) => self.chaos(words)?,
-        };
-        command.env_remove(VARIABLE);
-        // A failure found here is no case for the regression files.
-        command.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
-        if let Some(mutant) = mutant {
-            command.env(VARIABLE, mutant.name());
-        }
-        command.stdin(Stdio::null());
-        let ended = command.output().context("cannot start a check")?;
-        let text = [ended.stdout, ended.stderr].concat();
-        Ok(Ended {
-            success: ended.status.success(),
-            output: String::from_utf8_lossy(&text).into_owned(),
-        })
+    for path in repo::all_files()?.iter().filter(|path| !path.starts_with(".git")) {
+        let copy = tree.join(path);
+        fs::create_dir_all(copy.parent().expect("it is inside the tree"))?;
+        // Not `fs::copy`, which may keep the modification time and let cargo reuse the last run's mutant.
+        fs::write(copy, fs::read(repo::root().join(path))?)?;
     }
+    Ok(tree)
+}
 
-    fn tests(&self, package: &str, target: &[&str], features: &str, filters: &[&str]) -> Command {
-        let mut command = cargo();
-        command.args(["test", "--package", package, "--features", features]);
-        command.args(target);
-        command
-            .arg("--target-dir")
-            .arg(&self.target)
-            .arg("--")
-            .args(filters);
-        command
+fn baseline(tree: &Path, test: &Test) -> Result<()> {
+    let output = run_test(tree, test)?;
+    ensure!(passed(&output)?, "the test fails without the mutant:\n{output}");
+    Ok(())
+}
+
+fn catch(tree: &Path, mutant: &Mutant) -> Result<()> {
+    let path = tree.join(&mutant.file);
+    let original = fs::read_to_string(&path)?;
+    fs::write(&path, mutant.apply(&original)?)?;
+    let output = run_test(tree, &mutant.test);
+    fs::write(&path, original)?;
+    ensure!(!passed(&output?)?, "{} still passes", mutant.test.name);
+    Ok(())
+}
+
+/// Everything that building and running the test printed.
+fn run_test(tree: &Path, test: &Test) -> Result<String> {
+    let Output { stdout, stderr, .. } = test_command(tree, test).output().context("cannot start cargo")?;
+    Ok(String::from_utf8_lossy(&[stderr, stdout].concat()).into_owned())
+}
+
+fn test_command(tree: &Path, test: &Test) -> Command {
+    let mut command = cargo();
+    command
+        .current_dir(tree)
+        .args(["test", "--quiet"])
+        .args(test.target.split(' '))
+        .args(["--", &test.name])
+        .env("CARGO_TARGET_DIR", repo::target_dir())
+        // Cargo caches workspace crates per wrapper. So dependencies are shared with ordinary builds, and mutated crates are not.
+        .env("RUSTC_WORKSPACE_WRAPPER", "env")
+        .env("CARGO_INCREMENTAL", "1")
+        .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
+        .env("PROPTEST_MAX_SHRINK_ITERS", "0");
+    command
+}
+
+/// The verdict of the test harness. A build error or a filter that matches nothing is no verdict.
+fn passed(output: &str) -> Result<bool> {
+    match output
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("test result: "))
+    {
+        Some(result) if result.starts_with("ok. 0 passed") => bail!("no test has that name"),
+        Some(result) => Ok(result.starts_with("ok.")),
+        None => bail!("the test did not build or did not finish:\n{output}"),
     }
+}
 
-    fn simulation(&self) -> Command {
-        let mut command = cargo();
-        command.args(["xtask", "sim", "40", "--mutants", "--fail-fast"]);
-        command
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn chaos(&self, words: &[&str]) -> Result<Command> {
-        let mut broker = cargo();
-        broker.args([
-            "build",
-            "--release",
-            "--package",
-            "laneway-server",
-            "--features",
-            "mutants",
-        ]);
-        run(broker.arg("--target-dir").arg(&self.target))?;
-        run(cargo().args(["build", "--release", "--package", "chaos-tests"]))?;
-        let mut command = Command::new(repo::target_dir().join("release").join("chaos"));
-        command.args(words);
-        command
-            .arg("--binary")
-            .arg(self.target.join("release").join("laneway"));
-        Ok(command)
+    #[test]
+    fn only_a_test_that_ran_gives_a_verdict() {
+        assert!(passed("test result: ok. 1 passed; 0 failed").unwrap());
+        assert!(!passed("test result: FAILED. 0 passed; 1 failed").unwrap());
+        assert!(passed("test result: ok. 0 passed; 0 failed").is_err());
+        assert!(passed("error: could not compile `laneway-core`").is_err());
     }
 }

@@ -1,5 +1,6 @@
 //! Where the repository is and what is in it; running other programs.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 /// Folders that hold no source of ours.
-const SKIPPED_FOLDERS: [&str; 6] = [
+const SKIPPED_FOLDERS: [&str; 7] = [
+    "node_modules",
     "target",
     ".git",
     "laneway-data",
@@ -16,6 +18,9 @@ const SKIPPED_FOLDERS: [&str; 6] = [
     "laneway-node-1",
     "__pycache__",
 ];
+
+/// Names a folder of binaries that tasks use instead of building their own. `cargo xtask ci` sets it.
+pub(crate) const PREBUILT: &str = "XTASK_PREBUILT";
 
 /// The repository's root.
 pub(crate) fn root() -> PathBuf {
@@ -37,6 +42,13 @@ pub(crate) fn target_dir() -> PathBuf {
 
 /// Files under the root whose name ends in `.extension`, relative to the root, sorted.
 pub(crate) fn files(extension: &str) -> Result<Vec<PathBuf>> {
+    let mut found = all_files()?;
+    found.retain(|path| path.extension().is_some_and(|e| e == extension));
+    Ok(found)
+}
+
+/// All source files, relative to the root, sorted.
+pub(crate) fn all_files() -> Result<Vec<PathBuf>> {
     let root = root();
     let mut found = Vec::new();
     let mut folders = vec![root.clone()];
@@ -46,13 +58,14 @@ pub(crate) fn files(extension: &str) -> Result<Vec<PathBuf>> {
             let path = entry.path();
             if entry.file_type()?.is_dir() {
                 let name = entry.file_name();
-                if !SKIPPED_FOLDERS
-                    .iter()
-                    .any(|skipped| name.to_str() == Some(skipped))
+                if path != target_dir()
+                    && !SKIPPED_FOLDERS
+                        .iter()
+                        .any(|skipped| name.to_str() == Some(skipped))
                 {
                     folders.push(path);
                 }
-            } else if path.extension().is_some_and(|e| e == extension) {
+            } else if path.is_file() {
                 found.push(
                     path.strip_prefix(&root)
                         .expect("found below the root")
@@ -72,8 +85,21 @@ pub(crate) fn read(path: &Path) -> Result<String> {
 
 /// The cargo that runs this task.
 pub(crate) fn cargo() -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// A program that runs in the repository's root.
+pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(root());
+    // `cargo run` sets these for xtask. The build script of ring watches them, so passing them on would rebuild ring and
+    // its dependants whenever a task follows a plain cargo command.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
     command
 }
 
@@ -91,8 +117,21 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
 
 /// Builds the broker's release binary and returns its path.
 pub(crate) fn release_binary() -> Result<PathBuf> {
-    run(cargo().args(["build", "--release", "--package", "laneway-server"]))?;
-    Ok(target_dir().join("release").join("laneway"))
+    binary("laneway-server", "laneway")
+}
+
+/// The path of a package's binary: the prebuilt one, or else a release build made now.
+pub(crate) fn binary(package: &str, name: &str) -> Result<PathBuf> {
+    if let Some(binary) = prebuilt(name) {
+        return Ok(binary);
+    }
+    run(cargo().args(["build", "--release", "--package", package]))?;
+    Ok(target_dir().join("release").join(name))
+}
+
+/// The path of a binary in the [`PREBUILT`] folder, if that is set.
+pub(crate) fn prebuilt(name: &str) -> Option<PathBuf> {
+    std::env::var_os(PREBUILT).map(|folder| root().join(folder).join(name))
 }
 
 /// Prints one line.

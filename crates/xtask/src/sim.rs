@@ -46,9 +46,9 @@ pub(crate) struct SimArgs {
     /// Processes at a time; as many as there are cores by default.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Builds with the seeded faults of `cargo xtask mutants`, one of which LANEWAY_MUTANT switches on.
+    /// Leaves out the seeds of seeds.txt.
     #[arg(long)]
-    mutants: bool,
+    skip_regressions: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -71,10 +71,10 @@ pub(crate) struct SimArgs {
 
 pub(crate) fn run(args: &SimArgs) -> Result<()> {
     ensure!(args.nodes != Some(4), "a simulation has 3 or 5 nodes");
-    let binary = build(args.mutants)?;
+    let binary = build()?;
     let single = args.seed.is_some() && args.seeds.is_none() && args.hours.is_none();
     let mut kept = Vec::new();
-    if !single {
+    if !single && !args.skip_regressions {
         kept = seeds::read()?;
     }
     let first = args.seed.map_or_else(drawn, Ok)?;
@@ -117,25 +117,28 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
 }
 
 /// The binary, in a target folder of its own: its flag is not that of other builds.
-fn build(mutants: bool) -> Result<PathBuf> {
-    let target = repo::target_dir().join(if mutants { "sim-mutants" } else { "sim" });
-    let mut flags = std::env::var("RUSTFLAGS").unwrap_or_default();
-    if !flags.contains("tokio_unstable") {
-        flags.push_str(" --cfg tokio_unstable");
+fn build() -> Result<PathBuf> {
+    if let Some(binary) = repo::prebuilt("laneway-sim") {
+        return Ok(binary);
     }
+    let target = repo::target_dir().join("sim");
     let mut command = cargo();
     command
         .args(["build", "--profile", "sim", "--package", "laneway-sim"])
         .env("CARGO_TARGET_DIR", &target)
-        .env("RUSTFLAGS", flags.trim());
-    let features = if mutants {
-        "failpoints,mutants"
-    } else {
-        "failpoints"
-    };
-    command.args(["--features", features]);
+        .env("RUSTFLAGS", rustflags())
+        .args(["--features", "failpoints"]);
     repo::run(&mut command)?;
     Ok(target.join("sim").join("laneway-sim"))
+}
+
+/// The caller's compiler flags, plus the one that the simulation needs.
+pub(crate) fn rustflags() -> String {
+    let mut flags = std::env::var("RUSTFLAGS").unwrap_or_default();
+    if !flags.contains("tokio_unstable") {
+        flags.push_str(" --cfg tokio_unstable");
+    }
+    flags.trim().to_owned()
 }
 
 /// A first seed from the time of day: runs one after the other meet new ones.

@@ -7,13 +7,18 @@ use crate::repo::{self, cargo, say};
 mod arrows;
 mod golden;
 mod largest;
+mod layers;
 mod links;
 mod messages;
+mod top_level;
 
 /// Runs every check, prints each breach on a line and the largest files; fails when there was a breach.
 pub(crate) fn run() -> Result<()> {
-    let checks: [(&str, Check); 5] = [
+    let checks: [(&str, Check); 8] = [
         ("dependency arrows", arrows::check),
+        ("module layers", layers::check),
+        ("top-level folders", top_level::check),
+        ("mutant patches", crate::mutants::check),
         ("golden files", golden::check),
         ("doc links", links::check),
         ("log messages", messages::check),

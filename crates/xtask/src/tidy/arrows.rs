@@ -9,7 +9,7 @@ use crate::Breach;
 use crate::repo::cargo;
 
 /// For each crate of ours the crates of ours that it may depend on. A new arrow needs a decision record in docs/adr/.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-core", &[]),
     ("laneway-wire", &[]),
     ("laneway-storage", &["laneway-core"]),
@@ -44,10 +44,10 @@ const ARROWS: [(&str, &[&str]); 12] = [
         &["laneway-core", "laneway-storage", "laneway-raft", "laneway-node"],
     ),
     ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
+    ("xtask", &[]),
     (
-        "xtask",
+        "laneway-fuzz",
         &[
-            "laneway-core",
             "laneway-storage",
             "laneway-raft",
             "laneway-http",
@@ -57,7 +57,7 @@ const ARROWS: [(&str, &[&str]); 12] = [
 ];
 
 /// Heavy dependencies and the crates that own them. Tests (dev-dependencies) are free.
-const OWNERS: [(&str, &[&str]); 17] = [
+const OWNERS: &[(&str, &[&str])] = &[
     ("sled", &["laneway-storage"]),
     ("bincode", &["laneway-storage"]),
     ("libc", &["laneway-storage", "chaos-tests"]),
