@@ -17,7 +17,7 @@ const SETTLED: Duration = Duration::from_secs(6);
 const CONDEMNED_MAX: Duration = Duration::from_secs(60);
 
 /// What its log says then.
-const DAMAGE_FOUND: &str = "a file is damaged";
+const DAMAGE_FOUND: &str = "a file is corrupt";
 
 /// Starts of a node that ends again and again.
 const STARTS_MAX: u32 = 5;

@@ -205,7 +205,7 @@ impl Cluster {
     /// Adds or removes a node, or moves the lead. Idempotent: what is so already is left alone.
     pub(crate) async fn change_cluster(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
         let changed = self.change_groups(change).await;
-        changed.map_err(|error| error.advising("repeat the change: what is so already is left alone"))
+        changed.map_err(|error| error.advising("retry the change, which is idempotent"))
     }
 
     async fn change_groups(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
@@ -278,7 +278,7 @@ impl Cluster {
             .count();
         (there <= voters.len() / 2).then(|| {
             format!(
-                "partition {group} decides nothing now: {there} of its {} voters can be reached from here, which is not more than half; start nodes or mend the network, then repeat",
+                "partition {group} has no quorum: {there} of its {} voters can be reached from here, which is not more than half; start nodes or fix the network, then retry",
                 voters.len()
             )
         })
@@ -295,7 +295,7 @@ impl Cluster {
         if matches!(change, ClusterChange::AddNode(_)) && !self.addresses.contains_key(&node) {
             let message = if self.router.peers.is_some() {
                 format!(
-                    "node {node} is not in the cluster file of this node: add it under [[nodes]] there, restart the nodes one by one, then repeat"
+                    "node {node} is not in the cluster file of this node: add it under [[nodes]] there, restart the nodes one by one, then retry"
                 )
             } else {
                 "this node runs by itself: docs/operations.md, \"Growing one node to three\", says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()

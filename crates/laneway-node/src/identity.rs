@@ -39,7 +39,7 @@ pub(crate) struct Identity {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
     /// Not readable as one.
-    #[error("{} is damaged: {what}", .file.display())]
+    #[error("{} is corrupt: {what}", .file.display())]
     Damaged {
         /// The file.
         file: PathBuf,

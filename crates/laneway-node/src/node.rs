@@ -134,7 +134,7 @@ impl Node {
     pub fn failure(&self) -> Option<String> {
         if let Some(reason) = self.inner.cluster.condemned.get() {
             return Some(format!(
-                "{reason}: start again, the data is then moved aside and comes from the other nodes"
+                "{reason}: restart the node to move its data aside and replicate from its peers"
             ));
         }
         if self.inner.replicas.disk.is_removed() {
@@ -146,7 +146,7 @@ impl Node {
         }
         let error = self.inner.replicas.wal.failure()?;
         Some(format!(
-            "{error}: everything acknowledged is on disk; mend the disk and start again"
+            "{error}: everything acknowledged is on disk; fix the disk and restart"
         ))
     }
 }

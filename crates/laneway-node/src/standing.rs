@@ -98,10 +98,7 @@ impl Standing {
         *identity = joined;
         drop(identity);
         peers.introduce_as(self.introduction());
-        tracing::info!(
-            cluster_id = format!("{cluster_id:016x}"),
-            "belongs to the cluster"
-        );
+        tracing::info!(cluster_id = format!("{cluster_id:016x}"), "joined the cluster");
         Ok(true)
     }
 }

@@ -21,7 +21,7 @@ const KIND_MEMBERSHIP: u8 = 2;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormatError {
     /// Not decodable.
-    #[error("stored {what} is damaged: {source}")]
+    #[error("stored {what} is corrupt: {source}")]
     Decode { what: &'static str, source: DecodeError },
     /// A membership without a quorum, or with a voter that is no member.
     #[error("stored membership is contradictory: {reason}")]

@@ -97,7 +97,7 @@ struct NoPeers {
 
 /// An answer that makes no sense.
 #[derive(Debug, thiserror::Error)]
-#[error("the answer of peer {peer:#018x} is malformed: {reason}")]
+#[error("the response of peer {peer:#018x} is malformed: {reason}")]
 struct Malformed {
     peer: u64,
     reason: String,
@@ -294,7 +294,7 @@ impl Pipeline {
                 .and_then(|appended| self.checked(&sent, appended)),
             Ok(Some(Err(error))) => Err(failure(&error)),
             Ok(None) | Err(_) => {
-                let slow = io::Error::new(io::ErrorKind::TimedOut, "no answer to an append");
+                let slow = io::Error::new(io::ErrorKind::TimedOut, "no response to an append");
                 Err(NetworkError::new(&slow).into())
             }
         };

@@ -237,10 +237,10 @@ impl Peers {
         if let Some(left_out) = self.inner.log_due(&node.to_string(), "reverted") {
             tracing::error!(
                 %partition, node, confirmed, lacks = index, left_out,
-                "a node lacks log entries that it had confirmed: its data was put back to an earlier time"
+                "a node lacks log entries that it had confirmed: its data was rolled back"
             );
             let reason = format!(
-                "partition {partition} had confirmed the log up to {confirmed} and lacks {index}: the data was put back to an earlier time"
+                "partition {partition} had confirmed the log up to {confirmed} and lacks {index}: the data was rolled back"
             );
             self.inner.service.reverted(raft_id, reason);
         }
@@ -386,7 +386,7 @@ impl Inner {
         tokio::time::timeout(within, call).await.unwrap_or_else(|_| {
             Err(PeerCallError::NoAnswer {
                 node: key.0,
-                reason: format!("{} ms went by", within.as_millis()),
+                reason: format!("timed out after {} ms", within.as_millis()),
             })
         })
     }
@@ -450,7 +450,12 @@ impl Inner {
 
     fn log_stranger(&self, address: &str, kind: &'static str, reason: &str) {
         if let Some(left_out) = self.log_due(address, kind) {
-            tracing::warn!(address, reason, left_out, "refused a connection to the peer port");
+            tracing::warn!(
+                address,
+                reason,
+                left_out,
+                "rejected a connection to the peer port"
+            );
         }
     }
 }
@@ -469,13 +474,13 @@ async fn accept(inner: Arc<Inner>, listener: Box<dyn PeerListener>) {
                     tokio::spawn(serve::serve(Arc::clone(&inner), stream, address, newcomer));
                 }
                 Err(_) => {
-                    let reason = format!("{NEWCOMERS_MAX} others have not introduced themselves yet");
+                    let reason = format!("{NEWCOMERS_MAX} other handshakes are pending");
                     inner.log_stranger(&address, "crowd", &reason);
                 }
             },
             Err(error) => {
                 if let Some(left_out) = inner.log_due("", "accept") {
-                    tracing::warn!(%error, left_out, "cannot take a peer's connection");
+                    tracing::warn!(%error, left_out, "cannot accept a peer's connection");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -511,7 +516,7 @@ async fn stand_for_dead_leader(partition: PartitionId, raft: Raft, dead: u16) {
     if raft.metrics().borrow_watched().vote != vote {
         return;
     }
-    tracing::info!(%partition, dead, "the leader's process is gone: standing for election");
+    tracing::info!(%partition, dead, "the leader's process is gone: starting an election");
     let request = TransferLeaderRequest::new(vote, us, None);
     match raft.handle_transfer_leader(request).await {
         Ok(Ok(())) => {}

@@ -211,7 +211,7 @@ impl TimeKeeper {
             office.warned = true;
             tracing::warn!(
                 seconds = off / 1_000_000,
-                "the machine's clock is off from the stamps of the messages by so much; they run at most 5 % slow or fast until they meet: check the clock"
+                "the machine's clock differs from message timestamps, which converge on it by at most 5% of elapsed time: check the clock"
             );
         }
         let mono = clock.monotonic_us();

@@ -98,10 +98,10 @@ impl Disk {
                 tracing::warn!(
                     free,
                     reserve = self.free_bytes_min,
-                    "disk is low, pushes are refused"
+                    "disk is low, pushes are rejected"
                 );
             } else {
-                tracing::info!(free, "disk has room again, pushes are taken");
+                tracing::info!(free, "disk has space again, pushes are accepted");
             }
         }
     }
@@ -200,7 +200,7 @@ struct Round {
 /// Why a checkpoint was not written.
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
-    #[error("its actor does not answer")]
+    #[error("its actor does not respond")]
     NoActor,
     #[error(transparent)]
     Checkpoint(#[from] laneway_storage::checkpoint::CheckpointError),
@@ -425,7 +425,7 @@ impl Round {
         };
         let text = error.to_string();
         if self.hindrances.get(&(chore, partition)) != Some(&text) {
-            tracing::warn!(%partition, chore, %error, "maintenance cannot do this now, it tries again");
+            tracing::warn!(%partition, chore, %error, "maintenance step failed, will retry");
             self.hindrances.insert((chore, partition), text);
         }
     }

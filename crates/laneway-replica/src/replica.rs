@@ -104,7 +104,7 @@ pub(crate) fn settle(
         }
         context.wal.restart_behind(partition, at)?;
         failpoint::hit("log-restarted");
-        tracing::info!(%partition, index = at.0, "the log goes on behind the snapshot");
+        tracing::info!(%partition, index = at.0, "the log resumes after the snapshot");
     }
     generation.settle(&context.vfs, applied)?;
     context

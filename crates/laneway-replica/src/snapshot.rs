@@ -67,7 +67,7 @@ impl ReplicaDisk {
         if self.openings.load(Ordering::Acquire) == opening && !self.is_superseded() {
             Ok(())
         } else {
-            Err("the replica is being opened anew".to_owned())
+            Err("the replica is being reopened".to_owned())
         }
     }
 }
@@ -191,11 +191,11 @@ impl SnapshotHub {
         let since = *since.entry(partition).or_insert_with(Instant::now);
         if since.elapsed() < WHOLE_DATA_WAIT {
             return Err(format!(
-                "data of this node is damaged, and one whose data is whole is to send its own: start the nodes that are down. If none leads within {} minutes, this one sends what it has. {first}",
+                "data of this node is corrupt, so a node with intact data should send the snapshot: start the nodes that are down. If none leads within {} minutes, this one sends what it has. {first}",
                 WHOLE_DATA_WAIT.as_secs() / 60
             ));
         }
-        tracing::error!(%partition, damage = %first, "no node with whole data came to lead: damaged data is sent to the others");
+        tracing::error!(%partition, damage = %first, "no node with intact data became leader; sending corrupt data to the others");
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl SnapshotHub {
             })
             .collect();
         for (partition, held) in over {
-            tracing::info!(%partition, index = held.index(), "a snapshot is held for sending no longer");
+            tracing::info!(%partition, index = held.index(), "released an outgoing snapshot");
             held.remove(partition);
         }
     }
@@ -236,7 +236,7 @@ impl SnapshotHub {
             // The log was begun anew behind a snapshot that was received meanwhile.
             if of_no_use(held.index()) {
                 self.slots().entry(partition).or_default().held = None;
-                tracing::info!(%partition, index = held.index(), "a snapshot is held for sending no longer: the log behind it is gone");
+                tracing::info!(%partition, index = held.index(), "released an outgoing snapshot: the entries after it were purged");
                 held.remove(partition);
             }
             return Ok(());

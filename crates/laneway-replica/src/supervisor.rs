@@ -83,7 +83,7 @@ pub(crate) enum SupervisorMsg {
 pub(crate) async fn let_end(supervisor: &ActorRef<SupervisorMsg>) {
     let told = supervisor.call(SupervisorMsg::Stopping, Some(ACTOR_STOP_WAIT));
     if let Ok(CallResult::Timeout) = told.await {
-        tracing::warn!("the supervisor did not hear in time that the node stops");
+        tracing::warn!("timed out notifying the supervisor of the shutdown");
     }
 }
 
@@ -219,7 +219,7 @@ async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: Replica, failures
         // The disk may be full, and have room again by itself.
         Err(error) => {
             if failures == 0 {
-                tracing::error!(%partition, %error, "partition does not start again, it is tried on");
+                tracing::error!(%partition, %error, "partition failed to restart, will retry");
             }
             replica.detach(Some(error.to_string()));
             let pause = READ_AGAIN * 2u32.saturating_pow(failures);
@@ -229,7 +229,7 @@ async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: Replica, failures
         }
     };
     if let Err(error) = run(&supervisor, replica.clone(), recovered).await {
-        tracing::error!(%partition, %error, "partition does not start again");
+        tracing::error!(%partition, %error, "partition failed to restart");
         replica.detach(Some(error.to_string()));
     }
 }

@@ -44,7 +44,7 @@ pub enum CheckpointError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A file that the manifest names is not there.
-    #[error("{} names {file}, which is missing; restore the data directory from a copy, or move it aside and start empty", manifest.display())]
+    #[error("{} names {file}, which is missing; restore the data directory from a backup, or move it aside and start empty", manifest.display())]
     Missing {
         /// The manifest.
         manifest: PathBuf,
@@ -52,7 +52,7 @@ pub enum CheckpointError {
         file: CheckpointFileName,
     },
     /// The machine refused a row.
-    #[error("{} holds a row that does not fit: {error}; restore the data directory from a copy, or move it aside and start empty", file.display())]
+    #[error("{} holds an invalid row: {error}; restore the data directory from a backup, or move it aside and start empty", file.display())]
     Row {
         /// The file.
         file: PathBuf,

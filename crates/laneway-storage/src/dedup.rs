@@ -92,7 +92,7 @@ pub enum DedupError {
     #[error(transparent)]
     File(#[from] FileError),
     /// A file that the checkpoint names is not there.
-    #[error("dedup file {} is missing; restore the data directory from a copy, or move it aside and start empty", .0.display())]
+    #[error("dedup file {} is missing; restore the data directory from a backup, or move it aside and start empty", .0.display())]
     Missing(PathBuf),
 }
 

@@ -154,7 +154,7 @@ pub enum PayloadError {
     },
     /// A WAL segment does not hold the frames that were stored there.
     #[error(
-        "segment {segment} is damaged at byte {at}: the payloads of lane {lane} from offset {offset} on are malformed"
+        "segment {segment} is corrupt at byte {at}: the payloads of lane {lane} from offset {offset} on are malformed"
     )]
     Damaged {
         /// The segment.

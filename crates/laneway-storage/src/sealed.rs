@@ -35,7 +35,7 @@ pub enum FileError {
         error: io::Error,
     },
     /// The bytes are not what was once written.
-    #[error("{} is damaged at byte {at}: {what}; restore the data directory from a copy, or move it aside and start empty", file.display())]
+    #[error("{} is corrupt at byte {at}: {what}; restore the data directory from a backup, or move it aside and start empty", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,

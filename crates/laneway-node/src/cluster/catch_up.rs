@@ -78,7 +78,7 @@ impl CatchUp {
                 title(group)
             )),
             None => Some(format!(
-                "{} has yet to hear from its leader how much of it is not here",
+                "{} is waiting for its leader to report the end of the log",
                 title(group)
             )),
         }
@@ -152,7 +152,7 @@ mod tests {
         assert!(
             lack()
                 .unwrap()
-                .contains("partition 3 has yet to hear from its leader")
+                .contains("partition 3 is waiting for its leader")
         );
         catch_up.note(group, Progress::Behind(8, 5_001));
         assert_eq!(

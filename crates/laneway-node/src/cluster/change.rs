@@ -86,7 +86,7 @@ impl Change<'_> {
     async fn add(&self, member: u16) -> Result<bool, RequestError> {
         let Some(raft_id) = self.cluster.router.raft_id_of(member) else {
             return Err(conflict(&format!(
-                "node {member} is not connected to the leader of partition {}: start it, then repeat",
+                "node {member} is not connected to the leader of partition {}: start it, then retry",
                 self.id
             )));
         };
@@ -111,13 +111,16 @@ impl Change<'_> {
         while !self.is_caught_up(raft_id) {
             // Only a leader knows how far others are. The next one goes on with it.
             if !self.group.leadership().is_self {
-                let message = format!("the lead of partition {} moved while a member learned", self.id);
+                let message = format!(
+                    "the leader of partition {} changed while a learner was catching up",
+                    self.id
+                );
                 return Err(no_leader(&message));
             }
             if Instant::now() >= deadline {
                 let member = node_number(raft_id);
                 let message = format!(
-                    "node {member} receives partition {} and does not have all of it yet; repeat the change after a while",
+                    "node {member} is still catching up on partition {}; retry the change after a while",
                     self.id
                 );
                 return Err(RequestError::of(
@@ -165,7 +168,7 @@ impl Change<'_> {
         if self.cluster.is_node(member) {
             // Whoever leads next carries the change out.
             self.hand_over(&left).await.map_err(to_be_repeated)?;
-            return Err(no_leader("the node that is to leave has handed the lead over"));
+            return Err(no_leader("the departing node transferred its leadership"));
         }
         let set = self.group.set_voters(left).await;
         set.map_err(|error| self.change_failed(&error))?;
@@ -205,13 +208,13 @@ impl Change<'_> {
         let voter = |id: &u64| node_number(*id) == member;
         let Some(to) = self.group.members().voters.into_iter().find(voter) else {
             return Err(conflict(&format!(
-                "node {member} is no voter of partition {}: add it first, see laneway ctl cluster status",
+                "node {member} is not a voter of partition {}: add it first, see laneway ctl cluster status",
                 self.id
             )));
         };
         if self.cluster.router.raft_id_of(member) != Some(to) {
             return Err(conflict(&format!(
-                "node {member} is not connected to the leader of partition {}: start it, then repeat",
+                "node {member} is not connected to the leader of partition {}: start it, then retry",
                 self.id
             )));
         }
@@ -229,7 +232,7 @@ impl Change<'_> {
         });
         let Some(best) = there.max_by_key(|id| matched.get(id).copied().flatten()) else {
             return Err(conflict(&format!(
-                "no other node of partition {} can be reached to take the lead over",
+                "no other node of partition {} can be reached to take over as leader",
                 self.id
             )));
         };
@@ -244,7 +247,7 @@ impl Change<'_> {
             ChangeError::InProgress => RequestError::of(
                 ErrorClass::Unavailable,
                 ErrorCode::Retry,
-                format!("{message}; repeat the change after a moment"),
+                format!("{message}; retry the change after a moment"),
             ),
             ChangeError::Unknown | ChangeError::Stopped => outcome_unknown(&message, &"cluster"),
             ChangeError::UnknownMember { .. } | ChangeError::NoVoters | ChangeError::Refused { .. } => {
@@ -254,7 +257,7 @@ impl Change<'_> {
     }
 
     fn transfer_failed(&self, error: TransferError) -> RequestError {
-        let message = format!("lead of partition {}: {error}", self.id);
+        let message = format!("leadership of partition {}: {error}", self.id);
         match error {
             TransferError::NotLeader { .. } => no_leader(&message),
             TransferError::NotAVoter { .. } => conflict(&message),
@@ -275,7 +278,7 @@ impl Cluster {
 /// Of a change that somebody asked for.
 fn to_be_repeated(mut error: RequestError) -> RequestError {
     if error.is(ErrorCode::Retry) {
-        error.message.push_str("; repeat the change after a moment");
+        error.message.push_str("; retry the change after a moment");
     }
     error
 }

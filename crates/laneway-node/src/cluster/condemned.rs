@@ -68,12 +68,12 @@ impl Cluster {
             Ok(()) => {
                 tracing::error!(
                     reason,
-                    "the data of this node is damaged: it stops, and the next start moves it aside"
+                    "the data of this node is corrupt: it stops, and the next start moves it aside"
                 );
                 // Only the first counts.
                 let _ = self.condemned.set(reason);
             }
-            Err(error) => tracing::error!(%error, reason, "damaged data cannot be condemned"),
+            Err(error) => tracing::error!(%error, reason, "cannot mark the data as corrupt"),
         }
     }
 
@@ -85,14 +85,14 @@ impl Cluster {
         body.extend_from_slice(reason.as_bytes());
         let told = peers.call_small(node_number(raft_id), TELL_MAX, vec![body.into()]);
         if let Err(error) = told.await {
-            tracing::debug!(%error, "a node could not be told that its data is of an earlier time");
+            tracing::debug!(%error, "cannot notify a node that its data was rolled back");
         }
     }
 
     /// A leader says so of the data here.
     pub(crate) async fn condemned_by(&self, node: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let Some((raft_id, reason)) = body.split_first_chunk::<8>() else {
-            return Err("the message is shorter than it says".to_owned());
+            return Err("the message is truncated".to_owned());
         };
         if u64::from_le_bytes(*raft_id) != self.router.standing.identity().raft_id() {
             return Err("that is not the data of this node".to_owned());

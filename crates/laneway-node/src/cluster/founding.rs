@@ -63,7 +63,7 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
     let voters: std::collections::BTreeSet<u64> = identity.voters.iter().copied().collect();
     for group in cluster.replicas.groups() {
         if let Err(error) = group.initialize(voters.clone()).await {
-            tracing::error!(%error, "a group cannot be given its first membership");
+            tracing::error!(%error, "cannot bootstrap a group");
         }
     }
 }
@@ -97,7 +97,7 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
                     last_logged = Some(tokio::time::Instant::now());
                     tracing::error!(
                         ?nodes,
-                        "no node has data, and these moved theirs aside as damaged: no new cluster is founded over it; put back what is in their folders damaged-…, or delete these if nothing in them is needed, and start the nodes again"
+                        "bootstrap blocked: no node has data, and these nodes moved corrupt data aside; restore their damaged-* directories, or delete them if they are not needed, then restart the nodes"
                     );
                 }
             }
@@ -117,19 +117,16 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
 
 fn log_wait(missing: &[u16], founder: u16, refusals: Option<&str>) {
     if let Some(reason) = refusals {
-        tracing::info!(
-            reason,
-            "no data here, and no cluster known: other nodes do not let this one in"
-        );
+        tracing::info!(reason, "waiting to join the cluster: peers reject this node");
     } else if missing.is_empty() {
         tracing::info!(
             founder,
-            "no data here, nor on any other node: waits for the node with the lowest number to found the cluster"
+            "waiting for the lowest-numbered node to bootstrap the cluster"
         );
     } else {
         tracing::info!(
             ?missing,
-            "no data here, and no cluster known: one is founded when all nodes of the cluster file have answered, waits for those that are missing"
+            "waiting for all nodes of the cluster file to respond before bootstrap"
         );
     }
 }

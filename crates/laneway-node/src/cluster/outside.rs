@@ -48,10 +48,10 @@ pub(super) async fn watch(cluster: &Cluster, peers: &Peers) {
         match now {
             Part::Outside(outside) if now != before => {
                 let reason = outside.told(cluster.router.standing.identity().node);
-                tracing::warn!(reason, "this node has no part in the cluster");
+                tracing::warn!(reason, "this node is not a cluster member");
             }
             Part::Member if matches!(before, Part::Outside(_)) => {
-                tracing::info!("this node has a part in the cluster");
+                tracing::info!("this node is a cluster member");
             }
             Part::Outside(_) | Part::Member | Part::Unknown => {}
         }

@@ -43,9 +43,7 @@ impl DiskPace {
             return;
         }
         if slow {
-            tracing::warn!(
-                "the disk syncs slowly: other nodes are to lead as long as that lasts, those whose disks do better"
-            );
+            tracing::warn!("the disk syncs slowly: leadership moves to nodes with faster disks");
         } else {
             tracing::info!("the disk syncs quickly again");
         }

@@ -115,7 +115,7 @@ impl Tender {
         match noted.map_err(std::io::Error::other).and_then(|noted| noted) {
             Ok(()) => self.voters_noted = Some(fewest),
             // A full disk: it is tried again in the next round.
-            Err(error) => tracing::debug!(%error, "the number of voters cannot be noted"),
+            Err(error) => tracing::debug!(%error, "cannot save the voter count"),
         }
     }
 
@@ -141,7 +141,7 @@ impl Tender {
             outcome = self.spread(id, &group).await;
         }
         if let Err(why) = outcome {
-            tracing::info!(partition = %id, why, "tending the group's members did not succeed, it is tried again");
+            tracing::info!(partition = %id, why, "membership or leadership change failed, will retry");
             self.not_before.insert(id, Instant::now() + PAUSE_AFTER_FAILURE);
         }
     }
@@ -170,11 +170,11 @@ impl Tender {
                 continue;
             }
             if !members.learners.contains(now) && !members.voters.contains(now) {
-                tracing::info!(partition = %id, node = node_number(*now), "a node is back with new data: it learns");
+                tracing::info!(partition = %id, node = node_number(*now), "adding a node with a new data directory as a learner");
                 return group.add_learner(*now).await.map_err(|error| error.to_string());
             }
             if change.is_caught_up(*now) {
-                tracing::info!(partition = %id, node = node_number(*now), "the new data of a node takes its place");
+                tracing::info!(partition = %id, node = node_number(*now), "promoting a node with a new data directory to voter");
                 return change.make_voter(*now).await.map_err(|error| error.message);
             }
         }
@@ -206,7 +206,7 @@ impl Tender {
         if voters.is_empty() || too_few {
             return Ok(());
         }
-        tracing::info!(partition = %id, ?why, "another node can do better: it is to lead");
+        tracing::info!(partition = %id, ?why, "transferring leadership to a healthier node");
         let change = Change {
             cluster: &self.cluster,
             id,
@@ -245,7 +245,7 @@ impl Tender {
         if !long_there || !self.is_whole(*wanted) || members.joint || !change.is_caught_up(*wanted) {
             return Ok(());
         }
-        tracing::info!(partition = %id, to = node_number(*wanted), "the lead goes to the node whose turn it is");
+        tracing::info!(partition = %id, to = node_number(*wanted), "rebalancing leadership");
         group
             .transfer_leader(*wanted)
             .await
@@ -310,18 +310,18 @@ impl Cluster {
         tokio::select! {
             biased;
             () = others_are_gone => {
-                tracing::debug!(partition = %id, "too few other nodes run for one of them to lead: the lead is not handed over");
+                tracing::debug!(partition = %id, "skipping leadership transfer: the other nodes have no quorum");
             }
             handed = handing => match handed {
-                Ok(Ok(())) => tracing::info!(partition = %id, "handed the lead over"),
+                Ok(Ok(())) => tracing::info!(partition = %id, "transferred leadership"),
                 Ok(Err(error)) => tracing::warn!(
                     partition = %id,
                     %error,
-                    "cannot hand the lead over: the others elect another leader once this node is gone"
+                    "cannot transfer leadership: the others elect another leader once this node is gone"
                 ),
                 Err(_) => tracing::warn!(
                     partition = %id,
-                    "handing the lead over took too long: the others elect another leader once this node is gone"
+                    "leadership transfer timed out: the others elect another leader once this node is gone"
                 ),
             }
         }

@@ -299,11 +299,11 @@ async fn start_or_replace(
             let moved = run_blocking(&*seams.vfs, move || aside::set_aside(&*vfs, &*clock, &dir)).await;
             let moved = moved.map_err(std::io::Error::other).and_then(|moved| moved);
             let aside = moved
-                .map_err(|source| io_error(format_args!("moving damaged data aside ({error})"), source))?;
+                .map_err(|source| io_error(format_args!("moving corrupt data aside ({error})"), source))?;
             tracing::error!(
                 damage = aside::without_advice(&error.to_string()),
                 moved_to = %aside.display(),
-                "the data of this node is damaged and moved aside: nothing needs to be restored, it starts empty and gets everything from the others. Once it votes everywhere, the folder can be deleted"
+                "the data of this node is corrupt and was moved aside; it starts empty and replicates from its peers. Delete the moved directory once the node is a voter again"
             );
             open_and_build(options, settings, seams).await
         }

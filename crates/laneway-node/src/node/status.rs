@@ -36,7 +36,7 @@ impl Node {
         }
         if self.waits_for_room() {
             reasons.push(format!(
-                "the disk of {} is full and writes wait: free some room",
+                "the disk of {} is full and writes wait: free some space",
                 self.inner.replicas.data_dir.display()
             ));
         }

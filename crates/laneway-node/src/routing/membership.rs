@@ -23,13 +23,13 @@ impl Outside {
     pub(crate) fn told(self, node: u16) -> String {
         match self {
             Self::Removed => format!(
-                "node {node} is no member of the cluster any more, it was removed: stop it, or take it in again with laneway ctl cluster add-node {node} at another node"
+                "node {node} is not a member of the cluster any more, it was removed: stop it, or add it again with laneway ctl cluster add-node {node} at another node"
             ),
             Self::Rejoining => format!(
                 "node {node} has a new data directory and rejoins the cluster by itself after generation_takeover_ms"
             ),
             Self::NotAdded => format!(
-                "node {node} is no member of the cluster yet: laneway ctl cluster add-node {node} at another node takes it in"
+                "node {node} is not a member of the cluster yet: laneway ctl cluster add-node {node} at another node adds it"
             ),
         }
     }
@@ -58,7 +58,7 @@ impl Router {
                 Part::Unknown if self.peers.is_some() => {
                     let refused = self.refusals().map(|refused| format!("; {refused}"));
                     Some(format!(
-                        "node {} has yet to hear from the leader of a group that it is still a member{}",
+                        "node {} is waiting for a leader to confirm its membership{}",
                         us.node,
                         refused.unwrap_or_default()
                     ))
@@ -70,10 +70,10 @@ impl Router {
             return Some(refused);
         }
         let mut why =
-            "not founded yet: all nodes of the cluster file must run and reach each other".to_owned();
+            "not bootstrapped yet: all nodes of the cluster file must run and reach each other".to_owned();
         let missing: Vec<String> = self.silent_peers().iter().map(u16::to_string).collect();
         if !missing.is_empty() {
-            why.push_str(&format!("; no answer yet from {}", numbered(&missing)));
+            why.push_str(&format!("; no response yet from {}", numbered(&missing)));
         }
         Some(why)
     }
@@ -96,7 +96,7 @@ impl Router {
         ))
     }
 
-    /// Who does not let this node in, and why, in their words.
+    /// Who does not let this node in, and why.
     pub(crate) fn refusals(&self) -> Option<String> {
         let peers = self.peers.as_ref()?;
         let refusals = peers.nodes().filter_map(|peer| {
@@ -124,17 +124,17 @@ impl Router {
         }
         let view = peers.view(node)?.borrow().clone();
         if let Some(refusal) = view.refusal {
-            return Some(format!("refuses this node: {refusal}"));
+            return Some(format!("rejects this node: {refusal}"));
         }
         let Some(peer) = view.peer else {
             return Some(unreachable(node, view.gone, self.is_outsider(node)));
         };
         if peers.keeps_out(peer.raft_id) {
-            let why = "runs with new data, which takes the place of its earlier data once nothing was heard of that for generation_takeover_ms";
+            let why = "runs with new data, which replaces its earlier data after generation_takeover_ms";
             return Some(why.to_owned());
         }
         let silent = !self.pulses.answers(node);
-        silent.then(|| "is connected and does not answer".to_owned())
+        silent.then(|| "is connected and does not respond".to_owned())
     }
 
     /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here nothing is known.
@@ -153,7 +153,7 @@ impl Router {
 fn unreachable(node: u16, gone: bool, outsider: bool) -> String {
     if outsider {
         return format!(
-            "is no member, it was removed or not added yet: take it out of [[nodes]], or start it and add it with laneway ctl cluster add-node {node}"
+            "is not a member, it was removed or not added yet: take it out of [[nodes]], or start it and add it with laneway ctl cluster add-node {node}"
         );
     }
     let why = if gone {
@@ -171,15 +171,8 @@ fn told_refusals(refusals: impl Iterator<Item = (u16, String)>) -> Option<String
         by_words.entry(words).or_default().push(peer.to_string());
     }
     let told = by_words.into_iter().map(|(words, nodes)| {
-        let (refuse, their) = if nodes.len() == 1 {
-            ("refuses", "its")
-        } else {
-            ("refuse", "their")
-        };
-        format!(
-            "{} {refuse} this node, in {their} words: {words}",
-            numbered(&nodes)
-        )
+        let reject = if nodes.len() == 1 { "rejects" } else { "reject" };
+        format!("{} {reject} this node: {words}", numbered(&nodes))
     });
     let told: Vec<String> = told.collect();
     (!told.is_empty()).then(|| told.join("; "))
@@ -202,11 +195,11 @@ mod tests {
         assert_eq!(told(&[]), None);
         assert_eq!(
             told(&[(1, "wait"), (2, "wait")]).as_deref(),
-            Some("nodes 1, 2 refuse this node, in their words: wait")
+            Some("nodes 1, 2 reject this node: wait")
         );
         assert_eq!(
             told(&[(1, "b"), (2, "a")]).as_deref(),
-            Some("node 2 refuses this node, in its words: a; node 1 refuses this node, in its words: b")
+            Some("node 2 rejects this node: a; node 1 rejects this node: b")
         );
     }
 
@@ -217,7 +210,7 @@ mod tests {
         for gone in [true, false] {
             let told = unreachable(2, gone, true);
             assert!(
-                told.contains("is no member")
+                told.contains("is not a member")
                     && told.contains("out of [[nodes]]")
                     && told.contains("add-node 2"),
                 "{told}"

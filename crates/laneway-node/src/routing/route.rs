@@ -140,7 +140,7 @@ impl Router {
             return Some(format!("{name} is led by node {leader}, which cannot be reached"));
         }
         (!self.pulses.answers(leader))
-            .then(|| format!("{name} is led by node {leader}, which does not answer"))
+            .then(|| format!("{name} is led by node {leader}, which does not respond"))
     }
 
     /// Has the leader of `group` carry out `request`. Definite refusals for want of a leader are tried again for
@@ -304,22 +304,18 @@ impl Router {
             biased;
             answered = sent => answered,
             () = silent => {
-                let why = "it was sent to the leader, whose node has stopped answering";
+                let why = "it was sent to the leader, whose node has stopped responding";
                 return Err(unheard(writes, why, place.whose));
             }
             () = another_leads => {
-                let why = "it was sent to the leader; another node leads by now and no answer came";
+                let why = "it was sent to the leader; another node leads by now and no response came";
                 return Err(unheard(writes, why, place.whose));
             }
         };
         match answered {
             Ok(answer) => call.decode(answer).unwrap_or_else(|error| {
-                tracing::error!(node, %error, "a peer's answer is not understood");
-                Err(unheard(
-                    writes,
-                    "the leader's answer is not understood",
-                    place.whose,
-                ))
+                tracing::error!(node, %error, "a peer's response is malformed");
+                Err(unheard(writes, "the leader's response is malformed", place.whose))
             }),
             Err(PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. }) => {
                 Err(place.whose.not_taken_up())

@@ -166,7 +166,7 @@ async fn damaged_backlog_file_is_found_without_a_request_and_the_rest_is_served(
     for part in [
         file.to_str().unwrap(),
         "partition ",
-        "is damaged at byte",
+        "is corrupt at byte",
         "restore the data directory",
     ] {
         assert!(readiness.reasons[0].contains(part), "{:?}", readiness.reasons);
@@ -222,7 +222,7 @@ async fn damage_found_while_one_of_three_runs_is_mended_from_the_others() {
     cluster.stop_node(2).await;
     damage_backlog(&cluster, 2).await;
     cluster.start_node(2).await;
-    cluster.condemned_node_is_replaced(2, "is damaged at byte").await;
+    cluster.condemned_node_is_replaced(2, "is corrupt at byte").await;
     assert_eq!(cluster.node(2).status().await.storage.damaged_files, 0);
     cluster.stop().await;
 }
@@ -281,7 +281,7 @@ async fn damage_of_one_node_does_not_reach_another_in_a_snapshot() {
     // Else the third would have its snapshot by now.
     tokio::time::sleep(Duration::from_secs(4)).await;
     cluster.start_node(1).await;
-    cluster.condemned_node_is_replaced(0, "is damaged at byte").await;
+    cluster.condemned_node_is_replaced(0, "is corrupt at byte").await;
     for at in 0..3 {
         assert_eq!(cluster.node(at).status().await.storage.damaged_files, 0);
     }

@@ -59,7 +59,7 @@ async fn node_with_new_data_says_that_it_is_kept_out_for_a_while() {
     .await;
     cluster.wipe(2).await;
     cluster.start_node(2).await;
-    let parts = ["nodes 1, 2 refuse this node", "ran with earlier data", "3000 ms"];
+    let parts = ["nodes 1, 2 reject this node", "ran with earlier data", "3000 ms"];
     until_it_says(cluster.node(2), &parts).await;
     until_seen(&cluster, "runs with new data").await;
     cluster.ready().await;
@@ -74,12 +74,12 @@ async fn removed_node_says_so_and_refuses_at_once_until_it_is_back() {
     cluster.node(0).change_cluster(remove).await.unwrap();
     until_it_says(
         cluster.node(2),
-        &["node 3 is no member", "was removed", "add-node 3"],
+        &["node 3 is not a member", "was removed", "add-node 3"],
     )
     .await;
     // After a restart it knows the leaders of that time, at best.
     cluster.stop_node(2).await;
-    until_seen(&cluster, "is no member, it was removed").await;
+    until_seen(&cluster, "is not a member, it was removed").await;
     cluster.start_node(2).await;
     never_ready_until_it_says(cluster.node(2), &["was removed"]).await;
     let request = PushRequest {
@@ -99,7 +99,7 @@ async fn removed_node_says_so_and_refuses_at_once_until_it_is_back() {
     let deadline = Instant::now() + SOON;
     loop {
         let refused = cluster.node(0).change_cluster(remove).await.unwrap_err();
-        if refused.message.contains("decides nothing now: 1 of its 3 voters") {
+        if refused.message.contains("has no quorum: 1 of its 3 voters") {
             break;
         }
         assert!(Instant::now() < deadline, "{refused}");

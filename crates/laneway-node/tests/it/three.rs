@@ -691,8 +691,6 @@ async fn data_that_was_put_back_to_an_earlier_time_is_condemned_and_replaced() {
     cluster.wipe(2).await;
     copy_all(earlier.path(), cluster.dir(2));
     cluster.start_node(2).await;
-    cluster
-        .condemned_node_is_replaced(2, "put back to an earlier time")
-        .await;
+    cluster.condemned_node_is_replaced(2, "rolled back").await;
     cluster.stop().await;
 }

@@ -12,7 +12,7 @@ pub enum OpenError {
         reason: String,
     },
     /// A stored vote, commit position or membership is damaged.
-    #[error("the group's stored state is damaged: {reason}")]
+    #[error("the group's stored state is corrupt: {reason}")]
     Damaged {
         /// Which, and how.
         reason: String,
@@ -26,7 +26,7 @@ pub enum OpenError {
         applied: Option<u64>,
     },
     /// The log has failed: it shows entries that are not on the disk.
-    #[error("the log takes no more writes, and what it shows may not be on the disk: {reason}")]
+    #[error("the log accepts no more writes, and what it shows may not be on the disk: {reason}")]
     LogFailed {
         /// How.
         reason: String,
@@ -79,7 +79,7 @@ pub enum ReadIndexError {
         leader: Option<u64>,
     },
     /// No quorum confirmed the lead in time.
-    #[error("no quorum confirmed the lead")]
+    #[error("no quorum confirmed the leader")]
     NoQuorum,
     /// The group ended.
     #[error("the raft group has ended")]
@@ -134,14 +134,14 @@ pub enum ChangeError {
     #[error("no voter would be left")]
     NoVoters,
     /// Refused for a reason that these calls should not meet. Definite.
-    #[error("the change was refused: {reason}")]
+    #[error("the change was rejected: {reason}")]
     Refused {
         /// openraft's words.
         reason: String,
     },
     /// The lead was lost while the change was on its way: it may come about. Not definite; look at
     /// [`Group::members`](super::Group::members) of the next leader.
-    #[error("the lead was lost during the change, it may come about")]
+    #[error("leadership was lost during the change; its outcome is unknown")]
     Unknown,
     /// The group ended. Not definite.
     #[error("the raft group has ended")]
@@ -176,7 +176,7 @@ pub enum TransferError {
         entries: u64,
     },
     /// Another node was elected instead; or nobody yet: then no proposals are taken until somebody is.
-    #[error("the lead did not go to that node in time")]
+    #[error("leadership transfer timed out")]
     NotTaken,
     /// The group ended.
     #[error("the raft group has ended")]

@@ -230,7 +230,7 @@ impl Unsynced {
         if !state.refused {
             state.refused = true;
             drop(state);
-            tracing::warn!(partition = %self.partition, "no room in the log, entries wait");
+            tracing::warn!(partition = %self.partition, "no space in the log, entries wait");
             self.runtime.spawn(offer_again(Arc::downgrade(self)));
         }
     }
@@ -300,7 +300,7 @@ async fn offer_again(unsynced: Weak<Unsynced>) {
             Offer::Made { number, answer } => (number, answer.await.unwrap_or(Err(WalError::Closed))),
             Offer::Later => (0, Err(WalError::Full)),
             Offer::NothingLeft => {
-                tracing::info!(%partition, "the log has room again");
+                tracing::info!(%partition, "the log has space again");
                 return;
             }
         };

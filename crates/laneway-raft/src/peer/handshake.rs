@@ -171,7 +171,7 @@ impl fmt::Display for Refused {
             ),
             Self::Twin { node, ours, theirs } => write!(
                 f,
-                "another process serves as node {node} with data generation {:012x}, this one has {:012x}: stop one of the two; if the other is gone for good, this one is let in once nothing was heard of it for generation_takeover_ms",
+                "another process serves as node {node} with data generation {:012x}, this one has {:012x}: stop one of the two; if the other is gone for good, this one is accepted after generation_takeover_ms",
                 ours & crate::GENERATION_MAX,
                 theirs & crate::GENERATION_MAX
             ),
@@ -181,7 +181,7 @@ impl fmt::Display for Refused {
                 takeover_ms,
             } => write!(
                 f,
-                "node {node} ran with earlier data (generation {:012x}) just now: new data takes its place once nothing was heard of that for generation_takeover_ms, {takeover_ms} ms; wait, unless a process with the earlier data still runs somewhere",
+                "node {node} ran with earlier data (generation {:012x}) just now: new data replaces it after generation_takeover_ms, {takeover_ms} ms; wait, unless a process with the earlier data still runs somewhere",
                 ours & crate::GENERATION_MAX
             ),
         }
@@ -195,10 +195,10 @@ pub(crate) enum HandshakeError {
     Frame(#[from] FrameError),
     #[error("writing failed: {0}")]
     Write(#[source] std::io::Error),
-    #[error("what came is no handshake of a Laneway node")]
+    #[error("not a Laneway handshake")]
     Stranger,
     /// The other side refused; its words.
-    #[error("refused by the other side: {0}")]
+    #[error("rejected by the peer: {0}")]
     RefusedThere(Refused),
     /// This side refused.
     #[error("{0}")]

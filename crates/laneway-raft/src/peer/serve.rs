@@ -43,17 +43,17 @@ const RAFT_CALL_MAX: Duration = Duration::from_secs(5);
 enum ServeError {
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    #[error("no handshake came in {} s", HANDSHAKE_MAX.as_secs())]
+    #[error("handshake timed out after {} s", HANDSHAKE_MAX.as_secs())]
     Silent,
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Message(#[from] MessageError),
-    #[error("it sent more unanswered requests than allowed")]
+    #[error("it sent more outstanding requests than allowed")]
     Flood,
     #[error("it opened more than {STREAMS_PER_GROUP_MAX} streams for group {0}")]
     Streams(PartitionId),
-    #[error("it does not read its answers")]
+    #[error("it does not read its responses")]
     Unread,
     #[error("it sent a frame that only a server sends")]
     WrongSide,
@@ -335,7 +335,7 @@ async fn append(
         answers.send(Frame::new(kind, partition, number, body), held);
     }
     // A group that was closed takes a request and says nothing. The peer would wait for an answer, and a leader with it.
-    let reason = Bytes::from(format!("group {partition} takes no more on this stream"));
+    let reason = Bytes::from(format!("group {partition} closed this stream"));
     answers.send(Frame::new(Kind::Failure, partition, number, reason), None);
 }
 
@@ -356,7 +356,7 @@ async fn carry_out(
     let answer = timeout(RAFT_CALL_MAX, raft_call(&member, verb, body)).await;
     answer.unwrap_or_else(|_| {
         let seconds = RAFT_CALL_MAX.as_secs();
-        Err(format!("group {partition} has not answered for {seconds} s"))
+        Err(format!("group {partition} has not responded for {seconds} s"))
     })
 }
 

@@ -32,7 +32,7 @@ pub enum PeerCallError {
         reason: String,
     },
     /// The connection ended, or the time was up, before an answer came. The other side may have done what was asked.
-    #[error("node {node} did not answer: {reason}")]
+    #[error("node {node} did not respond: {reason}")]
     NoAnswer {
         /// Which node.
         node: u16,
@@ -40,7 +40,7 @@ pub enum PeerCallError {
         reason: String,
     },
     /// The other side took the call and says why it did nothing.
-    #[error("node {node} refused: {reason}")]
+    #[error("node {node} rejected the request: {reason}")]
     Refused {
         /// Which node.
         node: u16,

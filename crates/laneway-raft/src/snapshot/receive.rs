@@ -74,7 +74,7 @@ enum ReceiveError {
     Call(#[from] PeerCallError),
     #[error("the sender gave {found} bytes where {wanted} were asked for")]
     Length { wanted: u32, found: usize },
-    #[error("files came damaged {ROUNDS_MAX} times")]
+    #[error("files arrived corrupt {ROUNDS_MAX} times")]
     Damaged,
     #[error("this node stops")]
     Stopping,
@@ -178,7 +178,7 @@ impl Receiver {
             Ok(false) => *state = State::Idle,
             Err(error) => {
                 if let Some(left_out) = self.peers.log_due(&self.partition.to_string(), "snapshot failed") {
-                    tracing::warn!(partition = %self.partition, %error, left_out, "snapshot not received, it is gone on with at the next offer");
+                    tracing::warn!(partition = %self.partition, %error, left_out, "snapshot not received, will resume at the next offer");
                 }
                 let reason = error.to_string();
                 *state = State::Failed { id, reason };
@@ -210,7 +210,7 @@ impl Receiver {
                 };
                 return self.place(received).await;
             }
-            tracing::warn!(partition = %self.partition, files = wrong.len(), "files of a snapshot came damaged");
+            tracing::warn!(partition = %self.partition, files = wrong.len(), "files of a snapshot arrived corrupt");
         }
         Err(ReceiveError::Damaged)
     }

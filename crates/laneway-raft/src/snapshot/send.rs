@@ -34,7 +34,7 @@ enum NotSent {
     Forgotten,
     #[error(transparent)]
     Call(#[from] PeerCallError),
-    #[error("the peer's answer is malformed: {0}")]
+    #[error("the peer's response is malformed: {0}")]
     Malformed(String),
 }
 
@@ -57,7 +57,7 @@ impl PeerLink {
 
     async fn offer_until_taken(&self, vote: Vote, named: &CheckpointName) -> Sent {
         let later = |error: NotSent| -> Failed {
-            tracing::debug!(partition = %self.partition, node = node_number(self.peer), %error, "snapshot not sent, trying again");
+            tracing::debug!(partition = %self.partition, node = node_number(self.peer), %error, "snapshot not sent, retrying");
             Unreachable::new(&error).into()
         };
         let Some(store) = self.snapshots.clone() else {

@@ -273,7 +273,7 @@ async fn calls_of_the_node_above_are_answered_refused_or_not_sent() {
     };
     assert_eq!(&answer.unwrap()[..], b"1:hello");
     let refused = one.call(2, within, vec!["refuse".into()]).await.unwrap_err();
-    assert_eq!(refused.to_string(), "node 2 refused: as asked");
+    assert_eq!(refused.to_string(), "node 2 rejected the request: as asked");
     let absent = one.call(3, within, vec!["hello".into()]).await.unwrap_err();
     assert!(
         matches!(absent, PeerCallError::NotConnected { node: 3, .. }),

@@ -104,7 +104,7 @@ impl ClusterClock {
             tracing::warn!(
                 seconds = off / 1_000_000,
                 direction,
-                "the machine's clock is off from those of the other nodes by so much; messages are stamped by theirs: check the clock"
+                "the machine's clock is off from those of the other nodes; timestamps follow the median: check the clock"
             );
         }
     }

@@ -69,7 +69,7 @@ impl Scrubs {
                         partition = %partition.id,
                         file = %damaged.file.display(),
                         error = %damaged,
-                        "a file is damaged: requests that need it fail, all others are served"
+                        "a file is corrupt: requests that need it fail, all others are served"
                     );
                 }
             }

@@ -58,7 +58,7 @@ pub enum OpenError {
     Generation(#[from] FileError),
     /// The checkpoint's rows contradict each other.
     #[error(
-        "the checkpoint in {} is damaged: {what}; restore the data directory from a backup, or move it aside and start empty",
+        "the checkpoint in {} is corrupt: {what}; restore the data directory from a backup, or move it aside and start empty",
         .dir.display()
     )]
     Rows {
@@ -82,7 +82,7 @@ pub enum OpenError {
     },
     /// The log was purged beyond the checkpoint: that is not the one it was purged for.
     #[error(
-        "partition {partition} lacks entries up to {purged}: the log begins behind them, but {}; put the manifest and the checkpoint files beside it back, or restore the data directory from a backup",
+        "partition {partition} lacks entries up to {purged}: the log begins after them, but {}; put the manifest and the checkpoint files beside it back, or restore the data directory from a backup",
         found(.manifest, *.checkpoint)
     )]
     CheckpointMissing {

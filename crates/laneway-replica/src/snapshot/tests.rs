@@ -146,13 +146,13 @@ async fn damaged_data_is_sent_only_when_no_whole_data_came_for_long() {
     let hub = SnapshotHub::default();
     let damaged = [DamagedFile {
         file: "1.backlog".into(),
-        what: "1.backlog is damaged at byte 7".to_owned(),
+        what: "1.backlog is corrupt at byte 7".to_owned(),
     }];
     let wait = async |time| tokio::time::advance(time).await;
     assert_eq!(hub.check_damage(P, &[]), Ok(()));
     wait(WHOLE_DATA_WAIT).await;
     let refused = hub.check_damage(P, &damaged).unwrap_err();
-    assert!(refused.contains("1.backlog is damaged at byte 7"), "{refused}");
+    assert!(refused.contains("1.backlog is corrupt at byte 7"), "{refused}");
     wait(WHOLE_DATA_WAIT / 2).await;
     hub.give_up(false, |_| true);
     hub.check_damage(P, &damaged).unwrap_err();
@@ -199,7 +199,7 @@ async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
     };
     assert!(ask.reply.send(Ok(answer)).is_ok());
     let refused = making.await.unwrap().unwrap_err();
-    assert!(refused.contains("is damaged at byte"), "{refused}");
+    assert!(refused.contains("is corrupt at byte"), "{refused}");
     assert!(!made.exists(), "it would keep removed files on the disk");
     replicas.begin_shutdown().await;
     replicas.stop_groups().await;

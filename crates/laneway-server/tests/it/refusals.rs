@@ -239,7 +239,7 @@ async fn damaged_file_is_refused_by_name() {
     }
     fs::write(&segment, bytes).unwrap();
     let name = segment.file_name().unwrap().to_str().unwrap();
-    check(&dev(&data, &[]), &[name, "damaged"]);
+    check(&dev(&data, &[]), &[name, "corrupt"]);
 }
 
 /// The largest file of the data directory that has content.

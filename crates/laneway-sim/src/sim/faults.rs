@@ -270,7 +270,7 @@ impl Nemesis {
 
     /// A node that is no voter of every group refuses damaged data instead of moving it aside. Whoever runs it does so then.
     fn give_up_damage(&mut self, node: u16, why: &str) {
-        if node != self.settings.victim || !why.contains("is damaged") {
+        if node != self.settings.victim || !why.contains("is corrupt") {
             return;
         }
         self.refusals += 1;

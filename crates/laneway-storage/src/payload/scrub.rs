@@ -87,7 +87,7 @@ impl PayloadStore {
             PayloadError::Damaged { segment, at, .. }
             | PayloadError::Wal(WalError::Corrupt { segment, at }) => {
                 let path = self.shared.wal.segment_path(*segment);
-                let what = format!("{} is damaged at byte {at}", path.display());
+                let what = format!("{} is corrupt at byte {at}", path.display());
                 self.shared.damage.found(&path, &what);
             }
             PayloadError::Wal(_)

@@ -13,20 +13,20 @@ use super::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub enum WalError {
     /// A write or sync failed earlier or just now. Final for the whole node: nothing is known of what was not yet
     /// confirmed. Restart the process, which reads back what is really there.
-    #[error("the log has failed and takes no more writes: {reason}")]
+    #[error("the log has failed and accepts no more writes: {reason}")]
     Failed {
         /// The first error.
         reason: Arc<str>,
     },
     /// The disk has no room for another segment. Definite: the entries are not in the log, neither are those of the
     /// same partition that were queued behind them. Votes, truncations and purges still work.
-    #[error("the disk has no room for another segment of the log")]
+    #[error("the disk has no space for another segment of the log")]
     Full,
     /// The log was closed.
     #[error("the log is closed")]
     Closed,
     /// The caller's mistake: entries must follow the last one without a gap.
-    #[error("entry {found} of partition {partition} does not follow the log, which goes on at {expected}")]
+    #[error("entry {found} of partition {partition} does not follow the log, which continues at {expected}")]
     Gap {
         /// The partition.
         partition: PartitionId,
@@ -60,7 +60,7 @@ pub enum WalError {
         segment: u64,
     },
     /// The bytes on disk are not those that were written. Stop the partition; never skip the entry.
-    #[error("log segment {segment} is damaged at byte {at}")]
+    #[error("log segment {segment} is corrupt at byte {at}")]
     Corrupt {
         /// Its number.
         segment: u64,
@@ -93,7 +93,7 @@ pub enum WalOpenError {
         path: PathBuf,
     },
     /// No room for the first segment.
-    #[error("no room for a log segment of {bytes} bytes in {}: free some space and start again", dir.display())]
+    #[error("no space for a log segment of {bytes} bytes in {}: free some space and start again", dir.display())]
     Full {
         /// The log's directory.
         dir: PathBuf,
@@ -102,7 +102,7 @@ pub enum WalOpenError {
     },
     /// Bytes that no crash explains: acknowledged data may be lost, so nothing was changed.
     #[error(
-        "{} is damaged at byte {at}: {what}; do not edit or delete it: restore this node's data directory from a backup, or move the directory aside and start with an empty one, without what it held",
+        "{} is corrupt at byte {at}: {what}; do not edit or delete it: restore this node's data directory from a backup, or move the directory aside and start with an empty one, which loses its data",
         file.display()
     )]
     Damaged {
@@ -130,7 +130,7 @@ pub enum WalOpenError {
     },
     /// The newest segment is gone, and with it entries that were acknowledged.
     #[error(
-        "{} is missing: {} names it as the newest log segment, which holds the entries acknowledged last; put the file back with all that were removed along with it, or restore this node's data directory from a backup, or move the directory aside and start with an empty one, without what it held",
+        "{} is missing: {} names it as the newest log segment, which holds the entries acknowledged last; put the file back with all that were removed along with it, or restore this node's data directory from a backup, or move the directory aside and start with an empty one, which loses its data",
         file.display(),
         newest.display()
     )]
@@ -142,7 +142,7 @@ pub enum WalOpenError {
     },
     /// The file that names the newest segment is gone, so nothing tells whether that is still there.
     #[error(
-        "{} is missing, though the log segments beside it were written with it: newer segments may be gone as well, and the entries acknowledged last with them; put the file back with all that were removed along with it, or restore this node's data directory from a backup, or move the directory aside and start with an empty one, without what it held",
+        "{} is missing, though the log segments beside it were written with it: newer segments may be gone as well, and the entries acknowledged last with them; put the file back with all that were removed along with it, or restore this node's data directory from a backup, or move the directory aside and start with an empty one, which loses its data",
         newest.display()
     )]
     NewestMissing {

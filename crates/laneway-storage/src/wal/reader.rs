@@ -87,7 +87,7 @@ fn torn_tail(
         if !same {
             return Err(Damage {
                 at: end,
-                what: "bad bytes, and a later write behind them",
+                what: "invalid bytes before a later write",
             });
         }
         from = at.saturating_add(record.record_bytes());

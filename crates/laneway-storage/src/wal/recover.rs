@@ -161,7 +161,7 @@ fn read_segment(
     });
     let scan = scan.map_err(|damage| damaged(damage.at, damage.what))?;
     if !is_last && scan.torn_end > scan.end {
-        return Err(damaged(scan.end, "bad bytes, and a later segment behind them"));
+        return Err(damaged(scan.end, "invalid bytes before a later segment"));
     }
     let oversize = false;
     let segment = Segment {

@@ -414,7 +414,7 @@ impl WalWriter {
         }
         let limit = &self.shared.log_limit;
         if let Some(left_out) = limit.due_at(Instant::now(), &partition.to_string(), "full") {
-            tracing::warn!(%partition, left_out, "no room for another log segment, entries are refused");
+            tracing::warn!(%partition, left_out, "no space for another log segment, entries are rejected");
         }
         for item in refused {
             (item.done)(Err(WalError::Full));

@@ -180,9 +180,9 @@ mod tests {
     fn damage_that_is_repaired_comes_without_advice() {
         let check = |error: &str, wanted: &str| assert_eq!(without_advice(error), wanted);
         check(
-            "f is damaged; restore the data directory from a backup, or move it",
-            "f is damaged",
+            "f is corrupt; restore the data directory from a backup, or move it",
+            "f is corrupt",
         );
-        check("f is damaged", "f is damaged");
+        check("f is corrupt", "f is corrupt");
     }
 }

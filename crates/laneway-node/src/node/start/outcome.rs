@@ -61,16 +61,14 @@ pub enum StartError {
     #[error("the machine's clock shows a time before 1970: set it, then start again")]
     Clock,
     /// A file is damaged.
-    #[error(
-        "{what}; restore the data directory from a backup, or start with an empty one: the broker does not guess"
-    )]
+    #[error("{what}; restore the data directory from a backup, or start with an empty one")]
     Damaged {
         /// Which file, and how.
         what: String,
     },
     /// The data directory has data but not the file that says whose.
     #[error(
-        "data directory {} has data, but {} is missing; restore that file from a backup. One of three or more nodes may start with an empty directory instead, as the others have all that it had",
+        "data directory {} has data, but {} is missing; restore that file from a backup. One of three or more nodes may start with an empty directory instead and replicate from its peers",
         .dir.display(),
         .dir.join("identity").display()
     )]

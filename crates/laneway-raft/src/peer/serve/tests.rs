@@ -316,7 +316,7 @@ async fn votes_do_not_wait_behind_bulk() {
     write(bulk.output, (0..5_000).map(|number| call(number, 100)).collect());
     settle().await;
     let begun = service.begun();
-    assert!(begun < 5_000, "there is no room for all {begun}");
+    assert!(begun < 5_000, "there is no space for all {begun}");
     let mut control = here.connect(Class::Control).await;
     let vote = Frame {
         kind: Kind::Call,

@@ -233,7 +233,7 @@ fn scrub_finds_every_damaged_byte() {
         let damaged = store.damaged();
         assert_eq!(damaged.len(), 1, "byte {at}");
         assert_eq!(damaged[0].file, path);
-        assert!(damaged[0].to_string().contains("is damaged at byte"));
+        assert!(damaged[0].to_string().contains("is corrupt at byte"));
         world.vfs.corrupt(&path, at, &[bytes[at]]);
         assert!(!twin.lanes.is_empty());
     }

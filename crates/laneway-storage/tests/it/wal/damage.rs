@@ -39,7 +39,7 @@ fn flipped_bit_before_the_last_drain_is_refused() {
         assert_eq!(*file, path);
         let text = error.to_string();
         assert!(
-            text.contains("0000000001.wal is damaged at byte ") && text.contains("backup"),
+            text.contains("0000000001.wal is corrupt at byte ") && text.contains("backup"),
             "{text}"
         );
     }
