@@ -47,6 +47,7 @@ mod message;
 mod queue;
 mod redrive;
 mod settle;
+mod subscription;
 
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveRequest, ReceiveResponse, ReceivedMessage,
@@ -60,6 +61,7 @@ pub use redrive::{Redrive, RedrivePage, RedriveRequest, RedriveStatus};
 pub use settle::{
     Nack, NackRequest, ReceiptsRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
 };
+pub use subscription::{Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest};
 
 /// Request header that makes a POST safe to retry for 10 minutes.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";

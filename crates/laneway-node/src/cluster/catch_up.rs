@@ -149,11 +149,7 @@ mod tests {
     fn lack_is_told_until_it_is_made_up_for() {
         let (catch_up, group) = (CatchUp::default(), PartitionId(3));
         let lack = || catch_up.lack_of(group);
-        assert!(
-            lack()
-                .unwrap()
-                .contains("partition 3 is waiting for its leader")
-        );
+        assert!(lack().unwrap().contains("partition 3 is waiting for its leader"));
         catch_up.note(group, Progress::Behind(8, 5_001));
         assert_eq!(
             lack().unwrap(),
