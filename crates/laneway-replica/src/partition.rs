@@ -11,6 +11,7 @@ mod overlay;
 mod plan;
 mod retention;
 mod running;
+mod scan;
 mod timers;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -21,6 +22,7 @@ pub(crate) use checkpoint::CheckpointPart;
 pub use open::OpenError;
 pub(crate) use open::Opened;
 pub use running::{LogPosition, Running};
+pub use scan::LaneVisitor;
 
 use laneway_raft::{FsmMsg, offload};
 

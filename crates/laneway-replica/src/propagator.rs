@@ -11,13 +11,14 @@ use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, RegisterGroup};
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use laneway_core::messages::MessageCommand;
+use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
 
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
-use crate::partition::{Ask, PartitionHandle};
+use crate::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 
 /// Changes in one entry.
 const CHANGES_PER_ENTRY_MAX: usize = 500;
@@ -115,17 +116,13 @@ pub async fn offsets_at(
     at: WallTime,
     unreadable: Unreadable,
 ) -> Result<Vec<(LaneId, Offset)>, RequestError> {
-    let (now, lanes) = partition
-        .look_linear(move |running| {
-            let lanes: Vec<_> = running
-                .machine
-                .lanes_of(queue)
-                .filter(|(lane, _)| only.is_none_or(|only| only == *lane))
-                .map(|(lane, view)| (lane, view.tail))
-                .collect();
-            (running.now().wall, lanes)
-        })
-        .await?;
+    partition.read_index().await?;
+    let scan = LaneScan::starting_at(queue, only.unwrap_or(LaneId(0)));
+    let tails = Tails {
+        only,
+        ..Tails::default()
+    };
+    let Tails { now, lanes, .. } = partition.scan_lanes(scan, tails).await?.answer;
     if at > now {
         // All that was pushed so far is older; what comes until this is applied need not be.
         return Ok(lanes);
@@ -150,6 +147,28 @@ pub async fn offsets_at(
     };
     let starts = run_blocking(&*vfs, resolve).await.map_err(internal)?;
     starts.map_err(internal)
+}
+
+/// Collects the tails of a queue's lanes, or of `only` one.
+#[derive(Default)]
+struct Tails {
+    only: Option<LaneId>,
+    lanes: Vec<(LaneId, Offset)>,
+    now: WallTime,
+}
+
+impl LaneVisitor for Tails {
+    fn visit(&mut self, _: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        if self.only.is_some_and(|only| only != lane) {
+            return Visit::Stop;
+        }
+        self.lanes.push((lane, view.tail));
+        Visit::Next
+    }
+
+    fn finish(&mut self, running: &Running) {
+        self.now = running.now().wall;
+    }
 }
 
 fn internal(error: impl std::fmt::Display) -> RequestError {

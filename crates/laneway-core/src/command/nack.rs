@@ -32,6 +32,14 @@ pub struct NackContext {
     pub request_error: Option<String>,
 }
 
+impl NackContext {
+    /// Its approximate size in a log entry.
+    pub fn bytes(&self) -> usize {
+        let ids: usize = self.unacked.iter().map(|(_, id)| 16 + id.len()).sum();
+        ids + self.request_error.as_ref().map_or(0, String::len)
+    }
+}
+
 /// A transaction whose acks work like [`Nack`], and whose pushes to hidden queues are not counted as pushes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithNacks<T> {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use laneway_core::command::{Ack, AckItem as CoreItem, AckStatus, Command, Extend, RequestKey};
+use laneway_core::command::{
+    Ack, AckItem as CoreItem, AckStatus, Command, Extend, Nack, NackContext, RequestKey,
+};
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::{Acked, AckedItem, Extended, Refusal, Reply};
 use laneway_replica::Replicas;
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Lanes;
+use super::nack::{self, first_error, is_failure};
 use super::names::check_request_id;
 use super::plain::PlainCommand;
 use super::resolve::{Resolved, resolve};
@@ -54,6 +57,7 @@ impl Lanes {
         check_request_id(request.request_id.as_ref())?;
         self.check_ack_items(request.items.len())?;
         let targets = split(&request.items);
+        let error = first_error(&request.items);
         let mut waiting = (0u32..).zip(&targets);
         let mut running = FuturesOrdered::new();
         let mut outcomes = Vec::with_capacity(targets.len());
@@ -61,7 +65,7 @@ impl Lanes {
             while running.len() < TARGETS_AT_ONCE_MAX
                 && let Some((part, target)) = waiting.next()
             {
-                running.push_back(self.ack_target(target, part, &request));
+                running.push_back(self.ack_target(target, part, &request, error));
             }
             let Some(outcome) = running.next().await else {
                 break;
@@ -91,9 +95,10 @@ impl Lanes {
         target: &Target,
         part: u32,
         request: &AckRequest,
+        request_error: Option<&Arc<str>>,
     ) -> Result<Done, RequestError> {
         let items: Vec<&AckItem> = target.places.iter().map(|place| &request.items[*place]).collect();
-        let mut ack = AckTarget::new(target.lane, &target.group, target.lease, &items);
+        let mut ack = AckTarget::new(target.lane, &target.group, target.lease, &items, request_error);
         ack.request = request.request_id.as_ref().map(|id| RequestKey {
             id: id.0.to_string(),
             part,
@@ -208,10 +213,21 @@ pub(crate) struct AckTarget {
     pub(super) lease: Option<LeaseId>,
     items_hash: u128,
     items: Vec<AckPart>,
+    /// See [`NackContext::request_error`].
+    request_error: Option<Arc<str>>,
 }
 
 impl AckTarget {
-    pub(super) fn new(lane: LaneId, group: &Arc<str>, lease: Option<LeaseId>, items: &[&AckItem]) -> Self {
+    pub(super) fn new(
+        lane: LaneId,
+        group: &Arc<str>,
+        lease: Option<LeaseId>,
+        items: &[&AckItem],
+        request_error: Option<&Arc<str>>,
+    ) -> Self {
+        let lacks_reason = items
+            .iter()
+            .any(|item| is_failure(item.status) && item.error.is_none());
         let parts = items.iter().map(|item| AckPart {
             transaction_id: Arc::clone(&item.transaction_id),
             status: item.status,
@@ -224,15 +240,16 @@ impl AckTarget {
             lease,
             items_hash: hash_items(group, items),
             items: parts.collect(),
+            request_error: request_error.filter(|_| lacks_reason).cloned(),
         }
     }
 
-    /// Finds the messages by their transaction ids. With it comes [`Resolved::conflated`].
+    /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and [`Resolved::conflated`].
     pub(super) async fn resolve(
         self,
         replicas: &Replicas,
         partition: &Arc<PartitionHandle>,
-    ) -> Result<(Ack, Option<u64>), RequestError> {
+    ) -> Result<(Ack, Option<NackContext>, Option<u64>), RequestError> {
         let ids: Vec<Arc<str>> = self
             .items
             .iter()
@@ -249,8 +266,7 @@ impl AckTarget {
             .map(|(item, candidates)| CoreItem {
                 status: item.status,
                 candidates,
-                transaction_id: matches!(item.status, AckStatus::Failed | AckStatus::DeadLetter)
-                    .then(|| item.transaction_id.to_string()),
+                transaction_id: is_failure(item.status).then(|| item.transaction_id.to_string()),
                 error: item.error.as_deref().map(str::to_owned),
             });
         let ack = Ack {
@@ -261,7 +277,8 @@ impl AckTarget {
             items_hash: self.items_hash,
             items: items.collect(),
         };
-        Ok((ack, conflated))
+        let context = nack::context(replicas, partition, &ack, self.request_error.as_deref()).await?;
+        Ok((ack, context, conflated))
     }
 }
 
@@ -282,10 +299,12 @@ impl AtLeader for AckTarget {
         let partition = replicas.own_partition(group)?;
         // Before, it may not know messages that an earlier leader has handed out.
         partition.until_serving().await?;
-        let (ack, conflated) = self.resolve(replicas, partition).await?;
-        let reply = partition
-            .ask(Ask::Command(Command::Ack(ack), Bytes::new()), 0)
-            .await?;
+        let (ack, context, conflated) = self.resolve(replicas, partition).await?;
+        let (bytes, command) = match context {
+            Some(context) => (context.bytes(), Command::Nack(Nack { ack, context })),
+            None => (0, Command::Ack(ack)),
+        };
+        let reply = partition.ask(Ask::Command(command, Bytes::new()), bytes).await?;
         Ok(reply.map(|reply| (reply, conflated)))
     }
 }

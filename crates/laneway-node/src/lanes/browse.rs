@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
 use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
+use laneway_replica::partition::{LaneVisitor, Running};
 use laneway_replica::position::At;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
@@ -127,10 +128,13 @@ impl AtLeader for Browse {
             status, to, wanted, ..
         } = self;
         let from = self.from;
-        let At { position, answer } = partition
-            .look_linear_at(move |running| (self.lanes(running), running.now().wall))
-            .await?;
-        let (lanes, now) = answer;
+        let now = partition.look_linear(|running| running.now().wall).await?;
+        let matching = MatchingLanes {
+            browse: self,
+            lanes: Vec::new(),
+        };
+        let At { position, answer } = partition.scan_lanes(LaneScan::new(None), matching).await?;
+        let lanes = answer.lanes;
         let an_hour_before = WallTime(to.unwrap_or(now).0.saturating_sub(WINDOW_US));
         let from = from.unwrap_or(an_hour_before);
         let span = Span { from, to };
@@ -196,22 +200,25 @@ struct Span {
     to: Option<WallTime>,
 }
 
-impl Browse {
-    /// Head and tail of each lane meant.
-    fn lanes(&self, running: &Running) -> Vec<(LaneId, Offset, Offset)> {
-        let machine = &running.machine;
-        let is_meant = |queue: &QueueId| match &self.queues {
-            Some(queues) => queues.contains(queue),
-            None => machine.queue(*queue).is_some_and(QueueRow::is_shown),
+/// Collects the head and tail of each non-empty lane that the filter selects.
+struct MatchingLanes {
+    browse: Browse,
+    lanes: Vec<(LaneId, Offset, Offset)>,
+}
+
+impl LaneVisitor for MatchingLanes {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        let is_selected = match &self.browse.queues {
+            Some(queues) => queues.contains(&view.queue),
+            None => running.machine.queue(view.queue).is_some_and(QueueRow::is_shown),
         };
-        machine
-            .queue_ids()
-            .filter(is_meant)
-            .flat_map(|queue| machine.lanes_of(queue))
-            .filter(|(_, view)| self.lane.as_deref().is_none_or(|name| view.name == name))
-            .filter(|(_, view)| view.head < view.tail)
-            .map(|(lane, view)| (lane, view.head, view.tail))
-            .collect()
+        if !is_selected {
+            return Visit::SkipQueue;
+        }
+        if view.head < view.tail && self.browse.lane.as_deref().is_none_or(|name| view.name == name) {
+            self.lanes.push((lane, view.head, view.tail));
+        }
+        Visit::Next
     }
 }
 

@@ -1,14 +1,15 @@
 //! The lanes with the most to do.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_core::ids::{Offset, PartitionId, QueueId};
-use laneway_core::settings::QueueRow;
+use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_raft::run_blocking;
 use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
+use laneway_replica::partition::{LaneVisitor, Running};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
@@ -52,10 +53,13 @@ impl AtLeader for BusiestLanes {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
-        let At { position, answer } = partition
-            .look_linear_at(move |running| (running.now().wall, self.found(running)))
-            .await?;
-        let (now, lanes) = answer;
+        let now = partition.look_linear(|running| running.now().wall).await?;
+        let scan = LaneScan::new(self.queue);
+        let ranking = Ranking {
+            request: self,
+            top: BTreeMap::new(),
+        };
+        let At { position, answer } = partition.scan_lanes(scan, ranking).await?;
         let stores = partition.stores()?;
         let vfs = Arc::clone(&stores.vfs);
         let stamp = move || {
@@ -64,7 +68,7 @@ impl AtLeader for BusiestLanes {
                 lane.oldest_age = pushed.map(|at| Duration::from_micros(now.0.saturating_sub(at.0)));
                 lane
             };
-            lanes.into_iter().map(with_age).collect()
+            answer.top.into_values().map(with_age).collect()
         };
         let answer = run_blocking(&*vfs, stamp)
             .await
@@ -73,35 +77,33 @@ impl AtLeader for BusiestLanes {
     }
 }
 
-impl BusiestLanes {
-    /// With the first message of each that is not completed.
-    fn found(&self, running: &Running) -> Vec<(BusyLane, Option<Offset>)> {
-        let machine = &running.machine;
-        let queues: Vec<QueueId> = match self.queue {
-            Some(queue) => vec![queue],
-            None => {
-                let is_shown = |queue: &QueueId| machine.queue(*queue).is_some_and(QueueRow::is_shown);
-                machine.queue_ids().filter(is_shown).collect()
-            }
+/// The busiest lanes so far, each with its first message that is not completed.
+struct Ranking {
+    request: BusiestLanes,
+    top: BTreeMap<(Reverse<u64>, LaneId), (BusyLane, Option<Offset>)>,
+}
+
+impl LaneVisitor for Ranking {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        let queue = running.machine.queue(view.queue);
+        let Some(queue) = queue.filter(|row| row.is_shown() || self.request.queue.is_some()) else {
+            return Visit::SkipQueue;
         };
-        let lanes = queues.into_iter().flat_map(|queue| machine.lanes_of(queue));
-        let mut found: Vec<_> = lanes
-            .map(|(lane, view)| (machine.lane_counts(lane), lane, view))
-            .collect();
-        found.sort_by_key(|(counts, lane, _)| (Reverse(counts.pending), *lane));
-        found.truncate(self.limit);
-        let told = found.into_iter().filter_map(|(counts, lane, view)| {
-            let open = counts.pending + counts.processing;
-            let busy = BusyLane {
-                queue: machine.queue(view.queue)?.name.clone(),
-                lane,
-                name: view.name.to_owned(),
-                pending: counts.pending,
-                processing: counts.processing,
-                oldest_age: None,
-            };
-            Some((busy, (open > 0).then(|| Offset(view.tail.0.saturating_sub(open)))))
-        });
-        told.collect()
+        let counts = running.machine.lane_counts(lane);
+        let open = counts.pending + counts.processing;
+        let busy = BusyLane {
+            queue: queue.name.clone(),
+            lane,
+            name: view.name.to_owned(),
+            pending: counts.pending,
+            processing: counts.processing,
+            oldest_age: None,
+        };
+        let oldest = (open > 0).then(|| Offset(view.tail.0.saturating_sub(open)));
+        self.top.insert((Reverse(counts.pending), lane), (busy, oldest));
+        if self.top.len() > self.request.limit {
+            self.top.pop_last();
+        }
+        Visit::Next
     }
 }

@@ -249,10 +249,12 @@ impl AtLeader for Fetch {
             messages_max,
         } = self;
         let bounds = move |running: &Running| {
-            let bounded = reads.into_iter().map(|read| {
+            let bounded = reads.into_iter().map(|mut read| {
                 let machine = &running.machine;
                 let lane = machine.lane_id(read.queue, &read.lane);
                 let view = lane.and_then(|lane| Some((lane, machine.lane(lane)?)));
+                // Offsets below the start of a lane belong to reclaimed lanes: no message of this one is skipped.
+                read.from = lane.map_or(read.from, |lane| read.from.max(machine.lane_start(lane)));
                 (read, view.map(|(lane, view)| (lane, view.head, view.tail)))
             });
             bounded.collect::<Vec<_>>()

@@ -4,24 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
-use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::ids::QueueId;
 use laneway_core::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
-use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
-use laneway_replica::position::At;
-use serde::{Deserialize, Serialize};
 
 use super::Lanes;
+use super::lag::DescribeGroups;
 use crate::api::{
-    DeletedGroup, ErrorClass, ErrorCode, GroupDepth, GroupInfo, GroupLane, RequestError, SeekRequest,
-    SeekTarget,
+    DeletedGroup, ErrorClass, ErrorCode, GroupDepth, GroupInfo, RequestError, SeekRequest, SeekTarget,
 };
-use crate::routing::{AtLeader, unexpected, unreadable};
-
-/// Lanes that one partition tells one by one.
-const LANES_SHOWN_MAX: usize = 10_000;
+use crate::routing::unexpected;
 
 /// So far a client's clock may be ahead of the partitions', in µs.
 const AHEAD_MAX_US: u64 = 60_000_000;
@@ -73,12 +65,8 @@ impl Lanes {
             group: name.map(Arc::from),
             with_lanes,
         };
-        let parts = self.router.ask_all(ask.clone()).await?;
-        for part in parts.into_iter().flat_map(At::noted) {
-            // One that was registered meanwhile is told the next time.
-            if let Some(info) = infos.get_mut(&(part.queue, part.group.clone())) {
-                add(info, part);
-            }
+        for lags in self.router.ask_all(ask).await? {
+            lags.noted().add_to(&mut infos);
         }
         let mut infos: Vec<GroupInfo> = infos.into_values().collect();
         infos.sort_by(|one, other| (&one.queue, &one.row.name).cmp(&(&other.queue, &other.row.name)));
@@ -189,188 +177,5 @@ fn info(queue: &QueueRow, row: &GroupRow) -> GroupInfo {
         now: WallTime(0),
         lanes: Vec::new(),
         depth: GroupDepth::default(),
-    }
-}
-
-fn add(info: &mut GroupInfo, part: GroupPart) {
-    info.lane_count += part.lane_count;
-    info.lanes_behind += part.lanes_behind;
-    info.lag += part.lag;
-    info.leased_lanes += part.leased_lanes;
-    info.oldest = info.oldest.into_iter().chain(part.oldest).min();
-    info.oldest_ready = info.oldest_ready.into_iter().chain(part.oldest_ready).min();
-    info.now = info.now.max(part.now);
-    info.lanes.extend(part.lanes);
-    info.depth.add(part.depth);
-}
-
-/// What a partition knows of the groups of all queues or of one, or of those with one name.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DescribeGroups {
-    queue: Option<QueueId>,
-    group: Option<Arc<str>>,
-    with_lanes: bool,
-}
-
-/// A group on the lanes of one queue in one partition.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct GroupPart {
-    queue: QueueId,
-    group: String,
-    lane_count: u64,
-    lanes_behind: u64,
-    lag: u64,
-    leased_lanes: u64,
-    oldest: Option<WallTime>,
-    oldest_ready: Option<WallTime>,
-    now: WallTime,
-    lanes: Vec<GroupLane>,
-    depth: GroupDepth,
-}
-
-/// A part whose stamps are still to be looked up: of the first unsettled message of each lane that is behind.
-struct Unstamped {
-    part: GroupPart,
-    behind: Vec<Behind>,
-    /// Each message is held back for so long, in microseconds.
-    delay_us: u64,
-}
-
-struct Behind {
-    lane: LaneId,
-    first: Offset,
-    /// Somebody could pop it now.
-    is_ready: bool,
-}
-
-impl AtLeader for DescribeGroups {
-    const WRITES: bool = false;
-    type Answer = At<Vec<GroupPart>>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        let At { position, answer } = partition
-            .look_linear_at(move |running| self.parts(running))
-            .await?;
-        let stores = partition.stores()?;
-        let vfs = Arc::clone(&stores.vfs);
-        let stamp = move || {
-            let near = |lane, offset| stores.payloads.stamp_near(lane, offset);
-            answer
-                .into_iter()
-                .map(|unstamped: Unstamped| unstamped.stamped(near))
-                .collect()
-        };
-        let answer = run_blocking(&*vfs, stamp)
-            .await
-            .map_err(|error| unreadable(&error))?;
-        Ok(At { position, answer })
-    }
-}
-
-impl Unstamped {
-    fn stamped(self, stamp: impl Fn(LaneId, Offset) -> Option<WallTime>) -> GroupPart {
-        let mut part = self.part;
-        let mut stamps: BTreeMap<LaneId, WallTime> = BTreeMap::new();
-        for behind in self.behind {
-            let Some(at) = stamp(behind.lane, behind.first) else {
-                continue;
-            };
-            stamps.insert(behind.lane, at);
-            if behind.is_ready {
-                let ready = WallTime(at.0.saturating_add(self.delay_us));
-                part.oldest_ready = part.oldest_ready.into_iter().chain([ready]).min();
-            }
-        }
-        part.oldest = stamps.values().min().copied();
-        for lane in &mut part.lanes {
-            lane.oldest = stamps.get(&lane.lane).copied();
-        }
-        part
-    }
-}
-
-impl DescribeGroups {
-    fn parts(&self, running: &Running) -> Vec<Unstamped> {
-        let machine = &running.machine;
-        let mut parts = Vec::new();
-        let mut shown = 0;
-        let asked = machine
-            .queue_ids()
-            .filter(|queue| self.queue.is_none_or(|asked| *queue == asked));
-        for queue in asked {
-            for row in machine.groups_of(queue) {
-                if self.group.as_deref().is_none_or(|name| row.name == name) {
-                    parts.push(self.part(running, queue, &row.name, &mut shown));
-                }
-            }
-        }
-        parts
-    }
-
-    fn part(&self, running: &Running, queue: QueueId, group: &str, shown: &mut usize) -> Unstamped {
-        let now = running.now();
-        let mut part = GroupPart {
-            queue,
-            group: group.to_owned(),
-            lane_count: 0,
-            lanes_behind: 0,
-            lag: 0,
-            leased_lanes: 0,
-            oldest: None,
-            oldest_ready: None,
-            now: now.wall,
-            lanes: Vec::new(),
-            depth: GroupDepth::default(),
-        };
-        let mut behind = Vec::new();
-        for (lane, view) in running.machine.lanes_of(queue) {
-            let Some(state) = running.machine.group(lane, group) else {
-                continue;
-            };
-            let from = state.cursor.max(view.head);
-            let lag = view.tail.0.saturating_sub(from.0);
-            let lease = state.lease.filter(|lease| now.lease < lease.deadline);
-            part.lane_count += 1;
-            part.lag += lag;
-            part.leased_lanes += u64::from(lease.is_some());
-            let ready = match lease {
-                Some(_) => 0,
-                None => running.machine.deliverable_messages(lane, group),
-            };
-            if lag > 0 {
-                part.lanes_behind += 1;
-                behind.push(Behind {
-                    lane,
-                    first: from,
-                    is_ready: ready > 0,
-                });
-            }
-            if !self.with_lanes {
-                continue;
-            }
-            let leased = lease.map_or(0, |lease| lease.batch_end.0.saturating_sub(from.0));
-            part.depth.add_lane(lag, leased, ready);
-            if *shown < LANES_SHOWN_MAX {
-                *shown += 1;
-                part.lanes.push(GroupLane {
-                    lane,
-                    name: view.name.to_owned(),
-                    lag,
-                    leased,
-                    ready,
-                    lease: lease.map(|lease| lease.id),
-                    consumed: state.consumed,
-                    oldest: None,
-                });
-            }
-        }
-        let queue = running.machine.queue(queue);
-        let delay_seconds = queue.map_or(0, |queue| queue.settings.delayed_processing_seconds);
-        Unstamped {
-            part,
-            behind,
-            delay_us: delay_seconds.saturating_mul(1_000_000),
-        }
     }
 }

@@ -430,3 +430,29 @@ fn attempt_that_nobody_took_up_leaves_an_unknown_outcome_unknown() {
     assert_eq!(after(Some(refused), refused), refused);
     assert_eq!(after(None, refused), refused);
 }
+
+/// On one thread, so that the actor cannot finish a turn while the read is being polled.
+#[tokio::test]
+async fn reads_that_walk_lanes_release_the_actor_between_steps() {
+    async fn waits(read: impl Future) -> usize {
+        let (mut read, mut polls) = (std::pin::pin!(read), 0);
+        std::future::poll_fn(|context| {
+            polls += 1;
+            read.as_mut().poll(context)
+        })
+        .await;
+        polls - 1
+    }
+    let (node, _dir) = start().await;
+    for group in 0..90 {
+        registered(&node, &group.to_string()).await;
+    }
+    let names: Vec<String> = (0..1_500).map(|lane| lane.to_string()).collect();
+    push(&node, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    // A step covers 100 lanes with 90 groups.
+    assert!(waits(node.groups(None, false)).await >= 15);
+    assert!(waits(node.queues()).await >= 15);
+    assert!(waits(node.queue("q")).await >= 15);
+    assert!(waits(node.busiest_lanes(None, 1)).await >= 15);
+    node.shutdown().await;
+}

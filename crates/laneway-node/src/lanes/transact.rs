@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Lanes;
 use super::ack::AckTarget;
+use super::nack::first_error;
 use super::push::{self, LanePart};
 use crate::api::{
     AckItem, AckOutcome, ErrorClass, PushReply, Pushed, QUEUE_MODE_GROUP, RequestError, Rollback,
@@ -326,6 +327,7 @@ impl Sorted<'_> {
         keyring: &Keyring,
         prepare: Option<(BundleId, PartitionId)>,
     ) -> Result<TransactPart, RequestError> {
+        let error = first_error(&self.request.acks);
         let acks = share.targets.iter().map(|at| {
             let target = &self.targets[*at];
             let items: Vec<&AckItem> = target
@@ -333,7 +335,7 @@ impl Sorted<'_> {
                 .iter()
                 .map(|place| &self.request.acks[*place])
                 .collect();
-            AckTarget::new(target.lane, &target.group, target.lease, &items)
+            AckTarget::new(target.lane, &target.group, target.lease, &items, error)
         });
         let pushes = share.lanes.iter().map(|at| {
             let part = &self.lanes[*at];
@@ -412,7 +414,8 @@ impl AtLeader for TransactPart {
             if target.lease.is_none() {
                 target.lease = lease_of(partition, &target, &self.named_leases).await?;
             }
-            acks.push(target.resolve(replicas, partition).await?.0);
+            let (ack, context, _) = target.resolve(replicas, partition).await?;
+            acks.push((ack, context.unwrap_or_default()));
         }
         let ask = BundleAsk {
             prepare: self.prepare,
@@ -421,6 +424,7 @@ impl AtLeader for TransactPart {
             pushes: self.pushes,
         };
         let bytes = ask.bytes();
+        push::check_bytes(bytes)?;
         partition.ask(Ask::Bundle(ask), bytes).await
     }
 

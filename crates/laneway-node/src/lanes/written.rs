@@ -5,18 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
-use laneway_replica::partition::{Ask, PartitionHandle, Running};
+use laneway_replica::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
 use super::Lanes;
 use crate::api::{LaneListing, LanePage, RequestError, WrittenLane, WrittenLanes};
 use crate::routing::AtLeader;
-
-/// Lanes looked at in one go: while the partition's actor does that, nothing else of the partition is done.
-const LOOKS_AT_ONCE: usize = 10_000;
 
 /// Lanes that one partition answers.
 const LANES_MAX: usize = 10_000;
@@ -110,14 +108,14 @@ impl AtLeader for ListLanes {
         let mut room = LANES_MAX;
         let mut pages = Vec::with_capacity(self.0.len());
         for listing in self.0 {
-            let mut page = Page {
+            let page = Page {
                 found: Vec::new(),
-                next: Some(listing.from),
+                next: None,
+                since: listing.since,
                 limit: listing.limit.min(room),
             };
-            while page.found.len() < page.limit && page.next.is_some() {
-                page = partition.look(move |running| page.more(running, listing)).await?;
-            }
+            let scan = LaneScan::starting_at(listing.queue, listing.from);
+            let page = partition.scan_lanes(scan, page).await?.answer;
             room -= page.found.len();
             pages.push(LanePage {
                 lanes: page.found,
@@ -146,31 +144,28 @@ async fn stamped_lately(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>
 
 /// A page being filled.
 struct Page {
+    since: Option<WallTime>,
     found: Vec<WrittenLane>,
     next: Option<LaneId>,
     limit: usize,
 }
 
-impl Page {
-    fn more(mut self, running: &Running, listing: QueueListing) -> Self {
-        let Some(from) = self.next.take() else { return self };
-        let lanes = running.machine.lanes_from(listing.queue, from);
-        for (looked_at, (lane, view)) in lanes.enumerate() {
-            if looked_at == LOOKS_AT_ONCE || self.found.len() == self.limit {
-                self.next = Some(lane);
-                break;
-            }
-            if listing.since.is_none_or(|since| view.newest >= since) {
-                self.found.push(WrittenLane {
-                    lane,
-                    name: view.name.to_owned(),
-                    head: view.head,
-                    tail: view.tail,
-                    newest: view.newest,
-                });
-            }
+impl LaneVisitor for Page {
+    fn visit(&mut self, _: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        if self.found.len() == self.limit {
+            self.next = Some(lane);
+            return Visit::Stop;
         }
-        self
+        if self.since.is_none_or(|since| view.newest >= since) {
+            self.found.push(WrittenLane {
+                lane,
+                name: view.name.to_owned(),
+                head: view.head,
+                tail: view.tail,
+                newest: view.newest,
+            });
+        }
+        Visit::Next
     }
 }
 

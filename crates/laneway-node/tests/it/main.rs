@@ -3,6 +3,8 @@
 mod auto_ack;
 mod basics;
 mod damage;
+mod limits;
+mod nack;
 mod newer;
 mod outside;
 mod position;

@@ -165,10 +165,18 @@ impl Running {
             journal.applied(told, reply.clone(), &changes, place.blob);
         }
         for change in changes {
-            if let (Some((key, is_mixed)), StoreChange::Stored { offset_first, .. }) = (push, &change) {
+            if let (
+                Some((key, is_mixed)),
+                StoreChange::Stored {
+                    queue, offset_first, ..
+                },
+            ) = (push, &change)
+            {
                 let place = if is_mixed { ANSWER_IS_KEPT } else { *offset_first };
                 let seconds = self.limits.push_repeats_seconds();
-                self.stores.dedup.insert(key, place, stamps.wall, seconds);
+                self.stores
+                    .dedup
+                    .insert_for(*queue, key, place, stamps.wall, seconds);
             }
             self.store(&change, stamps, place);
         }
@@ -242,7 +250,7 @@ impl Running {
                 let key = DedupStore::key(queue, view.name, &frame.transaction_id);
                 self.stores
                     .dedup
-                    .insert(key, offset_first.plus(at), stamps.wall, window_seconds);
+                    .insert_for(queue, key, offset_first.plus(at), stamps.wall, window_seconds);
             }
         }
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use laneway_core::command::{Ack, Block, Bundle, Command, FinishBundle, PrepareBundle, Push, PushItem};
+use laneway_core::command::{
+    Ack, Block, Bundle, Command, FinishBundle, NackContext, PrepareBundle, Push, PushItem, WithNacks,
+};
 use laneway_core::ids::{BundleId, LeaseId, PartitionId, QueueId};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::rows::BundleState;
@@ -19,15 +21,20 @@ pub struct BundleAsk {
     /// Its id and who decides, when it concerns others too.
     pub prepare: Option<(BundleId, PartitionId)>,
     pub leases: Vec<LeaseId>,
-    pub acks: Vec<Ack>,
+    pub acks: Vec<(Ack, NackContext)>,
     /// At most one for each lane.
     pub pushes: Vec<PushAsk>,
 }
 
 impl BundleAsk {
-    /// Bytes of its messages.
+    /// Bytes of its messages and nack contexts.
     pub fn bytes(&self) -> usize {
-        self.pushes.iter().map(|push| push.block.len()).sum()
+        let contexts = self.acks.iter().map(|(_, context)| context.bytes());
+        self.pushes
+            .iter()
+            .map(|push| push.block.len())
+            .chain(contexts)
+            .sum()
     }
 }
 
@@ -48,6 +55,10 @@ impl Running {
         if decides && lanes.any(|lane| self.is_awaited(lane, None)) {
             return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
         }
+        self.plan_admitted_bundle(ask, draft)
+    }
+
+    fn plan_admitted_bundle(&mut self, ask: BundleAsk, draft: &mut Draft) -> Plan {
         let mut planned = Vec::with_capacity(ask.pushes.len());
         for push in ask.pushes {
             let window = rider_window(self.machine.queue(push.queue.id), &push.queue);
@@ -87,22 +98,27 @@ impl Running {
                 block,
             });
         }
+        let (acks, contexts) = ask.acks.into_iter().unzip();
         let bundle = Bundle {
             leases: ask.leases,
-            acks: ask.acks,
+            acks,
             pushes,
         };
         let Some((id, decider)) = ask.prepare else {
-            return Plan::Propose(Command::Bundle(bundle));
+            return Plan::Propose(Command::BundleV2(WithNacks {
+                command: bundle,
+                contexts,
+            }));
         };
         draft.bytes += payload.len();
-        Plan::Propose(Command::PrepareBundle(PrepareBundle {
+        let command = PrepareBundle {
             id,
             decider,
             bundle,
             payload: payload.freeze(),
             keys,
-        }))
+        };
+        Plan::Propose(Command::PrepareBundleV2(WithNacks { command, contexts }))
     }
 
     /// Whether a transaction that another partition decides, and was prepared here before `before`, has messages for the lane.

@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use laneway_core::ids::QueueId;
+use laneway_core::messages::SendItem;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::WallTime;
 use laneway_raft::CheckpointName;
@@ -48,7 +50,10 @@ impl Running {
             applied,
             membership: self.membership.clone(),
             payloads: self.stores.payloads.cut(),
-            dedup: self.stores.dedup.freeze(),
+            dedup: self
+                .stores
+                .dedup
+                .freeze_for(self.dedup_windows().map(|(queue, _)| queue)),
             dedup_from: self.dedup_from(),
             wall: self.machine.stamps().wall,
         };
@@ -59,13 +64,22 @@ impl Running {
         }
     }
 
-    fn dedup_from(&self) -> WallTime {
-        let rows = self
+    /// Every queue that may own dedup rows, and for how many seconds they count. Other rows are dropped.
+    fn dedup_windows(&self) -> impl Iterator<Item = (QueueId, u64)> + '_ {
+        let lane_queues = self
             .machine
             .queue_ids()
             .filter_map(|queue| self.machine.queue(queue));
-        let seconds = rows
-            .map(|row| row.settings.dedup_window_seconds)
+        let message_queues = self.machine.messages().queues();
+        lane_queues
+            .map(|row| (row.id, row.settings.dedup_window_seconds))
+            .chain(message_queues.map(|queue| (queue.queue_id(), SendItem::result_window_seconds(true))))
+    }
+
+    fn dedup_from(&self) -> WallTime {
+        let seconds = self
+            .dedup_windows()
+            .map(|(_, seconds)| seconds)
             .max()
             .unwrap_or(0);
         let seconds = seconds.max(self.limits.push_repeats_seconds());

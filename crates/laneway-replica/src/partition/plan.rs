@@ -212,13 +212,9 @@ impl Running {
         window_seconds: u64,
         draft: &Draft,
     ) {
-        let in_machine = || {
-            let id = self.machine.lane_id(lane.0, &lane.1)?;
-            Some(self.machine.lane(id)?.tail.0)
-        };
         let mut tail = match self.overlay.tail(&lane) {
             Some(planned) => planned,
-            None => Some(in_machine().unwrap_or(0)),
+            None => Some(self.machine.next_offset(lane.0, &lane.1).0),
         };
         let first = tail.map(|tail| (Offset(tail), draft.stamps.wall));
         let stored = asked

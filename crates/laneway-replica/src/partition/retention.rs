@@ -1,23 +1,29 @@
-//! What retention asks of the log: which messages are too old, by the leader's clock; and that time passes in it.
+//! Retention: the leader proposes to delete old messages, by its own clock, and to reclaim empty lanes.
 
-use laneway_core::command::{Command, Trim};
+use std::collections::BTreeMap;
+
+use laneway_core::command::{Command, ReclaimLanes, Trim};
 use laneway_core::ids::{LaneId, Offset, QueueId};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::DedupBound;
 
 use super::running::Running;
 
-/// Lanes looked at in one pass; the next pass goes on after them.
-const LANES_PER_PASS_MAX: usize = 20_000;
+/// Budget of one [`LaneScan::step`]: 25,000 lanes, or fewer if they have consumer groups.
+const PASS_BUDGET: usize = 250_000;
 
-/// Lanes in one command.
-const LANES_PER_TRIM_MAX: usize = 1_000;
+const LANES_PER_COMMAND_MAX: usize = 1_000;
 
-/// One pass over the lanes of queues with retention.
+/// An empty lane keeps its id and counters this long after its last push, unless the partition is running out of lanes.
+const LANE_IDLE_SECONDS: u64 = 7 * 24 * 3600;
+
+/// What one pass over some lanes found.
+#[derive(Default)]
 struct Pass {
-    /// Lanes that it may still look at.
-    left: usize,
-    trims: Vec<Trim>,
+    /// New heads, by queue and [`Trim::completed_only`].
+    trims: BTreeMap<(QueueId, bool), Vec<(LaneId, Offset)>>,
+    reclaimable: Vec<LaneId>,
 }
 
 impl Running {
@@ -30,70 +36,66 @@ impl Running {
             // Rows expire by the log's time, with a checkpoint: both stand still while pushes are refused.
             self.propose_own(Command::Tick);
         }
-        let mut pass = Pass {
-            left: LANES_PER_PASS_MAX,
-            trims: Vec::new(),
-        };
-        let (from, first) = self.retention_from;
-        let queues = self.machine.queue_ids().filter(|queue| *queue >= from);
-        let stopped = queues.into_iter().find_map(|queue| {
-            let first = if queue == from { first } else { LaneId(0) };
-            let lane = self.look_at_queue(queue, first, &mut pass)?;
-            Some((queue, lane))
+        let (mut pass, mut scan) = (Pass::default(), self.retention_scan);
+        scan.step(&self.machine, PASS_BUDGET, |lane, view| {
+            self.check_lane(lane, view, &mut pass)
         });
-        self.retention_from = stopped.unwrap_or((QueueId(0), LaneId(0)));
-        for trim in pass.trims {
-            self.propose_own(Command::Trim(trim));
+        self.retention_scan = if scan.is_done() { LaneScan::new(None) } else { scan };
+        for ((queue, completed_only), heads) in pass.trims {
+            for lanes in heads.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
+                self.propose_own(Command::Trim(Trim {
+                    queue,
+                    completed_only,
+                    lanes,
+                }));
+            }
+        }
+        for lanes in pass.reclaimable.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
+            self.propose_own(Command::ReclaimLanes(ReclaimLanes { lanes }));
         }
     }
 
-    /// Looks at the lanes of a queue from `first` on; gives the one to go on with, when the pass has no room for it.
-    fn look_at_queue(&self, queue: QueueId, first: LaneId, pass: &mut Pass) -> Option<LaneId> {
-        let row = self.machine.queue(queue)?;
-        if !row.settings.retention_enabled {
-            return None;
-        }
-        let (any, done) = (
-            row.settings.retention_seconds,
-            row.settings.completed_retention_seconds,
-        );
-        let groups: Vec<&str> = self
+    fn check_lane(&self, lane: LaneId, view: LaneView<'_>, pass: &mut Pass) -> Visit {
+        let retains = self
             .machine
-            .groups_of(queue)
-            .map(|group| group.name.as_str())
-            .collect();
-        let mut of_age = Vec::new();
-        let mut completed = Vec::new();
-        let mut next = None;
-        for (lane, view) in self.machine.lanes_from(queue, first) {
-            if pass.left == 0 {
-                next = Some(lane);
-                break;
-            }
-            pass.left -= 1;
-            if view.head == view.tail {
-                continue;
-            }
-            if let Some(head) = self.older_than(lane, any).filter(|head| *head > view.head) {
-                of_age.push((lane, head));
-            } else if let Some(head) = self.older_than(lane, done)
-                && self.completed_up_to(lane, &groups).min(head) > view.head
-            {
-                completed.push((lane, head));
-            }
+            .queue(view.queue)
+            .is_some_and(|row| row.settings.retention_enabled);
+        let needs_room = self.machine.is_near_lane_limit();
+        // Such a queue has empty lanes only if its retention was on earlier.
+        if !retains && !needs_room {
+            return Visit::SkipQueue;
         }
-        push_trims(&mut pass.trims, queue, false, &of_age);
-        push_trims(&mut pass.trims, queue, true, &completed);
-        next
+        let is_candidate = if view.head == view.tail {
+            self.machine.is_reclaimable(lane)
+        } else if retains && let Some((head, completed_only)) = self.due_trim(lane, view) {
+            pass.trims
+                .entry((view.queue, completed_only))
+                .or_default()
+                .push((lane, head));
+            head >= view.tail
+        } else {
+            false
+        };
+        if is_candidate && (needs_room || view.newest.plus_seconds(LANE_IDLE_SECONDS) <= self.now().wall) {
+            pass.reclaimable.push(lane);
+        }
+        Visit::Next
     }
 
-    /// What every group has settled; nothing when there is no group.
-    fn completed_up_to(&self, lane: LaneId, groups: &[&str]) -> Offset {
-        let cursors = groups
-            .iter()
-            .filter_map(|group| self.machine.group(lane, group))
-            .map(|group| group.cursor);
-        cursors.min().unwrap_or_default()
+    /// The lane's new head, and whether it applies to completed messages only.
+    fn due_trim(&self, lane: LaneId, view: LaneView<'_>) -> Option<(Offset, bool)> {
+        let settings = &self.machine.queue(view.queue)?.settings;
+        let expired = |seconds| self.older_than(lane, seconds).filter(|head| *head > view.head);
+        if let Some(head) = expired(settings.retention_seconds) {
+            return Some((head, false));
+        }
+        let head = expired(settings.completed_retention_seconds)?;
+        let completed = self
+            .machine
+            .groups_on(lane)
+            .map(|(_, group)| group.cursor)
+            .min()?;
+        (completed > view.head).then_some((head, true))
     }
 
     fn older_than(&self, lane: LaneId, seconds: u64) -> Option<Offset> {
@@ -106,15 +108,5 @@ impl Running {
             .0
             .saturating_sub(seconds.saturating_mul(1_000_000));
         self.stores.payloads.older_than(lane, WallTime(before))
-    }
-}
-
-fn push_trims(trims: &mut Vec<Trim>, queue: QueueId, completed_only: bool, lanes: &[(LaneId, Offset)]) {
-    for lanes in lanes.chunks(LANES_PER_TRIM_MAX) {
-        trims.push(Trim {
-            queue,
-            completed_only,
-            lanes: lanes.to_vec(),
-        });
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use laneway_core::command::{Ack, AckItem, Command, Entry, Seek, SeekTo};
-use laneway_core::ids::{LaneId, PartitionId, QueueId};
+use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
+use laneway_core::ids::PartitionId;
 use laneway_core::journal::Position;
-use laneway_core::partition::PartitionMachine;
+use laneway_core::partition::{LaneScan, PartitionMachine};
 use laneway_core::time::Stamps;
 use laneway_raft::{CheckpointName, Group};
 use laneway_storage::codec::{self, Origin};
@@ -86,7 +86,7 @@ pub struct Running {
     pub(super) next_proposal: u64,
     pub(super) timers: Timers,
     /// Where the next look for what is too old begins.
-    pub(super) retention_from: (QueueId, LaneId),
+    pub(super) retention_scan: LaneScan,
     /// Only when somebody looks for faults.
     pub(super) journal: Option<JournalWriter>,
 }
@@ -150,7 +150,7 @@ impl Running {
             filed: None,
             next_proposal,
             timers: Timers::default(),
-            retention_from: (QueueId(0), LaneId(0)),
+            retention_scan: LaneScan::new(None),
             journal,
         }
     }
@@ -204,6 +204,10 @@ impl Running {
                 };
                 self.own_queued -= usize::from(caller.is_none());
                 self.draft(ask, caller, &mut draft);
+                // It moves the start of new lanes, so the offsets of later pushes cannot be predicted.
+                if matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
+                    break;
+                }
             }
             self.propose(draft);
         }
@@ -319,12 +323,21 @@ fn listed_bytes(command: &Command) -> usize {
     let item =
         |item: &AckItem| 16 + 8 * item.candidates.len() + text(&item.transaction_id) + text(&item.error);
     let ack = |ack: &Ack| ack.items.iter().map(item).sum::<usize>();
+    let acks = |bundle: &Bundle, contexts: &[NackContext]| {
+        bundle
+            .acks
+            .iter()
+            .map(ack)
+            .chain(contexts.iter().map(NackContext::bytes))
+            .sum::<usize>()
+    };
     match command {
         Command::Push(push) => 16 * push.items.len(),
         Command::Ack(one) => ack(one),
-        Command::Bundle(bundle) => bundle.acks.iter().map(ack).sum(),
-        Command::PrepareBundle(prepare) => {
-            prepare.payload.len() + prepare.bundle.acks.iter().map(ack).sum::<usize>()
+        Command::Nack(nack) => ack(&nack.ack) + nack.context.bytes(),
+        Command::BundleV2(bundle) => acks(&bundle.command, &bundle.contexts),
+        Command::PrepareBundleV2(prepare) => {
+            prepare.command.payload.len() + acks(&prepare.command.bundle, &prepare.contexts)
         }
         Command::Trim(trim) => 16 * trim.lanes.len(),
         Command::Seek(Seek {

@@ -1,0 +1,230 @@
+//! The lag of consumer groups in one partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
+use laneway_core::time::WallTime;
+use laneway_raft::run_blocking;
+use laneway_replica::Replicas;
+use laneway_replica::partition::{LaneVisitor, Running};
+use laneway_replica::position::At;
+use laneway_storage::payload::PayloadStore;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{GroupDepth, GroupInfo, GroupLane, RequestError};
+use crate::routing::{AtLeader, unreadable};
+
+/// (Lane, group) rows that one partition lists. Totals cover all lanes.
+const ROWS_LISTED_MAX: usize = 10_000;
+
+/// Requests the groups of all queues or of one, optionally only those with one name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct DescribeGroups {
+    pub(super) queue: Option<QueueId>,
+    pub(super) group: Option<Arc<str>>,
+    pub(super) with_lanes: bool,
+}
+
+/// The response. Groups without a lane in the partition are left out.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct GroupLags {
+    now: WallTime,
+    /// Indexes into `groups`.
+    by_name: BTreeMap<(QueueId, String), usize>,
+    groups: Vec<GroupLag>,
+}
+
+/// One partition's share of a [`GroupInfo`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct GroupLag {
+    lane_count: u64,
+    lanes_behind: u64,
+    lag: u64,
+    leased_lanes: u64,
+    oldest: Option<WallTime>,
+    oldest_ready: Option<WallTime>,
+    lanes: Vec<GroupLane>,
+    depth: GroupDepth,
+}
+
+impl GroupLags {
+    pub(super) fn add_to(mut self, infos: &mut BTreeMap<(QueueId, String), GroupInfo>) {
+        for (key, info) in infos {
+            info.now = info.now.max(self.now);
+            let Some(&index) = self.by_name.get(key) else {
+                continue;
+            };
+            let part = &mut self.groups[index];
+            info.lane_count += part.lane_count;
+            info.lanes_behind += part.lanes_behind;
+            info.lag += part.lag;
+            info.leased_lanes += part.leased_lanes;
+            info.oldest = earliest(info.oldest, part.oldest);
+            info.oldest_ready = earliest(info.oldest_ready, part.oldest_ready);
+            info.lanes.append(&mut part.lanes);
+            info.depth.add(part.depth);
+        }
+    }
+
+    fn index_of(&mut self, queue: QueueId, group: &str) -> usize {
+        *self.by_name.entry((queue, group.to_owned())).or_insert_with(|| {
+            self.groups.push(GroupLag::default());
+            self.groups.len() - 1
+        })
+    }
+}
+
+impl AtLeader for DescribeGroups {
+    const WRITES: bool = false;
+    type Answer = At<GroupLags>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.read_index().await?;
+        let mut scan = LaneScan::new(self.queue);
+        let mut collector = Collector {
+            request: self,
+            ..Collector::default()
+        };
+        loop {
+            let At { position, answer } = partition.scan_step(&mut scan, collector).await?;
+            let stores = partition.stores()?;
+            let vfs = Arc::clone(&stores.vfs);
+            collector = run_blocking(&*vfs, move || answer.end_step(&stores.payloads))
+                .await
+                .map_err(|error| unreadable(&error))?;
+            if scan.is_done() {
+                return Ok(At {
+                    position,
+                    answer: collector.lags,
+                });
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Collector {
+    request: DescribeGroups,
+    lags: GroupLags,
+    rows_listed: usize,
+    /// The queue that `indexes` is for. Reset after each step, because groups may change in between.
+    queue: Option<QueueId>,
+    /// For each group on a lane, its index in `lags`, if it was requested. Saves a lookup by name per lane and group.
+    indexes: Vec<Option<usize>>,
+    unsettled: Vec<Unsettled>,
+}
+
+/// A group's first unsettled message in a lane. Its timestamp may be on disk, so it is looked up outside the actor.
+struct Unsettled {
+    group: usize,
+    /// Its index in [`GroupLag::lanes`], if it is listed.
+    row: Option<usize>,
+    lane: LaneId,
+    offset: Offset,
+    /// The queue's delay, if the message can be popped now.
+    ready_after_seconds: Option<u64>,
+}
+
+impl LaneVisitor for Collector {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        let machine = &running.machine;
+        if self.queue.replace(view.queue) != Some(view.queue) {
+            let indexes = machine.groups_on(lane).map(|(name, _)| {
+                let is_requested = self.request.group.as_deref().is_none_or(|group| group == name);
+                is_requested.then(|| self.lags.index_of(view.queue, name))
+            });
+            self.indexes = indexes.collect();
+            if self.indexes.iter().all(Option::is_none) {
+                return Visit::SkipQueue;
+            }
+        }
+        let (now, deliverable_end) = (running.now().lease, machine.deliverable_end(lane));
+        let delay_seconds = machine
+            .queue(view.queue)
+            .map_or(0, |row| row.settings.delayed_processing_seconds);
+        for ((_, state), index) in machine.groups_on(lane).zip(&self.indexes) {
+            let Some(group) = *index else { continue };
+            let offset = state.cursor.max(view.head);
+            let up_to = |end: Offset| end.0.saturating_sub(offset.0);
+            let lease = state.lease.filter(|lease| now < lease.deadline);
+            let (lag, leased) = (up_to(view.tail), lease.map_or(0, |lease| up_to(lease.batch_end)));
+            let ready = if state.lease.is_some() {
+                0
+            } else {
+                up_to(deliverable_end)
+            };
+            let sums = &mut self.lags.groups[group];
+            sums.lane_count += 1;
+            sums.lanes_behind += u64::from(lag > 0);
+            sums.lag += lag;
+            sums.leased_lanes += u64::from(lease.is_some());
+            sums.depth.add_lane(lag, leased, ready);
+            let is_listed = self.request.with_lanes && self.rows_listed < ROWS_LISTED_MAX;
+            if lag > 0 {
+                self.unsettled.push(Unsettled {
+                    group,
+                    row: is_listed.then_some(sums.lanes.len()),
+                    lane,
+                    offset,
+                    ready_after_seconds: (ready > 0).then_some(delay_seconds),
+                });
+            }
+            if is_listed {
+                self.rows_listed += 1;
+                sums.lanes.push(GroupLane {
+                    lane,
+                    name: view.name.to_owned(),
+                    lag,
+                    leased,
+                    ready,
+                    lease: lease.map(|lease| lease.id),
+                    consumed: state.consumed,
+                    oldest: None,
+                });
+            }
+        }
+        Visit::Next
+    }
+
+    fn finish(&mut self, running: &Running) {
+        self.lags.now = running.now().wall;
+    }
+}
+
+impl Collector {
+    /// Looks up the timestamps that the last step needs. May block.
+    fn end_step(mut self, payloads: &PayloadStore) -> Self {
+        for same_message in self
+            .unsettled
+            .chunk_by(|one, next| (one.lane, one.offset) == (next.lane, next.offset))
+        {
+            let Some(pushed) = payloads.stamp_near(same_message[0].lane, same_message[0].offset) else {
+                continue;
+            };
+            for unsettled in same_message {
+                let sums = &mut self.lags.groups[unsettled.group];
+                let ready = unsettled
+                    .ready_after_seconds
+                    .map(|delay| pushed.plus_seconds(delay));
+                sums.oldest = earliest(sums.oldest, Some(pushed));
+                sums.oldest_ready = earliest(sums.oldest_ready, ready);
+                if let Some(row) = unsettled.row {
+                    sums.lanes[row].oldest = Some(pushed);
+                }
+            }
+        }
+        self.unsettled.clear();
+        self.queue = None;
+        self
+    }
+}
+
+fn earliest(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
+}

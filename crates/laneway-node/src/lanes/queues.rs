@@ -1,0 +1,261 @@
+//! Queue listings, details and gauges.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::partition::{LaneCounts, LaneScan, LaneView, QueueCounts, Visit};
+use laneway_core::settings::QueueRow;
+use laneway_core::time::WallTime;
+use laneway_raft::run_blocking;
+use laneway_replica::Replicas;
+use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running, Stores};
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+
+use super::Lanes;
+use crate::api::{Counts, LaneInfo, QueueInfo, QueueMetrics, RequestError};
+use crate::routing::AtLeader;
+
+/// Lanes of one queue that are shown one by one.
+const LANES_SHOWN_MAX: usize = 10_000;
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Sum {
+    counts: QueueCounts,
+    consumed: u64,
+    retained_bytes: u64,
+}
+
+impl Lanes {
+    /// All queues, with counters that are exact sums over the partitions.
+    pub(crate) async fn queues(&self) -> Result<Vec<QueueInfo>, RequestError> {
+        self.router.catalog_up_to_date().await?;
+        let rows: Vec<QueueRow> = self
+            .replicas
+            .catalog
+            .machine()
+            .queues()
+            .filter(|row| row.is_shown())
+            .cloned()
+            .collect();
+        let sums = self.sums(true).await?;
+        let info = |row: QueueRow| {
+            let sum = sums.get(&row.id).copied().unwrap_or_default();
+            queue_info(row, sum, Vec::new())
+        };
+        Ok(rows.into_iter().map(info).collect())
+    }
+
+    async fn sums(&self, with_bytes: bool) -> Result<BTreeMap<QueueId, Sum>, RequestError> {
+        let mut sums: BTreeMap<QueueId, Sum> = BTreeMap::new();
+        let parts = self.router.ask_all(Sums { with_bytes }).await?;
+        for (queue, part) in parts.into_iter().flat_map(At::noted) {
+            add(sums.entry(queue).or_default(), part);
+        }
+        Ok(sums)
+    }
+
+    /// Gauges of every queue, for metrics. Errors: `Unavailable` when a partition has no leader.
+    pub(crate) async fn queue_gauges(&self) -> Result<Vec<QueueMetrics>, RequestError> {
+        let rows: Vec<QueueRow> = self
+            .replicas
+            .catalog
+            .machine()
+            .queues()
+            .filter(|row| row.is_shown())
+            .cloned()
+            .collect();
+        let sums = self.sums(false).await?;
+        let gauge = |row: QueueRow| {
+            let counts = sums.get(&row.id).copied().unwrap_or_default().counts;
+            QueueMetrics {
+                queue: row.name,
+                ready: counts.ready_messages,
+                leased: counts.processing,
+                dead: counts.dead_letters,
+                lanes: counts.lanes,
+            }
+        };
+        Ok(rows.into_iter().map(gauge).collect())
+    }
+
+    /// One queue with its lanes; `None` when there is no such queue.
+    pub(crate) async fn queue(&self, name: &str) -> Result<Option<QueueInfo>, RequestError> {
+        self.router.catalog_up_to_date().await?;
+        let Some(row) = self.known_queue(name) else {
+            return Ok(None);
+        };
+        let mut sum = Sum::default();
+        let mut lanes = Vec::new();
+        let parts = self.router.ask_all(DescribeQueue(row.id)).await?;
+        for (part, found) in parts.into_iter().map(At::noted) {
+            add(&mut sum, part);
+            lanes.extend(found);
+        }
+        lanes.sort_by_key(|lane| lane.lane);
+        Ok(Some(queue_info(row, sum, lanes)))
+    }
+}
+
+async fn with_stamps(
+    partition: &Arc<PartitionHandle>,
+    lanes: Vec<(LaneInfo, Offset, Offset)>,
+) -> Result<Vec<LaneInfo>, RequestError> {
+    let stores = partition.stores()?;
+    let vfs = Arc::clone(&stores.vfs);
+    let fill = move || {
+        let mut infos = Vec::with_capacity(lanes.len());
+        for (mut info, head, tail) in lanes {
+            info.oldest = stamp_of(&stores, info.lane, head, tail);
+            info.newest = stamp_of(&stores, info.lane, Offset(tail.0.saturating_sub(1)), tail);
+            infos.push(info);
+        }
+        infos
+    };
+    run_blocking(&*vfs, fill)
+        .await
+        .map_err(|error| crate::routing::unreadable(&error))
+}
+
+/// Sums over the lanes of each queue.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Sums {
+    with_bytes: bool,
+}
+
+impl AtLeader for Sums {
+    const WRITES: bool = false;
+    type Answer = At<Vec<(QueueId, Sum)>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.read_index().await?;
+        let sums = QueueSums {
+            with_bytes: self.with_bytes,
+            sums: BTreeMap::new(),
+        };
+        let scanned = partition.scan_lanes(LaneScan::new(None), sums).await?;
+        Ok(scanned.map(|scanned| scanned.sums.into_iter().collect()))
+    }
+}
+
+/// Counts are running totals; only the bytes need the lanes.
+struct QueueSums {
+    with_bytes: bool,
+    sums: BTreeMap<QueueId, Sum>,
+}
+
+impl LaneVisitor for QueueSums {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        if !self.with_bytes {
+            return Visit::Stop;
+        }
+        self.sums.entry(view.queue).or_default().retained_bytes += running.payloads().retained_bytes(lane);
+        Visit::Next
+    }
+
+    fn finish(&mut self, running: &Running) {
+        for queue in running.machine.queue_ids() {
+            self.sums.entry(queue).or_default().counts = running.machine.queue_counts(queue);
+        }
+    }
+}
+
+/// One queue's sums and lanes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DescribeQueue(QueueId);
+
+impl AtLeader for DescribeQueue {
+    const WRITES: bool = false;
+    type Answer = At<(Sum, Vec<LaneInfo>)>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let (partition, queue) = (replicas.own_partition(group)?, self.0);
+        partition.read_index().await?;
+        let details = QueueDetails {
+            queue,
+            sum: Sum::default(),
+            lanes: Vec::new(),
+        };
+        let At { position, answer } = partition.scan_lanes(LaneScan::new(Some(queue)), details).await?;
+        let answer = (answer.sum, with_stamps(partition, answer.lanes).await?);
+        Ok(At { position, answer })
+    }
+}
+
+struct QueueDetails {
+    queue: QueueId,
+    sum: Sum,
+    /// Each with its head and tail.
+    lanes: Vec<(LaneInfo, Offset, Offset)>,
+}
+
+impl LaneVisitor for QueueDetails {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        self.sum.retained_bytes += running.payloads().retained_bytes(lane);
+        if self.lanes.len() < LANES_SHOWN_MAX {
+            let info = LaneInfo {
+                lane,
+                name: view.name.to_owned(),
+                counts: lane_counts(running.machine.lane_counts(lane)),
+                oldest: None,
+                newest: None,
+            };
+            self.lanes.push((info, view.head, view.tail));
+        }
+        Visit::Next
+    }
+
+    fn finish(&mut self, running: &Running) {
+        self.sum.counts = running.machine.queue_counts(self.queue);
+    }
+}
+
+/// Stamp of the first message in `[from, to)`; a message that cannot be read shows none.
+fn stamp_of(stores: &Stores, lane: LaneId, from: Offset, to: Offset) -> Option<WallTime> {
+    let headers = stores.payloads.headers(lane, from, to, 1).ok()?;
+    headers.first().map(|header| header.wall)
+}
+
+fn queue_info(row: QueueRow, sum: Sum, lanes: Vec<LaneInfo>) -> QueueInfo {
+    let counts = Counts {
+        total: sum.counts.total,
+        pending: sum.counts.pending,
+        processing: sum.counts.processing,
+        completed: sum.counts.completed,
+        dead_letter: sum.counts.dead_letters,
+        consumed: sum.consumed,
+    };
+    QueueInfo {
+        row,
+        lanes,
+        lane_count: sum.counts.lanes,
+        counts,
+        retained_bytes: sum.retained_bytes,
+    }
+}
+
+fn add(sum: &mut Sum, part: Sum) {
+    let (to, from) = (&mut sum.counts, part.counts);
+    to.lanes += from.lanes;
+    to.total += from.total;
+    to.pending += from.pending;
+    to.processing += from.processing;
+    to.completed += from.completed;
+    to.dead_letters += from.dead_letters;
+    to.ready_messages += from.ready_messages;
+    sum.consumed += part.consumed;
+    sum.retained_bytes += part.retained_bytes;
+}
+
+fn lane_counts(counts: LaneCounts) -> Counts {
+    Counts {
+        total: counts.total,
+        pending: counts.pending,
+        processing: counts.processing,
+        completed: counts.completed,
+        dead_letter: counts.dead_letters,
+        consumed: counts.consumed,
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads that walk lanes. Each step is an actor turn of its own, so pushes and Raft messages are handled in between.
+
+use laneway_core::ids::LaneId;
+use laneway_core::partition::{LaneScan, LaneView, Visit};
+
+use super::{PartitionHandle, Running};
+use crate::error::RequestError;
+use crate::position::At;
+
+/// Budget of one [`LaneScan::step`]: 1,000 lanes, or fewer if they have consumer groups.
+const STEP_BUDGET: usize = 10_000;
+
+/// Collects the result of a scan. Its methods run in the actor and must not block.
+pub trait LaneVisitor: Send + 'static {
+    /// Reads one lane.
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit;
+
+    /// Runs at the end of the last step.
+    fn finish(&mut self, _running: &Running) {}
+}
+
+impl PartitionHandle {
+    /// Runs a scan to its end. The result is not a snapshot: each lane is read as of its own step, and the position is
+    /// that of the last step. Call [`Self::read_index`] first to see all committed writes. Cancel safe.
+    pub async fn scan_lanes<V: LaneVisitor>(
+        &self,
+        mut scan: LaneScan,
+        mut visitor: V,
+    ) -> Result<At<V>, RequestError> {
+        loop {
+            let stepped = self.scan_step(&mut scan, visitor).await?;
+            if scan.is_done() {
+                return Ok(stepped);
+            }
+            visitor = stepped.answer;
+            // This task and the actor wake each other, which would delay the worker's sockets and timers.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// One step of [`Self::scan_lanes`], for callers that have blocking work to do between steps.
+    pub async fn scan_step<V: LaneVisitor>(
+        &self,
+        scan: &mut LaneScan,
+        mut visitor: V,
+    ) -> Result<At<V>, RequestError> {
+        let mut moved = *scan;
+        let step = move |running: &Running| {
+            moved.step(&running.machine, STEP_BUDGET, |lane, view| {
+                visitor.visit(running, lane, view)
+            });
+            if moved.is_done() {
+                visitor.finish(running);
+            }
+            (moved, visitor)
+        };
+        let stepped = self.look_at(step).await?;
+        *scan = stepped.answer.0;
+        Ok(stepped.map(|(_, visitor)| visitor))
+    }
+}
