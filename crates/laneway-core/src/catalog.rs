@@ -8,8 +8,10 @@
 
 mod checkpoint;
 mod discovery;
+mod groups;
 mod messages;
 mod patch;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 
@@ -18,8 +20,10 @@ pub use checkpoint::{
     GroupTombstoneRow,
 };
 pub use discovery::Discovery;
+pub use groups::{GROUP_DELETION_SECONDS, GroupCommand, GroupDeletion, GroupRecord};
 pub use messages::MessageCatalog;
 pub use patch::{Patch, SettingsPatch};
+pub use subscriptions::{QueueFilter, Subscription};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +91,7 @@ pub enum CatalogCommand {
     },
     /// 6: only the stamps matter.
     Tick,
-    /// 7: forgets a consumer group of one queue, with its cursors.
+    /// 7: forgets a consumer group of one queue, with its cursors. Found in old logs; see [`GroupCommand::Delete`].
     DeleteGroup {
         /// The queue's name.
         queue: String,
@@ -114,6 +118,8 @@ pub enum CatalogCommand {
     },
     /// 20: changes a message queue.
     Messages(Box<AdminCommand>),
+    /// 10: subscriptions, and the deletion, resumption and expiry of consumer groups.
+    Groups(GroupCommand),
 }
 
 impl CatalogCommand {
@@ -129,6 +135,7 @@ impl CatalogCommand {
             Self::DeleteGroup { .. } => 7,
             Self::SetGroupStart { .. } => 8,
             Self::RegisterConflatingGroup { .. } => 9,
+            Self::Groups(_) => 10,
             Self::Messages(_) => 20,
         }
     }
@@ -137,7 +144,10 @@ impl CatalogCommand {
     pub fn only_adds(&self) -> bool {
         matches!(
             self,
-            Self::CreateQueue { .. } | Self::RegisterGroup { .. } | Self::RegisterConflatingGroup { .. }
+            Self::CreateQueue { .. }
+                | Self::RegisterGroup { .. }
+                | Self::RegisterConflatingGroup { .. }
+                | Self::Groups(GroupCommand::Subscribe { .. } | GroupCommand::Resume { .. })
         )
     }
 }
@@ -264,6 +274,8 @@ pub struct CatalogMachine {
     groups: BTreeMap<QueueId, BTreeMap<String, CatalogVersion>>,
     /// Derived: what is to be seen of each change.
     changes: BTreeMap<CatalogVersion, Changed>,
+    /// Derived: subscriptions and recent group deletions.
+    records: groups::RecordIndex,
     tracker: Tracker<CatalogRowKey, CatalogRow>,
     loading: bool,
     misfit: Option<CatalogRowKey>,
@@ -278,6 +290,7 @@ impl CatalogMachine {
             names: BTreeMap::new(),
             groups: BTreeMap::new(),
             changes: BTreeMap::new(),
+            records: groups::RecordIndex::default(),
             tracker: Tracker::default(),
             loading: false,
             misfit: None,
@@ -306,6 +319,7 @@ impl CatalogMachine {
             CatalogCommand::RegisterConflatingGroup { queue, group, start } => {
                 self.register(&queue, &group, start, true)
             }
+            CatalogCommand::Groups(command) => self.apply_group_command(command),
             CatalogCommand::ForgetTombstones { up_to } => self.forget_tombstones(up_to),
             CatalogCommand::Messages(command) => CatalogReply::Messages(self.apply_admin_command(*command)),
             CatalogCommand::Tick => CatalogReply::Done,
@@ -455,7 +469,9 @@ impl CatalogMachine {
         let now = self.stamps().wall;
         let unlisted = || self.tables.queues.values().filter(|row| !row.listed);
         // Those that groups discover others by come last: without them groups miss messages.
-        let oldest = unlisted().find(|row| !Discovery::is_queue(&row.name));
+        let oldest = unlisted()
+            .filter(|row| !Discovery::is_queue(&row.name))
+            .min_by_key(|row| row.created);
         let oldest = oldest.or_else(|| unlisted().next());
         match oldest.map(|row| (row.name.clone(), row.created)) {
             Some((name, created)) if listed || created.plus_seconds(UNLISTED_SECONDS_MIN) <= now => {
@@ -496,7 +512,9 @@ impl CatalogMachine {
     fn put(&mut self, row: QueueRow) {
         self.touch(CatalogRowKey::Queue(row.id));
         self.changes.insert(row.version, Changed::Queue(row.id));
-        self.tables.queues.insert(row.id, row);
+        let id = row.id;
+        let before = self.tables.queues.insert(id, row);
+        self.register_subscribers(id, before.as_ref());
     }
 
     fn delete_queue(&mut self, name: &str) -> CatalogReply {
@@ -644,6 +662,11 @@ impl CatalogMachine {
                 self.remove_row(CatalogRowKey::Conflating(queue));
             }
         }
+        self.add_group_tombstone(queue, group);
+        true
+    }
+
+    fn add_group_tombstone(&mut self, queue: QueueId, group: &str) -> CatalogVersion {
         let version = self.next_version();
         self.touch(CatalogRowKey::GroupTombstone(version));
         let group = group.to_owned();
@@ -651,7 +674,7 @@ impl CatalogMachine {
             .group_tombstones
             .insert(version, GroupTombstoneRow { queue, group });
         self.changes.insert(version, Changed::GroupTombstone);
-        true
+        version
     }
 
     fn forget_tombstones(&mut self, up_to: CatalogVersion) -> CatalogReply {

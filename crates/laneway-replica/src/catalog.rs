@@ -3,18 +3,16 @@
 //! The machine is shared for reading, so that gateways look queues up without a message; only the actor changes it.
 
 mod actor;
-mod gone;
+pub(crate) mod expiry;
 mod open;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use gone::GoneGroups;
 use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogRefusal, CatalogReply};
-use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
-use laneway_core::time::WallTime;
+use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_raft::{Group, Leadership};
 use ractor::ActorRef;
 use tokio::sync::watch;
@@ -34,8 +32,6 @@ pub(crate) use open::OpenedCatalog;
 #[derive(Debug)]
 pub struct CatalogHandle {
     machine: RwLock<CatalogMachine>,
-    /// Written while the machine is, so that whoever misses a group there finds it here.
-    gone_groups: Mutex<GoneGroups>,
     /// Version of the newest applied change.
     pub version: watch::Sender<u64>,
     /// Who leads, as this replica sees it.
@@ -63,7 +59,6 @@ impl CatalogHandle {
         Arc::new(Self {
             version: watch::Sender::new(0),
             machine: RwLock::new(CatalogMachine::new(open::catalog_limits(limits))),
-            gone_groups: Mutex::default(),
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),
             applied_index: AtomicU64::new(0),
@@ -78,20 +73,6 @@ impl CatalogHandle {
     /// The machine as applied here; may miss what another leader has committed.
     pub fn machine(&self) -> RwLockReadGuard<'_, CatalogMachine> {
         self.machine.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// When the group was last deleted on the queue, if that was after the machine here had this version.
-    pub fn group_gone_since(
-        &self,
-        version: CatalogVersion,
-        queue: QueueId,
-        group: &Arc<str>,
-    ) -> Option<WallTime> {
-        self.gone_groups().since(version, queue, group)
-    }
-
-    fn gone_groups(&self) -> MutexGuard<'_, GoneGroups> {
-        self.gone_groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The guard of its files.

@@ -4,11 +4,13 @@ mod apply;
 mod ask;
 mod bundle;
 mod checkpoint;
+mod group_deletion;
 mod leadership;
 mod messages;
 mod open;
 mod overlay;
 mod plan;
+mod ready;
 mod retention;
 mod running;
 mod scan;
@@ -78,7 +80,9 @@ impl Actor for PartitionActor {
         myself: ActorRef<PartitionMsg>,
         opened: Box<Opened>,
     ) -> Result<Running, ActorProcessingErr> {
-        Ok(Running::new(myself, *opened))
+        let mut running = Running::new(myself, *opened);
+        running.publish_loaded();
+        Ok(running)
     }
 
     async fn handle(

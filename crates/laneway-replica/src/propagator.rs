@@ -71,7 +71,17 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
             CatalogChange::PutQueue(put) => Command::PutQueue(put),
             CatalogChange::PutMessageQueue(queue) => Command::Messages(MessageCommand::PutQueue(queue)),
             CatalogChange::DeleteQueue(delete) => Command::DeleteQueue(delete),
-            CatalogChange::RegisterGroup { queue, group } => {
+            CatalogChange::RegisterGroup { queue, mut group } => {
+                let deletion = catalog.machine().group_deletion(queue.id, &group.name);
+                if let Some((version, at)) = deletion
+                    && group.start == GroupStart::At(at)
+                {
+                    if version > from && !commands.is_empty() {
+                        // The deletion has no stamp here until this entry is applied.
+                        break;
+                    }
+                    group.start = GroupStart::At(deleted_at(partition, version).await?.unwrap_or(at));
+                }
                 let register = register(partition, queue, group).await?;
                 starts += register.starts.len();
                 Command::RegisterGroup(register)
@@ -83,6 +93,21 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
         return Ok(());
     }
     partition.ask(Ask::Changes(commands), 0).await.map(|_| ())
+}
+
+/// The partition's own stamp of a group deletion. An unreadable one counts as missing, as all later changes wait behind it.
+async fn deleted_at(
+    partition: &PartitionHandle,
+    deletion: CatalogVersion,
+) -> Result<Option<WallTime>, RequestError> {
+    let stores = partition.stores()?;
+    let vfs = Arc::clone(&stores.vfs);
+    let stamp = run_blocking(&*vfs, move || stores.group_deleted_at(deletion))
+        .await
+        .map_err(internal)?;
+    let stamp =
+        stamp.inspect_err(|error| tracing::error!(%error, "the time of a group's deletion cannot be read"));
+    Ok(stamp.ok().flatten())
 }
 
 /// Resolves where a group that starts at a time of day starts in each lane.

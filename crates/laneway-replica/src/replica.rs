@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use crate::clock::ClusterClock;
 use crate::metrics::NodeCounters;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
-use crate::parking::Parking;
 use crate::partition::OpenError;
+use crate::ready::ReadySink;
 use crate::snapshot::{ReplicaDisk, ReplicaSnapshots, SnapshotHub};
 
 /// Kept for a restart of the actor. Cheap to clone.
@@ -33,7 +33,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) data_dir: PathBuf,
     /// The replica's own folder.
     pub(crate) dir: PathBuf,
-    pub(crate) parking: Arc<dyn Parking>,
+    pub(crate) ready: Arc<dyn ReadySink>,
     pub(crate) counters: Arc<NodeCounters>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) limits: Arc<NodeLimits>,

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CatalogMachine, Changed, MessageCatalog};
+use super::{CatalogMachine, Changed, GroupRecord, MessageCatalog};
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminKey, AdminRow};
@@ -30,6 +30,8 @@ pub enum CatalogRowKey {
     Conflating(QueueId),
     /// A row of the message queues.
     Messages(AdminKey),
+    /// A subscription or a recent group deletion, by the version that made it.
+    GroupRecord(CatalogVersion),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -49,6 +51,8 @@ pub enum CatalogRow {
     Conflating(ConflatingRow),
     /// Of [`CatalogRowKey::Messages`].
     Messages(AdminRow),
+    /// Of [`CatalogRowKey::GroupRecord`].
+    GroupRecord(GroupRecord),
 }
 
 /// Stamps and version.
@@ -113,6 +117,7 @@ pub(super) struct CatalogTables {
     pub(super) group_tombstones: BTreeMap<CatalogVersion, GroupTombstoneRow>,
     pub(super) conflating: BTreeMap<QueueId, ConflatingRow>,
     pub(super) messages: MessageCatalog,
+    pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
     has_meta: bool,
 }
 
@@ -120,6 +125,7 @@ impl CatalogTables {
     pub(super) fn contains(&self, key: CatalogRowKey) -> bool {
         match key {
             CatalogRowKey::Meta => true,
+            CatalogRowKey::GroupRecord(version) => self.group_records.contains_key(&version),
             CatalogRowKey::Queue(queue) => self.queues.contains_key(&queue),
             CatalogRowKey::Group(queue, version) => self.groups.contains_key(&(queue, version)),
             CatalogRowKey::Tombstone(queue) => self.tombstones.contains_key(&queue),
@@ -132,6 +138,11 @@ impl CatalogTables {
     pub(super) fn row(&self, key: CatalogRowKey) -> Option<CatalogRow> {
         match key {
             CatalogRowKey::Meta => Some(CatalogRow::Meta(self.meta)),
+            CatalogRowKey::GroupRecord(version) => self
+                .group_records
+                .get(&version)
+                .cloned()
+                .map(CatalogRow::GroupRecord),
             CatalogRowKey::Queue(queue) => self
                 .queues
                 .get(&queue)
@@ -173,6 +184,9 @@ impl CatalogTables {
             (CatalogRowKey::GroupTombstone(version), CatalogRow::GroupTombstone(row)) => {
                 self.group_tombstones.insert(version, row);
             }
+            (CatalogRowKey::GroupRecord(version), CatalogRow::GroupRecord(row)) => {
+                self.group_records.insert(version, row);
+            }
             (CatalogRowKey::Conflating(queue), CatalogRow::Conflating(row)) => {
                 self.conflating.insert(queue, row);
             }
@@ -185,6 +199,7 @@ impl CatalogTables {
     pub(super) fn remove(&mut self, key: CatalogRowKey) {
         match key {
             CatalogRowKey::Meta => self.has_meta = false,
+            CatalogRowKey::GroupRecord(version) => drop(self.group_records.remove(&version)),
             CatalogRowKey::Queue(queue) => drop(self.queues.remove(&queue)),
             CatalogRowKey::Group(queue, version) => drop(self.groups.remove(&(queue, version))),
             CatalogRowKey::Tombstone(queue) => drop(self.tombstones.remove(&queue)),
@@ -206,6 +221,7 @@ impl CatalogTables {
             Some(
                 CatalogRowKey::Meta
                 | CatalogRowKey::Group(..)
+                | CatalogRowKey::GroupRecord(_)
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
@@ -218,6 +234,7 @@ impl CatalogTables {
             Some(
                 CatalogRowKey::Meta
                 | CatalogRowKey::Queue(_)
+                | CatalogRowKey::GroupRecord(_)
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
@@ -246,6 +263,7 @@ impl CatalogTables {
             .chain(group_tombstones.map(CatalogRowKey::GroupTombstone))
             .chain(conflating.map(CatalogRowKey::Conflating))
             .chain(self.messages.keys_after(after))
+            .chain(self.group_records.keys().copied().map(CatalogRowKey::GroupRecord))
             .filter(beyond)
     }
 }
@@ -302,6 +320,7 @@ impl CatalogMachine {
         self.names.clear();
         self.groups.clear();
         self.changes.clear();
+        self.index_group_records();
         let mut versions = Vec::new();
         for row in self.tables.queues.values() {
             let clash = self.names.insert(row.name.clone(), row.id);

@@ -1,8 +1,8 @@
-//! Since when a consumer group discovers queues by namespace or task: what is pushed to those made later is all new to it.
+//! Selecting queues by namespace or task, and the hidden queues in which version 0.1 recorded such subscriptions.
 //!
-//! That is the group's registration on a hidden queue to which nobody pushes, so it is replicated, and listed nowhere.
+//! Hidden queues now arise only while an old log is replayed. The first [`super::GroupCommand`] converts them to subscription rows.
 
-use super::CatalogMachine;
+use super::{CatalogMachine, Subscription};
 use crate::ids::QueueId;
 use crate::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 
@@ -33,6 +33,16 @@ impl<'a> Discovery<'a> {
         name.is_some_and(|name| name.starts_with(NAMES_BEGIN))
     }
 
+    /// The inverse of [`Self::queue`].
+    fn parse(name: &'a str) -> Option<Self> {
+        let parts = name.strip_prefix(HIDDEN_QUEUE)?.strip_prefix(NAMES_BEGIN)?;
+        let (namespace, task) = parts.split_once(HIDDEN_QUEUE)?;
+        Some(Self {
+            namespace: namespace.strip_prefix('='),
+            task: task.strip_prefix('='),
+        })
+    }
+
     /// Whether it finds the queue.
     pub fn finds(self, row: &QueueRow) -> bool {
         let has = |wanted: Option<&str>, is: &str| wanted.is_none_or(|wanted| wanted == is);
@@ -40,7 +50,7 @@ impl<'a> Discovery<'a> {
     }
 
     /// All that find the queue.
-    fn of(row: &'a QueueRow) -> [Self; 3] {
+    pub(super) fn of(row: &'a QueueRow) -> [Self; 3] {
         let (namespace, task) = (Some(&*row.settings.namespace), Some(&*row.settings.task));
         [(namespace, None), (None, task), (namespace, task)]
             .map(|(namespace, task)| Discovery { namespace, task })
@@ -48,14 +58,47 @@ impl<'a> Discovery<'a> {
 }
 
 /// Whether the queue was made, or first pushed to, when the group was already discovering.
-fn is_younger(row: &QueueRow, since: &GroupRow) -> bool {
+pub(super) fn is_younger(row: &QueueRow, since: &GroupRow) -> bool {
     row.id.0 > since.version.0 || row.created > since.registered
 }
 
 impl CatalogMachine {
+    /// Replaces each hidden queue by subscriptions, and registers their groups on the queues created since they subscribed.
+    pub(super) fn migrate_hidden_queues(&mut self) {
+        let names = self.names.range(format!("{HIDDEN_QUEUE}{NAMES_BEGIN}")..);
+        let hidden = names.take_while(|(name, _)| Discovery::is_queue(name));
+        let hidden: Vec<_> = hidden.map(|(name, id)| (name.clone(), *id)).collect();
+        for (name, id) in hidden {
+            let Some(by) = Discovery::parse(&name) else {
+                continue;
+            };
+            let queues: Vec<_> = self
+                .queues()
+                .filter(|row| by.finds(row))
+                .map(|row| row.id)
+                .collect();
+            for group in self.groups(id).cloned().collect::<Vec<_>>() {
+                // Conflation skips messages, so it is assumed only if every existing registration has it.
+                let known = || queues.iter().filter(|id| self.group(**id, &group.name).is_some());
+                let conflates =
+                    known().next().is_some() && known().all(|id| self.conflates(*id, &group.name));
+                let subscription = Subscription {
+                    filter: by.into(),
+                    group,
+                    conflates,
+                };
+                for queue in &queues {
+                    self.register_subscriber(*queue, &subscription);
+                }
+                self.add_subscription(subscription);
+            }
+            self.delete_queue(&name);
+        }
+    }
+
     /// Whether it is kept that the group discovers queues by this.
     pub fn discovers(&self, by: Discovery<'_>, group: &str) -> bool {
-        self.discovery(by, group).is_some()
+        self.is_subscribed(&by.into(), group) || self.discovery(by, group).is_some()
     }
 
     /// The hidden queue, and the group's registration there.

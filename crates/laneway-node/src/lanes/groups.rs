@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::catalog::{CatalogCommand, CatalogReply, GroupCommand};
 use laneway_core::ids::QueueId;
 use laneway_core::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 use laneway_core::time::WallTime;
@@ -83,14 +83,18 @@ impl Lanes {
         queue: Option<&str>,
         keeps_start: bool,
     ) -> Result<DeletedGroup, RequestError> {
+        if !keeps_start && queue.is_none() {
+            // First, so that no new queue registers the group after its registrations are listed.
+            let unsubscribe = GroupCommand::Unsubscribe(group.to_owned());
+            self.router
+                .propose_to_catalog(CatalogCommand::Groups(unsubscribe))
+                .await?;
+        }
         let mut deleted = DeletedGroup::default();
         let known = self.groups(Some(group), false).await?;
         let known = known
             .into_iter()
             .filter(|info| queue.is_none_or(|queue| info.queue == queue));
-        if !keeps_start && queue.is_none() {
-            self.forget_discoveries(group).await?;
-        }
         // What an earlier attempt has deleted may not be gone everywhere.
         let mut version = self.replicas.catalog.machine().version().0;
         for info in known {
@@ -101,10 +105,10 @@ impl Lanes {
                     sought => drop(sought?),
                 }
             } else {
-                let command = CatalogCommand::DeleteGroup {
+                let command = CatalogCommand::Groups(GroupCommand::Delete {
                     queue: info.queue.clone(),
                     group: group.to_owned(),
-                };
+                });
                 version = self.router.propose_to_catalog(command).await?.noted().1;
             }
             deleted.lanes += info.lane_count;

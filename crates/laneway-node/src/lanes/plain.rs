@@ -1,11 +1,10 @@
-//! Requests that are proposed as they are, or that only ask whether there is a quorum.
+//! Requests that are proposed as they are.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::command::{Ack, Command, Extend, FinishBundle, ForgetBundle, ReleaseClaim};
-use laneway_core::ids::{LaneId, LeaseId, PartitionId, QueueId};
+use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::Reply;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, Running};
@@ -94,35 +93,5 @@ impl Lanes {
                 return;
             }
         }
-    }
-}
-
-/// Whether any lane of these queues (or the one lane) can be claimed, on the word of a quorum given after it was asked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Claimable {
-    pub(super) queues: Vec<QueueId>,
-    pub(super) group: Arc<str>,
-    pub(super) lane: Option<Arc<str>>,
-}
-
-impl AtLeader for Claimable {
-    const WRITES: bool = false;
-    type Answer = At<bool>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<bool>, RequestError> {
-        let look = move |running: &Running| {
-            let machine = &running.machine;
-            self.queues.iter().any(|queue| {
-                let lane = match &self.lane {
-                    None => None,
-                    Some(name) => match machine.lane_id(*queue, name) {
-                        Some(lane) => Some(lane),
-                        None => return false,
-                    },
-                };
-                machine.claimable(*queue, &self.group, lane, running.now())
-            })
-        };
-        replicas.own_partition(group)?.look_linear_at(look).await
     }
 }

@@ -1,72 +1,34 @@
-//! Pop: rotate over the partitions, park when nothing is there.
+//! Pop: resolve the queues, claim where work is ready, and wait if there is none.
 
 mod deliver;
+mod room;
+mod round;
 mod settle;
+mod sources;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all, try_join_all};
-use laneway_core::catalog::Discovery;
-use laneway_core::ids::{CatalogVersion, LeaseId, PartitionId, QueueId, Slot};
-use laneway_core::settings::{GroupStart, QueueRow};
-use laneway_core::time::WallTime;
-use laneway_replica::clock::Clock;
-use laneway_replica::partition::ClaimAsk;
-use laneway_replica::position::note;
+use futures_util::future::BoxFuture;
+use laneway_core::settings::GroupStart;
 use tokio::time::Instant;
 
 use super::Lanes;
-use super::plain::Claimable;
-use crate::api::{
-    Conflation, ErrorClass, ErrorCode, POP_LANES_MAX, PopLanes, PopRequest, PopSource, QUEUE_MODE_GROUP,
-    RequestError,
-};
+use crate::api::{Conflation, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::PopReply;
-use crate::waiting::{Hint, Parked};
+use crate::waiting::Waiter;
 
 pub(crate) use deliver::Claim;
 #[cfg(test)]
 pub(crate) use deliver::Delivered;
 pub(super) use deliver::to_message;
+use round::Round;
+pub(super) use sources::SourceCache;
+use sources::{PopQueue, Sources};
 
-/// Queues on which a pop over many registers its group at one time: the catalog takes them in together.
-const REGISTERED_AT_ONCE_MAX: usize = 256;
-
-/// Lease of an auto-ack pop while it reads and settles. As long as its lanes stay blocked when this process dies in between;
-/// one that takes longer settles nothing and gives back what it claimed.
-const AUTO_ACK_LEASE_MS: u64 = 5_000;
-
-/// Before a waiting pop looks again at what a leader knew better.
+/// Before a waiting pop registers again after its queue or group was deleted several times in a row.
 const OUTDATED_PAUSE: Duration = Duration::from_millis(20);
-
-/// A queue that a pop may take from.
-struct PopQueue {
-    row: Arc<QueueRow>,
-    /// The pop's group gets only the newest message of each lane, by the catalog of this version.
-    conflates: Option<CatalogVersion>,
-}
-
-/// When a pop began, and what the catalog here knew then.
-#[derive(Clone, Copy)]
-struct Began {
-    at: WallTime,
-    version: CatalogVersion,
-}
-
-/// What one look at the partitions found.
-enum Found {
-    Messages(PopReply),
-    /// Nothing; with the trouble that some partition met.
-    Nothing(Option<RequestError>),
-}
-
-impl Found {
-    fn is_outdated(&self) -> bool {
-        matches!(self, Self::Nothing(Some(error)) if is_outdated(error))
-    }
-}
 
 impl Lanes {
     /// Claims deliverable messages, waiting for some if asked to.
@@ -126,121 +88,53 @@ impl Lanes {
             deadline,
             Duration::from_millis(self.replicas.limits.leader_wait_ms),
         );
-        let began = self.began();
-        let (mut queues, found) = self.first_look(&request, began, patience).await?;
-        let mut trouble = match found {
-            Found::Messages(reply) => return Ok(reply),
-            Found::Nothing(trouble) => trouble,
-        };
-        let Some(deadline) = deadline else {
-            return self.nothing(trouble, &queues, &request, patience).await;
-        };
-        let _slot = self.waiters.parking_slot()?;
+        let mut sources = self.sources(&request, None, patience).await?;
+        let mut waiter = self.waiters.wait_for(sources.interest.clone());
         let mut stop_waiting = pin!(stop_waiting);
+        let mut slot = None;
+        let mut may_refresh = true;
         loop {
-            let parked = self.park(&request, &queues);
-            let mut hinted = None;
-            let is_behind = loop {
-                let look = Look {
-                    hinted,
-                    until: Some(deadline),
-                    ..Look::new(patience)
-                };
-                let found = self.look_everywhere(&request, &queues, look).await?;
-                if found.is_outdated() && Instant::now() < deadline {
-                    tokio::time::sleep(OUTDATED_PAUSE).await;
-                    break true;
+            let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
+            let mut round = Round::new(self, &request, &sources, patience);
+            round.claim_ready(&waiter).await;
+            if wait_until.is_none() {
+                round.ask_leaders().await;
+            }
+            if let Some(reply) = round.take_reply()? {
+                return Ok(reply);
+            }
+            match wait_until {
+                // A leader knows a newer catalog, in which the names may stand for other queues.
+                None if round.catalog_version > sources.version && std::mem::take(&mut may_refresh) => {
+                    self.router.catalog_reaches(round.catalog_version.0).await?;
                 }
-                match found {
-                    Found::Messages(reply) => return Ok(reply),
-                    Found::Nothing(now) => trouble = now,
+                None => return round.into_empty_reply(),
+                Some(deadline) => {
+                    if slot.is_none() {
+                        slot = Some(self.waiters.parking_slot()?);
+                    }
+                    tokio::select! {
+                        biased;
+                        () = &mut stop_waiting => return Ok(empty(&request, &sources.queues)),
+                        () = self.wait_for_change(&waiter, &sources) => {}
+                        () = tokio::time::sleep_until(deadline) => {}
+                    }
                 }
-                if hinted.take().is_some() && parked.hint_used() {
-                    continue;
-                }
-                let hint = tokio::select! {
-                    biased;
-                    () = &mut stop_waiting => return Ok(empty(&request, &queues)),
-                    hint = tokio::time::timeout_at(deadline, parked.hint()) => hint.ok(),
-                };
-                // There may be hints all the time.
-                let Some(hint) = hint.filter(|_| Instant::now() < deadline) else {
-                    return self.ran_out(trouble, &queues, &request, patience).await;
-                };
-                match hint {
-                    Hint::Lane { partition, .. } => hinted = Some(partition),
-                    // What is pushed to a new queue of that name is waited for as well.
-                    Hint::QueueGone => break true,
-                    Hint::LookAgain => break false,
-                }
-            };
-            let earlier = queues.first().map(|queue| queue.row.id);
-            let anew = async {
-                if is_behind {
-                    self.router.catalog_up_to_date().await?;
-                }
-                self.pop_queues(&request, began, earlier, patience).await
-            };
-            match tokio::time::timeout_at(deadline, anew).await {
-                Ok(anew) => queues = anew?,
-                Err(_) => return self.ran_out(trouble, &queues, &request, patience).await,
+            }
+            let seen = sources.seen.filter(|_| deadline.is_some());
+            sources = self.sources(&request, seen, patience).await?;
+            if *waiter.interest() != sources.interest {
+                waiter = self.waiters.wait_for(sources.interest.clone());
             }
         }
     }
 
-    fn began(&self) -> Began {
-        let catalog = self.replicas.catalog.machine();
-        Began {
-            // The catalog here may be behind, and the clock behind the catalog's.
-            at: WallTime(self.replicas.clock.wall_us()).max(catalog.stamps().wall),
-            version: catalog.version(),
+    async fn wait_for_change(&self, waiter: &Waiter<'_>, sources: &Sources) {
+        if !sources.missing.is_empty() {
+            tokio::time::sleep(OUTDATED_PAUSE).await;
+        } else if self.replicas.catalog.version() <= sources.version {
+            waiter.changed().await;
         }
-    }
-
-    /// Parks a pop, which is to look again at once if there is another set of queues or its group is gone already: who was not parked
-    /// was not told.
-    fn park(&self, request: &PopRequest, queues: &[PopQueue]) -> Parked {
-        let keys = queues
-            .iter()
-            .map(|queue| (queue.row.id, Arc::clone(&request.group)))
-            .collect();
-        let discovery = matches!(request.source, PopSource::Discovery { .. });
-        let lane = pinned(&request.source).cloned();
-        let parked = self.waiters.parking.park(keys, lane, discovery);
-        let catalog = self.replicas.catalog.machine();
-        let there = |row: &QueueRow| catalog.group(row.id, &request.group).map(|_| row.id);
-        let known = queues.iter().map(|queue| Some(queue.row.id));
-        let is_current = match &request.source {
-            PopSource::Queue(queue) | PopSource::Lane(queue, _) => known.eq(catalog.queue(queue).map(there)),
-            PopSource::Discovery { namespace, task } => {
-                let by = discovery_of(namespace, task);
-                known.eq(catalog.queues().filter(|row| by.finds(row)).map(there))
-            }
-        };
-        drop(catalog);
-        if !is_current {
-            parked.look_again();
-        }
-        parked
-    }
-
-    /// Looks once, and again when a leader knew better what there is.
-    async fn first_look(
-        &self,
-        request: &PopRequest,
-        began: Began,
-        patience: Patience,
-    ) -> Result<(Vec<PopQueue>, Found), RequestError> {
-        let look = Look::new(patience);
-        let mut queues = self.pop_queues(request, began, None, patience).await?;
-        let mut found = self.look_everywhere(request, &queues, look).await?;
-        if found.is_outdated() {
-            self.router.catalog_up_to_date().await?;
-            let earlier = queues.first().map(|queue| queue.row.id);
-            queues = self.pop_queues(request, began, earlier, patience).await?;
-            found = self.look_everywhere(request, &queues, look).await?;
-        }
-        Ok((queues, found))
     }
 
     fn check_pop_names(&self, request: &PopRequest) -> Result<(), RequestError> {
@@ -249,251 +143,6 @@ impl Lanes {
             PopSource::Lane(queue, lane) => self.check_names(queue, &[&request.group, lane]),
             PopSource::Discovery { .. } => self.check_names("", &[&request.group]),
         }
-    }
-
-    /// The queues that the pop may take from, with its group registered everywhere. `earlier` is the queue for which it waited.
-    async fn pop_queues(
-        &self,
-        request: &PopRequest,
-        began: Began,
-        earlier: Option<QueueId>,
-        patience: Patience,
-    ) -> Result<Vec<PopQueue>, RequestError> {
-        let names = match &request.source {
-            PopSource::Queue(queue) | PopSource::Lane(queue, _) => vec![Arc::clone(queue)],
-            PopSource::Discovery { namespace, task } => {
-                let leader_by = patience.leader_by(Instant::now());
-                self.discovered(discovery_of(namespace, task), &request.group, leader_by)
-                    .await?
-            }
-        };
-        let start = |row: Option<&QueueRow>| self.group_start(row, request, began, earlier);
-        let mut queues = Vec::with_capacity(names.len());
-        let conflates = request.conflation == Some(true);
-        for some in names.chunks(REGISTERED_AT_ONCE_MAX) {
-            let leader_by = patience.leader_by(Instant::now());
-            let registered = some
-                .iter()
-                .map(|name| self.group_for_pop(name, &request.group, start, conflates, leader_by));
-            for registered in join_all(registered).await {
-                let (row, conflates) = registered?;
-                queues.push(PopQueue {
-                    row: Arc::new(row),
-                    conflates,
-                });
-            }
-        }
-        Ok(queues)
-    }
-
-    /// Where the pop's group is to start on a queue on which it is not registered: where it says, but nothing is missed of what was pushed
-    /// since the pop began to a queue that is new, or since the group was deleted there.
-    fn group_start(
-        &self,
-        row: Option<&QueueRow>,
-        request: &PopRequest,
-        began: Began,
-        earlier: Option<QueueId>,
-    ) -> GroupStart {
-        if request.start != GroupStart::Registration {
-            return request.start;
-        }
-        let catalog = &self.replicas.catalog;
-        let gone = row.and_then(|row| catalog.group_gone_since(began.version, row.id, &request.group));
-        if let Some(gone) = gone {
-            // A deletion from before the pop may have reached this node only now.
-            return GroupStart::At(gone.max(began.at));
-        }
-        let is_newborn = match &request.source {
-            PopSource::Queue(_) | PopSource::Lane(..) => {
-                earlier.is_some() && row.map(|row| row.id) != earlier
-            }
-            PopSource::Discovery { .. } => row.is_some_and(|row| row.created > began.at),
-        };
-        if is_newborn {
-            GroupStart::Beginning
-        } else {
-            GroupStart::Registration
-        }
-    }
-
-    /// One round over queues and partitions, or only the hinted partition.
-    async fn look_everywhere(
-        &self,
-        request: &PopRequest,
-        queues: &[PopQueue],
-        look: Look,
-    ) -> Result<Found, RequestError> {
-        let (mut trouble, mut damage) = (None, None);
-        let start = rand::random_range(0..queues.len().max(1));
-        // Not by the same count: one of four queues would always be looked for in the same one of four partitions first.
-        let first = rand::random_range(0..self.replicas.partitions.len());
-        for at in 0..queues.len() {
-            if look.until.is_some_and(|until| Instant::now() >= until) {
-                break;
-            }
-            let queue = &queues[(start + at) % queues.len()];
-            let mut gathered = empty(request, std::slice::from_ref(queue));
-            let mut room = Room::new(request, queue);
-            for partition in self.candidates(&queue.row, request, first, look.hinted) {
-                // One wait for a leader is enough for a pop that other partitions can still answer.
-                if trouble.is_some() && self.router.lack_of(partition).is_some() {
-                    continue;
-                }
-                match self.claim_from(partition, queue, request, &room, look).await {
-                    Ok(Some(reply)) => room.take(reply, &mut gathered),
-                    Ok(None) => {}
-                    Err(error) if matches!(error.class, ErrorClass::Unavailable) => trouble = Some(error),
-                    // A leader that fell silent, maybe with a claim that nobody will hear of: its lease ends, and until then others
-                    // may have something. An auto-ack pop has settled nothing yet.
-                    Err(error) if matches!(error.class, ErrorClass::OutcomeUnknown) => trouble = Some(error),
-                    // Damage in one lane: what others hold can still be had.
-                    Err(error) if matches!(error.class, ErrorClass::Internal) => damage = Some(error),
-                    // What is claimed already is worth more than the trouble, which the next pop meets again.
-                    Err(_) if !gathered.lanes.is_empty() => break,
-                    Err(error) => return Err(error),
-                }
-                if !room.is_left(self.replicas.limits.pop_bytes_max) {
-                    break;
-                }
-            }
-            if !gathered.lanes.is_empty() {
-                return Ok(Found::Messages(gathered));
-            }
-        }
-        damage.map_or(Ok(Found::Nothing(trouble)), Err)
-    }
-
-    fn candidates(
-        &self,
-        row: &QueueRow,
-        request: &PopRequest,
-        first: usize,
-        hinted: Option<PartitionId>,
-    ) -> Vec<PartitionId> {
-        if let Some(lane) = pinned(&request.source) {
-            return vec![self.router.partition_of_slot(Slot::of(row.id, lane))];
-        }
-        if let Some(partition) = hinted {
-            return vec![partition];
-        }
-        let partitions = &self.replicas.partitions;
-        (0..partitions.len())
-            .map(|at| partitions[(first + at) % partitions.len()].id)
-            .collect()
-    }
-
-    async fn claim_from(
-        &self,
-        partition: PartitionId,
-        queue: &PopQueue,
-        request: &PopRequest,
-        room: &Room,
-        look: Look,
-    ) -> Result<Option<PopReply>, RequestError> {
-        let PopQueue { row, conflates } = queue;
-        let (lanes_max, messages_max) = if conflates.is_some() {
-            // One message of each lane, whatever stands before it.
-            let lanes = u16::try_from(room.messages).unwrap_or(u16::MAX);
-            (lanes.min(room.lanes), u32::MAX)
-        } else {
-            (room.lanes, room.messages)
-        };
-        let own_lease = || {
-            let now = WallTime(self.replicas.clock.wall_us());
-            LeaseId::new(now, partition, rand::random())
-        };
-        let ask = ClaimAsk {
-            lease_id: room.lease_id.unwrap_or_else(own_lease),
-            queue: row.id,
-            group: Arc::clone(&request.group),
-            lane: pinned(&request.source).cloned(),
-            lanes_max,
-            leaves_others: room.leaves_others,
-            messages_max,
-            lease_ms: if request.auto_ack {
-                Some(AUTO_ACK_LEASE_MS)
-            } else {
-                request.lease_ms
-            },
-        };
-        let claim = Claim {
-            ask,
-            queue_name: row.name.as_str().into(),
-            bytes_max: self.replicas.limits.pop_bytes_max.saturating_sub(room.bytes),
-            will_be_acked: !request.auto_ack,
-            newest_only: *conflates,
-            confirmed: look.confirmed,
-        };
-        self.claim_at_leader(partition, claim, look.patience.leader_by(Instant::now()))
-            .await
-    }
-
-    /// The end of a wait. A leader that could not be asked before may have come back, with nothing to wake anybody for.
-    async fn ran_out(
-        &self,
-        mut trouble: Option<RequestError>,
-        queues: &[PopQueue],
-        request: &PopRequest,
-        patience: Patience,
-    ) -> Result<PopReply, RequestError> {
-        if trouble.is_some() {
-            match self.look_everywhere(request, queues, Look::new(patience)).await? {
-                Found::Messages(reply) => return Ok(reply),
-                Found::Nothing(now) => trouble = now,
-            }
-        }
-        self.nothing(trouble, queues, request, patience).await
-    }
-
-    /// "Nothing" is said only on the word of a quorum that was given after the request came: a leader that was replaced
-    /// without knowing it finds nothing, too.
-    async fn nothing(
-        &self,
-        trouble: Option<RequestError>,
-        queues: &[PopQueue],
-        request: &PopRequest,
-        patience: Patience,
-    ) -> Result<PopReply, RequestError> {
-        // In a queue that is gone there is nothing.
-        let is_trouble = |error: &RequestError| !error.is(ErrorCode::QueueDeleted);
-        if let Some(error) = trouble.filter(is_trouble) {
-            return Err(error);
-        }
-        let claimable = Claimable {
-            queues: queues.iter().map(|queue| queue.row.id).collect(),
-            group: Arc::clone(&request.group),
-            lane: pinned(&request.source).cloned(),
-        };
-        let partitions: Vec<PartitionId> = match (pinned(&request.source), queues.first()) {
-            (Some(lane), Some(queue)) => vec![self.router.partition_of_slot(Slot::of(queue.row.id, lane))],
-            _ => self
-                .replicas
-                .partitions
-                .iter()
-                .map(|partition| partition.id)
-                .collect(),
-        };
-        let leader_by = patience.leader_by(Instant::now());
-        let asked = partitions
-            .into_iter()
-            .map(|partition| self.router.at_leader_by(leader_by, partition, claimable.clone()));
-        let seen = try_join_all(asked).await?;
-        if seen.iter().any(|claimable| claimable.answer) {
-            let look = Look {
-                confirmed: true,
-                ..Look::new(patience)
-            };
-            match self.look_everywhere(request, queues, look).await? {
-                Found::Messages(reply) => return Ok(reply),
-                Found::Nothing(Some(trouble)) if is_trouble(&trouble) => return Err(trouble),
-                Found::Nothing(_) => {}
-            }
-        }
-        for claimable in seen {
-            note(claimable.position);
-        }
-        Ok(empty(request, queues))
     }
 }
 
@@ -517,84 +166,6 @@ impl Patience {
     }
 }
 
-/// How the partitions are looked at.
-#[derive(Clone, Copy)]
-struct Look {
-    /// Only this one.
-    hinted: Option<PartitionId>,
-    /// Each leader asks a quorum first, so that what it does not find was not there.
-    confirmed: bool,
-    /// No further queue is looked at from then on.
-    until: Option<Instant>,
-    patience: Patience,
-}
-
-impl Look {
-    fn new(patience: Patience) -> Self {
-        Self {
-            hinted: None,
-            confirmed: false,
-            until: None,
-            patience,
-        }
-    }
-}
-
-/// What one answer may still take. With several lanes it may gather from several partitions, all under one lease id.
-struct Room {
-    /// Of claims in several partitions; each has its own when there is none.
-    lease_id: Option<LeaseId>,
-    lanes: u16,
-    /// One partition's share of its ready lanes is all.
-    leaves_others: bool,
-    messages: u32,
-    bytes: u64,
-}
-
-impl Room {
-    fn new(request: &PopRequest, queue: &PopQueue) -> Self {
-        let lanes = match request.lanes {
-            _ if pinned(&request.source).is_some() => 1,
-            PopLanes::UpTo(lanes) => lanes.clamp(1, POP_LANES_MAX),
-            PopLanes::One if queue.conflates.is_none() => 1,
-            PopLanes::One | PopLanes::Share => POP_LANES_MAX,
-        };
-        let leaves_others = request.lanes == PopLanes::Share && queue.conflates.is_none() && lanes > 1;
-        // Such an id names no partition: whoever is asked about it asks them all.
-        let shared = || LeaseId::new(queue.row.created, PartitionId::CATALOG, rand::random());
-        Self {
-            lease_id: (lanes > 1 && !leaves_others).then(shared),
-            lanes,
-            leaves_others,
-            messages: request.batch,
-            bytes: 0,
-        }
-    }
-
-    fn take(&mut self, reply: PopReply, gathered: &mut PopReply) {
-        for lane in &reply.lanes {
-            self.lanes = self.lanes.saturating_sub(1);
-            let messages = u32::try_from(lane.messages.len()).unwrap_or(u32::MAX);
-            self.messages = self.messages.saturating_sub(messages);
-            self.bytes += lane
-                .messages
-                .iter()
-                .map(|message| message.payload.len() as u64)
-                .sum::<u64>();
-        }
-        if self.leaves_others {
-            self.lanes = 0;
-        }
-        gathered.lease_id = gathered.lease_id.or(reply.lease_id);
-        gathered.lanes.extend(reply.lanes);
-        gathered.guards.extend(reply.guards);
-    }
-
-    fn is_left(&self, bytes_max: u64) -> bool {
-        self.lanes > 0 && self.messages > 0 && self.bytes < bytes_max
-    }
-}
-
 /// Nothing of any of `queues`.
 fn empty(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
     let asked = request.conflation;
@@ -613,18 +184,6 @@ fn empty(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
     }
 }
 
-/// Whether what is known here of a queue or its groups is older than what a leader knows.
-fn is_outdated(error: &RequestError) -> bool {
-    error.is(ErrorCode::Retry) || error.is(ErrorCode::QueueDeleted)
-}
-
-fn discovery_of<'a>(namespace: &'a Option<Arc<str>>, task: &'a Option<Arc<str>>) -> Discovery<'a> {
-    Discovery {
-        namespace: namespace.as_deref(),
-        task: task.as_deref(),
-    }
-}
-
 fn pinned(source: &PopSource) -> Option<&Arc<str>> {
     match source {
         PopSource::Lane(_, lane) => Some(lane),
@@ -634,7 +193,39 @@ fn pinned(source: &PopSource) -> Option<&Arc<str>> {
 
 #[cfg(test)]
 mod tests {
+    use laneway_core::catalog::{CatalogCommand, CatalogLimits, CatalogMachine};
+
     use super::*;
+    use crate::api::PopLanes;
+
+    #[test]
+    fn namespace_is_resolved_once_per_catalog_version() {
+        let request = PopRequest {
+            source: PopSource::Discovery {
+                namespace: Some("shop".into()),
+                task: None,
+            },
+            group: QUEUE_MODE_GROUP.into(),
+            start: GroupStart::Beginning,
+            batch: 1,
+            lanes: PopLanes::One,
+            conflation: None,
+            wait: None,
+            auto_ack: false,
+            lease_ms: None,
+        };
+        let (cache, mut catalog) = (
+            SourceCache::default(),
+            CatalogMachine::new(CatalogLimits::default()),
+        );
+        let first = cache.resolve(&catalog, &request);
+        assert!(Arc::ptr_eq(&first, &cache.resolve(&catalog, &request)));
+        catalog.apply(CatalogCommand::CreateQueue {
+            name: "shop.q".into(),
+            listed: true,
+        });
+        assert_eq!(cache.resolve(&catalog, &request).missing.len(), 1);
+    }
 
     #[test]
     fn steps_of_a_pop_share_one_wait_for_leaders() {

@@ -1,10 +1,10 @@
 //! Seeks: a group's cursors moved on purpose, on one lane or on all of a queue.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use laneway_core::catalog::CatalogCommand;
 use laneway_core::command::{Command, RequestKey, Seek, SeekTo};
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::reply::{Refusal, Reply};
@@ -15,7 +15,6 @@ use laneway_replica::partition::Ask;
 use laneway_replica::position::At;
 use laneway_replica::propagator::{Unreadable, offsets_at};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::Lanes;
 use super::names::check_request_id;
@@ -38,9 +37,13 @@ impl Lanes {
             Some(lanes) => lanes,
             None => {
                 let start = start_of(&request.group);
-                let leader_by = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
-                self.group_for_pop(&request.queue, &request.group, |_| start, false, leader_by)
-                    .await?;
+                let register = CatalogCommand::RegisterGroup {
+                    queue: request.queue.to_string(),
+                    group: request.group.to_string(),
+                    start,
+                };
+                let (_, version) = self.router.propose_to_catalog(register).await?.answer;
+                self.router.taken_everywhere(version).await?;
                 let sought = self.seek_known(&request, queue.id).await?;
                 sought.ok_or_else(|| refused(Refusal::GroupUnknown))?
             }

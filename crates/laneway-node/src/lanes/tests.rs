@@ -73,12 +73,29 @@ fn pop_of(group: &str) -> PopRequest {
 }
 
 async fn registered(node: &Node, group: &str) -> (QueueRow, Option<CatalogVersion>) {
-    let leader_by = Instant::now() + SOON;
-    let registered = node
+    let register = CatalogCommand::RegisterGroup {
+        queue: "q".into(),
+        group: group.into(),
+        start: GroupStart::Beginning,
+    };
+    let (reply, version) = node
         .inner
-        .lanes
-        .group_for_pop("q", group, |_| GroupStart::Beginning, false, leader_by);
-    registered.await.unwrap()
+        .router
+        .propose_to_catalog(register)
+        .await
+        .unwrap()
+        .answer;
+    node.inner.router.taken_everywhere(version).await.unwrap();
+    let CatalogReply::Group {
+        queue,
+        group,
+        conflates,
+        ..
+    } = reply
+    else {
+        panic!("{reply:?}")
+    };
+    (queue, conflates.then_some(group.version))
 }
 
 fn claim(queue: &QueueRow, group: &str, lease: u128) -> ClaimAsk {

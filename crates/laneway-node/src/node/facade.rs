@@ -2,7 +2,6 @@
 //!
 //! The futures are boxed so that their bodies are compiled once, here, instead of in every crate that awaits them.
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{LaneId, LeaseId};
 use laneway_core::settings::QueueRow;
@@ -341,8 +340,18 @@ pub(super) async fn with_stop<'a, T>(
     stop: impl Future<Output = ()>,
     start: impl FnOnce(Stop) -> BoxFuture<'a, T>,
 ) -> T {
+    let (parks, parked) = oneshot::channel::<()>();
     let (relay, stopped) = oneshot::channel::<()>();
-    let mut request = start(Box::pin(stopped.map(drop)));
+    let mut request = start(Box::pin(async move {
+        let _ = parks.send(());
+        let _ = stopped.await;
+    }));
+    // `stop` is first polled when the request begins to wait.
+    let stop = async {
+        if parked.await.is_ok() {
+            stop.await;
+        }
+    };
     tokio::select! {
         biased;
         response = &mut request => return response,

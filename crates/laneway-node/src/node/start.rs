@@ -30,7 +30,7 @@ use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_M
 use crate::routing::Router;
 use crate::routing::liveness::Pulses;
 use crate::standing::Standing;
-use crate::waiting::{Parking, Waiters};
+use crate::waiting::{Board, Waiters};
 
 pub use outcome::{Recovered, StartError};
 
@@ -207,7 +207,7 @@ impl Foundation {
         &self,
         settings: NodeSettings,
         peers: Option<&Peers>,
-        parking: Arc<Parking>,
+        board: Arc<Board>,
     ) -> Result<Arc<Replicas>, StartError> {
         let setup = Setup {
             raft_id: self.identity.raft_id(),
@@ -217,7 +217,7 @@ impl Foundation {
             wal: self.wal.clone(),
             rows: Arc::clone(&self.rows),
             peers: peers.cloned(),
-            parking,
+            ready: board,
             limits: self.options.limits.clone(),
             settings,
             storage: self.options.storage.clone(),
@@ -237,9 +237,9 @@ impl Foundation {
         let standing = self.standing();
         let service = Arc::new(NodeService::default());
         let peers = self.start_peers(&standing, Arc::clone(&service)).await?;
-        let parking = Parking::new(peers.clone());
+        let board = Arc::new(Board::default());
         let replicas = self
-            .start_replicas(settings, peers.as_ref(), Arc::clone(&parking))
+            .start_replicas(settings, peers.as_ref(), Arc::clone(&board))
             .await?;
         let recovered = self.recovered(started);
         let router = Arc::new(Router {
@@ -249,7 +249,7 @@ impl Foundation {
             pulses: Pulses::default(),
             quorum_lost_after: self.options.raft.quorum_lost_after(),
         });
-        let waiters = Arc::new(Waiters::new(Arc::clone(&router), parking));
+        let waiters = Arc::new(Waiters::new(Arc::clone(&router), board));
         let keyring = Arc::new(Keyring::new(&self.options.encryption_keys));
         let inner = Inner {
             lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),

@@ -90,7 +90,7 @@ impl Node {
             disk_low: inner.replicas.disk.is_low(),
             groups,
             storage: self.storage_status(),
-            parked_pops: inner.waiters.parking.parked(),
+            parked_pops: inner.waiters.parked(),
         }
     }
 

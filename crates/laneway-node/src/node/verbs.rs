@@ -56,7 +56,6 @@ verbs! {
         14: routing::catalog::CatalogVersion => replicas,
         16: cluster::DescribeGroup => cluster,
         17: cluster::ChangeMember => cluster,
-        20: lanes::plain::Claimable => replicas,
         23: lanes::seek::SeekLanes => replicas,
         24: lanes::lag::DescribeGroups => replicas,
         25: lanes::busy::BusiestLanes => replicas,
@@ -69,11 +68,10 @@ verbs! {
         32: lanes::traces::HasLane => replicas,
         33: lanes::traces::FindTraces => replicas,
         34: lanes::traces::ListTraceNames => replicas,
+        35: waiting::Probe => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
-        18: waiting::Interests => waiters.interests_of,
-        19: waiting::ReadyFrame => waiters.ready_hint,
         21: cluster::Pong => cluster.ping,
         22: cluster::condemned::Condemn => cluster.condemned_by,
     }

@@ -64,10 +64,13 @@ impl Router {
         }
     }
 
-    /// Waits until every partition has applied the catalog up to `version`.
+    /// Waits until every partition, and the catalog replica here, has applied the catalog up to `version`.
     pub(crate) async fn taken_everywhere(&self, version: u64) -> Result<(), RequestError> {
         match self.lacking(version, None).await {
-            None => Ok(()),
+            None => self
+                .catalog_reaches(version)
+                .await
+                .map_err(|_| not_taken_everywhere(&*self.replicas.catalog)),
             Some(partition) => Err(not_taken_everywhere(partition)),
         }
     }
@@ -102,7 +105,7 @@ impl Router {
     }
 }
 
-pub(crate) fn not_taken_everywhere(partition: &PartitionHandle) -> RequestError {
+pub(crate) fn not_taken_everywhere(partition: &dyn std::fmt::Display) -> RequestError {
     outcome_unknown("the change is committed but not taken everywhere yet", partition)
 }
 

@@ -12,3 +12,4 @@ mod restart;
 mod snapshots;
 mod support;
 mod three;
+mod waiting;

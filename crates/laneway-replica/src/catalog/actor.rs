@@ -17,7 +17,6 @@ use super::{CatalogHandle, OpenedCatalog};
 use crate::caller::outcome_unknown;
 use crate::clock::{Clock, TimeKeeper};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
-use crate::parking::Parking;
 use crate::partition::LogPosition;
 use crate::position::At;
 use crate::supervisor::SNAPSHOT_PLACED;
@@ -80,7 +79,6 @@ pub(crate) struct RunningCatalog {
     handle: Arc<CatalogHandle>,
     raft_id: u64,
     clock: Arc<dyn Clock>,
-    parking: Arc<dyn Parking>,
     group: Option<Group>,
     applied: Option<LogPosition>,
     membership: Bytes,
@@ -160,7 +158,6 @@ impl RunningCatalog {
             handle,
             raft_id: context.raft_id,
             clock: context.clock,
-            parking: context.parking,
             group: None,
             applied,
             membership,
@@ -307,28 +304,13 @@ impl RunningCatalog {
             let mut machine = self.handle.machine_mut();
             machine.begin_entry(entry.stamps);
             for command in entry.commands {
-                let deleted: Option<Arc<str>> = match &command {
-                    CatalogCommand::DeleteGroup { group, .. } => Some(group.as_str().into()),
-                    _ => None,
-                };
-                let reply = machine.apply(command);
-                if let (CatalogReply::GroupDeleted(Some(queue)), Some(group)) = (&reply, deleted) {
-                    let mut gone = self.handle.gone_groups();
-                    gone.note(*queue, &group, entry.stamps.wall, machine.version());
-                    drop(gone);
-                    self.parking.group_gone(*queue, group);
-                }
-                replies.push(reply);
+                replies.push(machine.apply(command));
             }
             machine.version().0
         };
-        if self
-            .handle
+        self.handle
             .version
-            .send_if_modified(|known| std::mem::replace(known, version) != version)
-        {
-            self.parking.catalog_changed();
-        }
+            .send_if_modified(|known| std::mem::replace(known, version) != version);
         let position = at.in_partition(PartitionId::CATALOG);
         for (answer, caller) in replies.into_iter().zip(callers.into_iter().flatten()) {
             drop(caller.answer(Ok(At { position, answer })));

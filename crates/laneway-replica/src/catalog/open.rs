@@ -48,8 +48,9 @@ impl OpenedCatalog {
         }
         let ends_at = manifest.as_ref().map(|manifest| manifest.applied.0);
         settle(&context, PartitionId::CATALOG, generation, ends_at)?;
-        handle.version.send_replace(machine.version().0);
+        let version = machine.version();
         *handle.machine_mut() = machine;
+        handle.version.send_replace(version.0);
         let (mut applied, mut membership, mut checkpoint) = (None, Bytes::new(), None);
         if let Some(manifest) = manifest {
             let (index, term, leader) = manifest.applied;

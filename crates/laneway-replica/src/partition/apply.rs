@@ -1,11 +1,10 @@
 //! Applying committed entries: the machine, then the stores beside it, then the callers.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use laneway_core::command::{Command, Entry};
-use laneway_core::reply::{Effect, Outcome, Reply, StoreChange};
+use laneway_core::reply::{Outcome, Reply, StoreChange};
 use laneway_core::time::Stamps;
 use laneway_raft::{CommittedEntry, CommittedPayload};
 use laneway_storage::codec;
@@ -96,7 +95,7 @@ impl Running {
             .bytes_since_checkpoint
             .fetch_add(body.len() as u64, Ordering::Relaxed);
         let effects = self.machine.begin_entry(stamps);
-        self.hint(effects);
+        self.publish_ready(effects);
         let stamps = self.machine.stamps();
         let place = BlobPlace {
             blob: &blob,
@@ -150,6 +149,8 @@ impl Running {
     }
 
     fn apply_command(&mut self, command: Command, stamps: Stamps, place: &BlobPlace<'_>) -> Reply {
+        self.touch_consumed_by(&command);
+        self.record_group_deletion(&command);
         let told = self.journal.is_some().then(|| command.clone());
         let push = match &command {
             Command::Push(push) => push_key(push.request.as_ref(), push.queue, &push.lane)
@@ -180,7 +181,7 @@ impl Running {
             }
             self.store(&change, stamps, place);
         }
-        self.hint(effects);
+        self.publish_ready(effects);
         reply
     }
 
@@ -251,25 +252,6 @@ impl Running {
                 self.stores
                     .dedup
                     .insert_for(queue, key, offset_first.plus(at), stamps.wall, window_seconds);
-            }
-        }
-    }
-
-    /// Carries hints to parked pops.
-    pub(super) fn hint(&self, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::LaneReady { queue, group, lane } => {
-                    if self.office.is_some()
-                        && let Some(view) = self.machine.lane(lane)
-                    {
-                        let name: Arc<str> = view.name.into();
-                        Arc::clone(&self.parking).ready(&(queue, group.into()), self.id, &name);
-                    }
-                }
-                Effect::MessagesReady { .. } => {}
-                // Every gateway sees it in its own replica.
-                Effect::QueueGone { queue } => self.parking.queue_gone(queue),
             }
         }
     }

@@ -41,7 +41,7 @@ impl Running {
             self.leave_office();
             self.leading = None;
             if leadership.leader.is_some() {
-                self.parking.another_leads();
+                self.republish_ready();
             }
         }
     }
@@ -55,9 +55,7 @@ impl Running {
         self.keeper.take_office(&*self.clock, self.machine.stamps());
         self.office = Some(term);
         self.set_serving(true);
-        let now = self.now();
-        self.parking
-            .partition_serves(&|(queue, group)| self.machine.claimable(*queue, group, None, now));
+        self.republish_ready();
         tracing::info!(partition = %self.id, term, index = self.applied.map(|applied| applied.index), "partition serves");
         self.want_flush();
         self.arm_timer();

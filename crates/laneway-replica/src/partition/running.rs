@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::leadership::leader_changed;
 use super::overlay::Overlay;
 use super::plan::Plan;
+use super::ready::Readiness;
 use super::timers::Timers;
 use super::{Ask, Caller, Opened, PartitionHandle, PartitionMsg, Stores};
 use crate::clock::{Clock, TimeKeeper};
@@ -27,7 +28,6 @@ use crate::error::RequestError;
 use crate::journal::JournalWriter;
 use crate::metrics::NodeCounters;
 use crate::options::NodeLimits;
-use crate::parking::Parking;
 use crate::position::At;
 
 /// Position of an entry in a partition's log.
@@ -59,7 +59,7 @@ pub struct Running {
     pub(super) stores: Arc<Stores>,
     pub(super) wal: Wal,
     pub(super) group: Option<Group>,
-    pub(super) parking: Arc<dyn Parking>,
+    pub(super) ready: Readiness,
     pub(super) counters: Arc<NodeCounters>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) limits: Arc<NodeLimits>,
@@ -131,7 +131,7 @@ impl Running {
             stores,
             wal: context.wal,
             group: None,
-            parking: context.parking,
+            ready: Readiness::new(context.ready),
             counters: context.counters,
             clock: context.clock,
             limits: context.limits,

@@ -11,13 +11,13 @@ use laneway_storage::wal::Wal;
 use ractor::{Actor, ActorRef};
 
 use super::Replicas;
-use crate::catalog::CatalogHandle;
+use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::maintenance::{Disk, Maintenance, Work};
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
-use crate::parking::Parking;
 use crate::partition::{OpenError, PartitionHandle};
 use crate::propagator;
+use crate::ready::ReadySink;
 use crate::replica::ReplicaContext;
 use crate::seams::Seams;
 use crate::supervisor::{ACTOR_STOP_WAIT, NodeSupervisor, Replica, SupervisorMsg, let_end, start};
@@ -32,7 +32,7 @@ pub struct Setup {
     pub wal: Wal,
     pub rows: Arc<dyn RowStore>,
     pub peers: Option<Peers>,
-    pub parking: Arc<dyn Parking>,
+    pub ready: Arc<dyn ReadySink>,
     pub limits: NodeLimits,
     pub settings: NodeSettings,
     pub storage: StorageOptions,
@@ -69,7 +69,7 @@ impl Setup {
             rows: self.rows,
             dir: self.data_dir.clone(),
             data_dir: self.data_dir,
-            parking: self.parking,
+            ready: self.ready,
             counters: Arc::default(),
             clock: Arc::new(ClusterClock::new(self.seams.clock, others)),
             limits: Arc::new(self.limits),
@@ -122,7 +122,7 @@ impl Replicas {
         })
         .map_err(|source| StartError::Io("starting a thread", source))?;
         Ok(Arc::new(Self {
-            tasks: background(&catalog_handle, &handles),
+            tasks: background(&catalog_handle, &handles, &context.clock),
             limits: context.limits,
             settings: context.settings,
             clock: context.clock,
@@ -218,6 +218,7 @@ async fn abandon(
 fn background(
     catalog: &Arc<CatalogHandle>,
     partitions: &[Arc<PartitionHandle>],
+    clock: &Arc<ClusterClock>,
 ) -> Vec<tokio::task::JoinHandle<()>> {
     let mut tasks: Vec<_> = partitions
         .iter()
@@ -225,5 +226,6 @@ fn background(
         .collect();
     let forget = propagator::forget_tombstones(Arc::clone(catalog), partitions.to_vec());
     tasks.push(tokio::spawn(forget));
+    tasks.push(tokio::spawn(expiry::run(Arc::clone(catalog), Arc::clone(clock))));
     tasks
 }

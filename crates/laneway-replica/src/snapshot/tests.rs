@@ -6,21 +6,17 @@ use laneway_storage::wal::WalOptions;
 
 use super::*;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
-use crate::parking::{Parking, ParkingKey};
 use crate::partition::{Ask, PushAsk, PushAskItem};
+use crate::ready::{ReadyKey, ReadySink};
 use crate::seams::Seams;
 use crate::{IDENTITY_FILE, Replicas, Setup};
 
 #[derive(Debug)]
 struct Nobody;
 
-impl Parking for Nobody {
-    fn ready(self: Arc<Self>, _: &ParkingKey, _: PartitionId, _: &Arc<str>) {}
-    fn another_leads(&self) {}
-    fn queue_gone(&self, _: QueueId) {}
-    fn group_gone(&self, _: QueueId, _: Arc<str>) {}
-    fn catalog_changed(&self) {}
-    fn partition_serves(&self, _: &dyn Fn(&ParkingKey) -> bool) {}
+impl ReadySink for Nobody {
+    fn publish(&self, _: PartitionId, _: &ReadyKey, _: usize) {}
+    fn reset(&self, _: PartitionId) {}
 }
 
 /// One partition whose WAL soon spills into backlog files.
@@ -49,7 +45,7 @@ pub(crate) fn small_wal_setup(data_dir: std::path::PathBuf) -> Setup {
         data_dir,
         seams,
         peers: None,
-        parking: Arc::new(Nobody),
+        ready: Arc::new(Nobody),
         limits: NodeLimits {
             disk_free_bytes_min: 0,
             ..NodeLimits::default()

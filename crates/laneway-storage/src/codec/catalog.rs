@@ -48,6 +48,7 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
         CatalogCommand::RegisterGroup { queue, group, start } => encode_into(out, &(queue, group, start)),
         CatalogCommand::ForgetTombstones { up_to } => encode_into(out, up_to),
         CatalogCommand::Tick => {}
+        CatalogCommand::Groups(command) => encode_into(out, command),
         CatalogCommand::Messages(command) => encode_into(out, command),
         CatalogCommand::DeleteGroup { queue, group } => encode_into(out, &(queue, group)),
         CatalogCommand::SetGroupStart { queue, group, start }
@@ -91,6 +92,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> 
             let (queue, group, start) = decode_from(bytes)?;
             CatalogCommand::RegisterConflatingGroup { queue, group, start }
         }
+        10 => CatalogCommand::Groups(decode_from(bytes)?),
         20 => CatalogCommand::Messages(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })

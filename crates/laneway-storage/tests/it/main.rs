@@ -4,6 +4,7 @@
 
 mod codec;
 mod golden;
+mod golden_groups;
 mod store;
 mod version;
 mod vfs;

@@ -1,0 +1,163 @@
+//! Publishes a partition's readiness, and answers queries about it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use laneway_core::command::Command;
+use laneway_core::ids::QueueId;
+use laneway_core::reply::Effect;
+
+use super::Running;
+use crate::ready::{Consumer, ReadyKey, ReadySink};
+
+pub(super) struct Readiness {
+    sink: Arc<dyn ReadySink>,
+    /// Keys whose count the current command may change.
+    touched: BTreeSet<ReadyKey>,
+    /// Keys last published with a count above zero.
+    published: BTreeSet<ReadyKey>,
+}
+
+impl Readiness {
+    pub(super) fn new(sink: Arc<dyn ReadySink>) -> Self {
+        Self {
+            sink,
+            touched: BTreeSet::new(),
+            published: BTreeSet::new(),
+        }
+    }
+}
+
+fn group_key(queue: QueueId, group: &str) -> ReadyKey {
+    ReadyKey {
+        consumer: Consumer::Group(group.into()),
+        queue,
+    }
+}
+
+fn messages_key(queue: QueueId) -> ReadyKey {
+    ReadyKey {
+        consumer: Consumer::Messages,
+        queue,
+    }
+}
+
+impl Running {
+    /// What `consumer` could claim now from one queue, or from any. The cost does not grow with the number of empty queues.
+    pub fn ready_for(&self, consumer: &Consumer, queue: Option<QueueId>) -> Vec<(ReadyKey, usize)> {
+        let key = |queue| ReadyKey {
+            consumer: consumer.clone(),
+            queue,
+        };
+        let keys = match queue {
+            Some(queue) => vec![key(queue)],
+            None if *consumer != Consumer::Messages && self.has_due_deadline() => {
+                self.machine.queue_ids().map(key).collect()
+            }
+            None => self
+                .ready
+                .published
+                .range(key(QueueId(0))..=key(QueueId(u64::MAX)))
+                .cloned()
+                .collect(),
+        };
+        let counted = keys.into_iter().filter_map(|key| {
+            let count = self.ready_count(&key);
+            (count > 0).then_some((key, count))
+        });
+        counted.collect()
+    }
+
+    /// A lease or delay has ended, and the entry that will publish this is not applied yet.
+    fn has_due_deadline(&self) -> bool {
+        let (machine, now) = (&self.machine, self.now());
+        machine.next_lease_deadline().is_some_and(|at| at <= now.lease)
+            || machine.next_ripening().is_some_and(|at| at <= now.wall)
+    }
+
+    fn ready_count(&self, key: &ReadyKey) -> usize {
+        let (machine, queue) = (&self.machine, key.queue);
+        let claimable = |group, lane| usize::from(machine.claimable(queue, group, lane, self.now()));
+        match &key.consumer {
+            Consumer::Messages => usize::try_from(machine.messages().receivable(queue)).unwrap_or(usize::MAX),
+            Consumer::Group(group) => match machine.ready_lanes(queue, group) {
+                0 => claimable(group, None),
+                lanes => lanes,
+            },
+            Consumer::Lane { group, lane } => machine
+                .lane_id(queue, lane)
+                .map_or(0, |lane| claimable(group, Some(lane))),
+        }
+    }
+
+    /// Has the count of `key` published after the current command. Required when it may rise; a count that is too high costs one empty claim.
+    pub(super) fn touch_ready(&mut self, key: ReadyKey) {
+        self.ready.touched.insert(key);
+    }
+
+    fn touch_groups_of(&mut self, queue: QueueId) {
+        let groups = self.machine.groups_of(queue);
+        self.ready
+            .touched
+            .extend(groups.map(|group| group_key(queue, &group.name)));
+    }
+
+    /// Call before applying `command`.
+    pub(super) fn touch_consumed_by(&mut self, command: &Command) {
+        match command {
+            Command::Claim(claim) => self.touch_ready(group_key(claim.queue, &claim.group)),
+            Command::DeleteGroup(delete) => self.touch_ready(group_key(delete.queue, &delete.group)),
+            Command::DeleteQueue(delete) => {
+                self.touch_groups_of(delete.queue);
+                self.touch_ready(messages_key(delete.queue));
+            }
+            _ => {}
+        }
+    }
+
+    /// Publishes the touched keys and those that `effects` name.
+    pub(super) fn publish_ready(&mut self, effects: Vec<Effect>) {
+        for effect in effects {
+            if let Effect::MessagesReady { queue } = effect {
+                self.touch_ready(messages_key(queue));
+            } else if let Effect::LaneReady { queue, group, lane } = effect
+                && let Some(view) = self.machine.lane(lane)
+            {
+                let consumer = Consumer::Lane {
+                    group: group.as_str().into(),
+                    lane: view.name.into(),
+                };
+                self.ready.sink.publish(self.id, &ReadyKey { consumer, queue }, 1);
+                self.touch_ready(group_key(queue, &group));
+            }
+        }
+        while let Some(key) = self.ready.touched.pop_first() {
+            let count = self.ready_count(&key);
+            self.ready.sink.publish(self.id, &key, count);
+            if count > 0 {
+                self.ready.published.insert(key);
+            } else {
+                self.ready.published.remove(&key);
+            }
+        }
+    }
+
+    /// Publishes the state that was loaded from a checkpoint.
+    pub(super) fn publish_loaded(&mut self) {
+        self.ready.sink.reset(self.id);
+        let message_queues = self.machine.messages().queues();
+        self.ready
+            .touched
+            .extend(message_queues.map(|queue| messages_key(queue.queue_id())));
+        for queue in self.machine.queue_ids().collect::<Vec<_>>() {
+            self.touch_groups_of(queue);
+        }
+        self.publish_ready(Vec::new());
+    }
+
+    /// Makes gateways retry the claims that failed at an earlier leader.
+    pub(super) fn republish_ready(&mut self) {
+        self.ready.touched.append(&mut self.ready.published);
+        self.publish_ready(Vec::new());
+    }
+}

@@ -1,0 +1,34 @@
+//! Readiness: how much each consumer could claim from a partition.
+//!
+//! Every replica, leader or follower, publishes it as it applies its log. It only tells gateways where to claim; the log decides claims.
+
+use std::sync::Arc;
+
+use laneway_core::ids::{PartitionId, QueueId};
+use serde::{Deserialize, Serialize};
+
+/// Who competes for the work of a queue.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Consumer {
+    /// A consumer group on all lanes. Its count is in lanes.
+    Group(Arc<str>),
+    /// A consumer group on one lane. Published only when the lane becomes ready.
+    Lane { group: Arc<str>, lane: Arc<str> },
+    /// The receivers of a message queue. Its count is in messages.
+    Messages,
+}
+
+/// What readiness is counted for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReadyKey {
+    pub consumer: Consumer,
+    pub queue: QueueId,
+}
+
+/// Receives readiness from the partition actors. Must not block.
+pub trait ReadySink: std::fmt::Debug + Send + Sync {
+    /// `count` claims for `key` could succeed now.
+    fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize);
+    /// The replica was reopened: what it published before no longer holds.
+    fn reset(&self, partition: PartitionId);
+}
