@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: consume loops, buffering, fail-over between nodes. The published Queen clients have them.
 
+mod access;
 mod ack;
 mod cluster;
 mod configure;
@@ -21,6 +22,7 @@ mod redrive;
 mod status;
 mod transport;
 
+pub use access::AuditQuery;
 pub use ack::Ack;
 pub use cluster::ClusterChange;
 pub use download::{Downloader, download};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use laneway_wire::ErrorBody;
 use laneway_wire::limits::REQUEST_ID_HEADER;
+use laneway_wire::queues::ErrorResponse;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -200,6 +201,14 @@ struct Answer {
 impl Answer {
     fn refusal(&self, retry_after: Option<u64>) -> Refusal {
         let status = self.status.as_u16();
+        if let Ok(ErrorResponse { error }) = serde_json::from_slice(&self.body) {
+            return Refusal {
+                status,
+                code: error.code,
+                message: error.message,
+                retry_after,
+            };
+        }
         match serde_json::from_slice::<ErrorBody>(&self.body) {
             Ok(body) => Refusal {
                 status,
@@ -227,7 +236,13 @@ fn decode<T: DeserializeOwned>(answer: Answer) -> Result<T, ClientError> {
         status: answer.status.as_u16(),
         reason: format!("{error}: {}", answer.shown()),
     };
-    serde_json::from_slice(&answer.body).map_err(unreadable)
+    // A 204 decodes as `()`.
+    let body: &[u8] = if answer.status == StatusCode::NO_CONTENT {
+        b"null"
+    } else {
+        &answer.body
+    };
+    serde_json::from_slice(body).map_err(unreadable)
 }
 
 fn retry_after(response: &Response) -> Option<u64> {

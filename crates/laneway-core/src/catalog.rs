@@ -6,6 +6,7 @@
 //! **Invariants.** A name has at most one live queue. A queue's id is the version at its birth, so it is never reused.
 //! Each queue, group and tombstone has a version of its own.
 
+mod access;
 mod checkpoint;
 mod discovery;
 mod groups;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{AccessCommand, AccessReply};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue};
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminCommand, AdminError, AdminReply, Queue};
@@ -120,6 +122,8 @@ pub enum CatalogCommand {
     Messages(Box<AdminCommand>),
     /// 10: subscriptions, and the deletion, resumption and expiry of consumer groups.
     Groups(GroupCommand),
+    /// 35: changes API keys or the audit trail.
+    Access(AccessCommand),
 }
 
 impl CatalogCommand {
@@ -137,6 +141,7 @@ impl CatalogCommand {
             Self::RegisterConflatingGroup { .. } => 9,
             Self::Groups(_) => 10,
             Self::Messages(_) => 20,
+            Self::Access(_) => 35,
         }
     }
 
@@ -188,6 +193,8 @@ pub enum CatalogReply {
     GroupDeleted(Option<QueueId>),
     /// Of a message queue command.
     Messages(Result<AdminReply, AdminError>),
+    /// Of an access command.
+    Access(AccessReply),
 }
 
 /// Why a command changed nothing.
@@ -322,6 +329,7 @@ impl CatalogMachine {
             CatalogCommand::Groups(command) => self.apply_group_command(command),
             CatalogCommand::ForgetTombstones { up_to } => self.forget_tombstones(up_to),
             CatalogCommand::Messages(command) => CatalogReply::Messages(self.apply_admin_command(*command)),
+            CatalogCommand::Access(command) => CatalogReply::Access(self.apply_access(command)),
             CatalogCommand::Tick => CatalogReply::Done,
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {
@@ -557,6 +565,7 @@ impl CatalogMachine {
                 | CatalogReply::Group { .. }
                 | CatalogReply::GroupDeleted(_)
                 | CatalogReply::Messages(_)
+                | CatalogReply::Access(_)
                 | CatalogReply::Done) => return refused,
             },
         };

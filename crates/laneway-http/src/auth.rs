@@ -84,10 +84,6 @@ impl TokenRules {
     }
 }
 
-/// Who sent a request, for handlers.
-#[derive(Clone, Debug)]
-pub(crate) struct Sender(pub(crate) Arc<str>);
-
 impl Auth {
     /// [`Auth::from_key_file`] without the reason for a failure.
     pub fn new(key: &str, rules: &TokenRules) -> Option<Self> {

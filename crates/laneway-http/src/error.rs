@@ -146,17 +146,6 @@ impl ApiError {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
-    /// None of the caller's roles has a right to this; `role` is the least that has.
-    pub(crate) fn insufficient(role: &str, roles: &[&str]) -> Self {
-        let found = match roles {
-            [] => "the token has no role (claim role or roles)".to_owned(),
-            _ => format!("the token has {}", roles.join(", ")),
-        };
-        let message =
-            format!("Insufficient permissions: this needs the role {role} or one above it, {found}");
-        Self::new(StatusCode::FORBIDDEN, "forbidden", message)
-    }
-
     /// There is no such object.
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", message)

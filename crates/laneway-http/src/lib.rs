@@ -10,6 +10,7 @@
 //!
 //! Deliberately absent: TLS, HTTP/2, and any state of its own beyond counters.
 
+mod access;
 mod admin;
 mod auth;
 mod browser;

@@ -52,6 +52,8 @@ pub struct HttpSettings {
     pub responses_bytes_max: usize,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
+    /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
+    pub api_keys: bool,
 }
 
 impl Default for HttpSettings {
@@ -59,6 +61,7 @@ impl Default for HttpSettings {
         Self {
             responses_bytes_max: 256 * 1024 * 1024,
             allowed_origins: Vec::new(),
+            api_keys: false,
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The HTTP server that all protocols share: connections, routing and access checks.
 
+mod audit;
 mod dispatch;
 pub(crate) mod guard;
 pub(crate) mod listener;
 pub(crate) mod router;
+mod scope;

@@ -1,70 +1,88 @@
-//! Payloads that are stored encrypted: AES-256-GCM under keys that the operator gives.
-//!
-//! A sealed payload is `0 ‖ 1 ‖ key id (4 bytes) ‖ nonce (12) ‖ ciphertext ‖ tag (16)`. JSON never begins with a zero byte, so it is
-//! told from plain text by that alone. Gateways seal and open: what goes to leaders, logs and disks is sealed.
+//! Encryption at rest. The node that takes a request encrypts and decrypts; leaders, logs and disks see only ciphertext.
 
-use std::fmt;
+mod cipher;
+mod exchange;
+mod inventory;
+
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::digest::{SHA256, digest};
-use ring::rand::{SecureRandom, SystemRandom};
 
+use crate::access::MasterKey;
 use crate::api::{ErrorClass, ErrorCode, PoppedMessage, RequestError};
 use crate::options::EncryptionKey;
+pub(crate) use cipher::is_sealed;
+use cipher::{Cipher, KeyId};
+use inventory::Inventory;
+pub(crate) use inventory::KeyIds;
 
-/// How a sealed payload begins: what no JSON begins with, and the version of its form.
-const HEAD: [u8; 2] = [0, 1];
+/// This node's encryption keys. One encrypts, and all decrypt.
+#[derive(Debug, Default)]
+pub(crate) struct Keyring(RwLock<State>);
 
-const ID_BYTES: usize = 4;
-
-/// The keys of this node. The first one seals, each opens what it has sealed.
-pub(crate) struct Keyring(Vec<Key>);
-
-struct Key {
-    id: [u8; ID_BYTES],
-    key: LessSafeKey,
+#[derive(Debug, Default)]
+struct State {
+    ciphers: Vec<Cipher>,
+    inventory: Inventory,
+    /// Derived from `inventory`.
+    active: Option<KeyId>,
+    /// Derived from `inventory`.
+    missing: Vec<String>,
 }
 
-impl fmt::Debug for Keyring {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list()
-            .entries(self.0.iter().map(|key| key.name()))
-            .finish()
+impl State {
+    fn cipher(&self, id: KeyId) -> Option<&Cipher> {
+        self.ciphers.iter().find(|cipher| cipher.id == id)
     }
-}
-
-impl Key {
-    /// What it is called in messages; says nothing of the key.
-    fn name(&self) -> String {
-        name(self.id)
-    }
-}
-
-fn name(id: [u8; ID_BYTES]) -> String {
-    format!("{:08x}", u32::from_be_bytes(id))
 }
 
 impl Keyring {
     pub(crate) fn new(keys: &[EncryptionKey]) -> Self {
-        let keys = keys.iter().map(|EncryptionKey(bytes)| {
-            let hash = digest(&SHA256, bytes);
-            let mut id = [0; ID_BYTES];
-            id.copy_from_slice(&hash.as_ref()[..ID_BYTES]);
-            let key = UnboundKey::new(&AES_256_GCM, bytes).expect("a key has the right length");
-            Key {
-                id,
-                key: LessSafeKey::new(key),
-            }
-        });
-        Self(keys.collect())
+        let keyring = Self::default();
+        keyring.replace(keys);
+        keyring
     }
 
-    /// Encrypts a payload of `queue`. Errors: `Conflict` when there is no key.
+    /// Has the nodes compare their master keys too.
+    pub(crate) fn with_master_key(self, key: Option<&MasterKey>) -> Self {
+        self.update(|state| state.inventory.own.master = key.map(|key| KeyId::of_key(key.expose())));
+        self
+    }
+
+    pub(crate) fn replace(&self, keys: &[EncryptionKey]) {
+        self.update(|state| {
+            state.ciphers = keys.iter().map(Cipher::new).collect();
+            state.inventory.own.encryption = state.ciphers.iter().map(|cipher| cipher.id).collect();
+            state.inventory.needed.clear();
+        });
+    }
+
+    /// Why this node's keys make it unready. Having no key is fine while no queue is encrypted, so that a first key can be
+    /// rolled out one node at a time.
+    pub(crate) fn problems(&self, any_queue_is_encrypted: impl FnOnce() -> bool) -> Vec<String> {
+        let state = self.read();
+        let mut problems = state.missing.clone();
+        let unused = state.ciphers.is_empty() && state.inventory.needed.is_empty();
+        let master_key_differs = state.inventory.master_key_differs();
+        drop(state);
+        if !problems.is_empty() && unused && !any_queue_is_encrypted() {
+            problems.clear();
+        }
+        if master_key_differs {
+            problems.push(
+                "the master key differs from that of other nodes: correct master_key_file and restart"
+                    .to_owned(),
+            );
+        }
+        problems
+    }
+
+    /// Encrypts a payload of `queue`. Errors: `Conflict` when there is no usable key.
     pub(crate) fn seal(&self, queue: &str, payload: &[u8]) -> Result<Bytes, RequestError> {
-        let Some(key) = self.0.first() else {
+        let state = self.read();
+        let Some(cipher) = state.active.and_then(|id| state.cipher(id)) else {
             let message = format!(
-                "queue {queue:?} stores its messages encrypted, and this node has no key; nothing was stored: give every node the same encryption_key_file, or configure the queue with encryptionEnabled false"
+                "queue {queue:?} is encrypted, and this node has no key or not the cluster's; nothing was stored: give every node the same encryption_key_file, or set encryptionEnabled to false"
             );
             return Err(RequestError::of(
                 ErrorClass::Conflict,
@@ -72,23 +90,10 @@ impl Keyring {
                 message,
             ));
         };
-        let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new().fill(&mut nonce).map_err(|_| {
-            internal("the operating system gives no random numbers, so nothing can be encrypted")
-        })?;
-        let mut sealed = Vec::with_capacity(HEAD.len() + ID_BYTES + NONCE_LEN + payload.len() + 16);
-        sealed.extend(HEAD);
-        sealed.extend(key.id);
-        sealed.extend(nonce);
-        let from = sealed.len();
-        sealed.extend_from_slice(payload);
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        let tag = key
-            .key
-            .seal_in_place_separate_tag(nonce, Aad::empty(), &mut sealed[from..])
-            .map_err(|_| internal("the payload is too long to be encrypted"))?;
-        sealed.extend_from_slice(tag.as_ref());
-        Ok(sealed.into())
+        cipher
+            .seal(payload)
+            .map(Bytes::from)
+            .ok_or_else(|| internal("cannot encrypt: the system provides no random numbers"))
     }
 
     /// Decrypts the payloads that are sealed. One that cannot be ends the messages: what comes before it is kept.
@@ -120,29 +125,50 @@ impl Keyring {
 
     /// Decrypts the payload if it is sealed.
     pub(crate) fn open_one(&self, message: &mut PoppedMessage) -> Result<(), RequestError> {
-        if message.payload.first() == Some(&HEAD[0]) {
+        if is_sealed(&message.payload) {
             message.payload = self.open(&message.payload)?;
         }
         Ok(())
     }
 
     fn open(&self, sealed: &[u8]) -> Result<Bytes, RequestError> {
-        let damaged = || internal("an encrypted payload is damaged, or was not written by this key");
-        let rest = sealed.strip_prefix(&HEAD).ok_or_else(damaged)?;
-        let (id, rest) = rest.split_first_chunk::<ID_BYTES>().ok_or_else(damaged)?;
-        let (nonce, rest) = rest.split_first_chunk::<NONCE_LEN>().ok_or_else(damaged)?;
-        let Some(key) = self.0.iter().find(|key| key.id == *id) else {
-            return Err(internal(&format!(
-                "a message is encrypted under the key {}, which this node does not have: add it to its encryption_key_file and start the node again; the message stays where it is",
-                name(*id)
-            )));
+        let corrupt = || internal("an encrypted payload is corrupt");
+        let id = KeyId::of_sealed(sealed).ok_or_else(corrupt)?;
+        if let Some(cipher) = self.read().cipher(id) {
+            return cipher.open(sealed).map(Bytes::from).ok_or_else(corrupt);
+        }
+        // Becoming unready helps only if another node can serve the message.
+        self.update(|State { inventory, .. }| {
+            if inventory.count(|ids| ids.encryption.contains(&id)) > 0 {
+                inventory.needed.insert(id);
+            }
+        });
+        Err(internal(&format!(
+            "a message is encrypted with key {id}, which this node does not have: add it to its encryption_key_file and send SIGHUP; the message is kept"
+        )))
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        change(&mut state);
+        let active = state.inventory.active_key(&state.inventory.own);
+        if let Some(key) = active.filter(|_| active != state.active) {
+            tracing::info!(%key, "encryption key selected");
+        }
+        let describe = |(key, peer)| {
+            format!(
+                "encryption key {key} is missing: copy it from node {peer} to encryption_key_file and send SIGHUP"
+            )
         };
-        let mut payload = rest.to_vec();
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let plain = key.key.open_in_place(nonce, Aad::empty(), &mut payload);
-        let bytes = plain.map_err(|_| damaged())?.len();
-        payload.truncate(bytes);
-        Ok(payload.into())
+        let missing: Vec<String> = state.inventory.missing_keys().into_iter().map(describe).collect();
+        for problem in missing.iter().filter(|problem| !state.missing.contains(problem)) {
+            tracing::warn!(problem, "encryption keys differ between nodes");
+        }
+        (state.active, state.missing) = (active, missing);
     }
 }
 
@@ -161,7 +187,6 @@ mod tests {
         let sealed = Keyring::new(std::slice::from_ref(&old))
             .seal("q", b"{\"a\":1}")
             .unwrap();
-        assert_eq!(sealed.len(), 7 + 34);
         let both = Keyring::new(&[new.clone(), old]);
         assert_eq!(both.open(&sealed).unwrap(), "{\"a\":1}");
         assert_ne!(both.seal("q", b"1").unwrap(), both.seal("q", b"1").unwrap());
@@ -175,14 +200,21 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told() {
-        let keys = Keyring::new(&[EncryptionKey([1; 32])]);
-        let sealed = keys.seal("q", b"\"secret\"").unwrap();
-        for at in 0..sealed.len() {
-            let mut damaged = sealed.to_vec();
-            damaged[at] ^= 1;
-            assert!(keys.open(&damaged).is_err(), "byte {at}");
-            assert!(keys.open(&sealed[..at]).is_err(), "{at} bytes");
-        }
+    fn key_removed_too_early_is_missing_once_a_read_needs_it() {
+        let both = [EncryptionKey([2; 32]), EncryptionKey([1; 32])];
+        let sealed = Keyring::new(&both[1..]).seal("q", b"1").unwrap();
+        let keyring = Keyring::new(&both[..1]);
+        let peer = Keyring::new(&both).read().inventory.own.clone();
+        keyring.update(|state| drop(state.inventory.peers.insert(2, peer)));
+        assert!(keyring.problems(|| true).is_empty());
+        assert!(keyring.open(&sealed).is_err());
+        assert!(keyring.problems(|| true)[0].contains("copy it from node 2"));
+        keyring.replace(&[]);
+        assert_eq!(
+            [false, true].map(|encrypted| keyring.problems(|| encrypted).len()),
+            [0, 1]
+        );
+        keyring.replace(&both);
+        assert!(keyring.problems(|| true).is_empty());
     }
 }

@@ -13,6 +13,7 @@
 //!
 //! **Deliberately absent**: HTTP (`laneway-http`) and configuration files (`laneway-server`).
 
+pub mod access;
 mod api;
 mod cluster;
 mod encryption;

@@ -18,10 +18,12 @@ use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::Wal;
 use tokio::time::Instant;
 
+use crate::access::Access;
 use crate::cluster::Cluster;
+use crate::encryption::Keyring;
 use crate::lanes::Lanes;
 use crate::node::history::{History, keep_history};
-use crate::options::{NodeOptions, NodeSettings};
+use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
 use crate::routing::Router;
 use crate::waiting::Waiters;
 
@@ -40,6 +42,8 @@ pub(crate) struct Inner {
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) lanes: Arc<Lanes>,
+    access: Access,
+    keyring: Arc<Keyring>,
     /// Where replicas keep them, if they do.
     journals: Option<Arc<dyn Vfs>>,
     started: Instant,
@@ -73,12 +77,23 @@ impl Node {
         start::start_node(options, NodeSettings::default(), seams).await
     }
 
+    /// API keys and the audit trail.
+    pub fn access(&self) -> &Access {
+        &self.inner.access
+    }
+
+    /// Replaces [`NodeOptions::encryption_keys`] while the node runs.
+    pub fn set_encryption_keys(&self, keys: &[EncryptionKey]) {
+        self.inner.keyring.replace(keys);
+    }
+
     fn run_tasks(&self) {
         let inner = &self.inner;
         let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.extend(inner.lanes.spawn_tasks());
         tasks.extend(inner.cluster.spawn_tasks());
         tasks.extend(inner.waiters.spawn_tasks());
+        tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));
         tasks.push(tokio::spawn(keep_history(self.clone())));
     }
 

@@ -13,6 +13,8 @@ pub const NAMES_BYTES_MAX: usize = 447 - 36;
 pub struct NodeSettings {
     /// Largest forward jump of the system clock, downtime included, that needs no confirmation, in ms. 0 accepts any.
     pub clock_jump_ms_max: u64,
+    /// The key that API keys and other secrets derive from. The same on every node.
+    pub master_key: Option<MasterKey>,
 }
 
 impl Default for NodeSettings {
@@ -20,7 +22,29 @@ impl Default for NodeSettings {
         Self {
             // Longer than a weekend.
             clock_jump_ms_max: 72 * 3_600_000,
+            master_key: None,
         }
+    }
+}
+
+/// The cluster's root secret. It is never written to the data directory.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MasterKey([u8; 32]);
+
+impl MasterKey {
+    /// `bytes` must be random.
+    pub const fn new(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    pub fn expose(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
+impl std::fmt::Debug for MasterKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MasterKey(..)")
     }
 }
 

@@ -12,7 +12,7 @@ use laneway_http::HttpOptions;
 use laneway_node::{NodeLimits, NodeOptions, RaftOptions, StorageOptions};
 
 use check::{Checker, quoted};
-pub(crate) use keys::DevKey;
+pub(crate) use keys::{DevKey, MASTER_KEY_FILE, read_master_key};
 pub use keys::{ENCRYPTION_KEY_FILE, own_key};
 pub use parse::{parse_cluster, parse_node};
 pub use raw::{
@@ -104,7 +104,16 @@ pub enum ConfigError {
 impl Config {
     /// Reads a node's file and the cluster file that it names.
     pub fn load(node_file: &Path) -> Result<Self, ConfigError> {
-        Setup::load(node_file).map(|setup| setup.config)
+        let setup = Setup::load(node_file)?;
+        // `Config` cannot carry this setting, and dropping it would turn authentication off.
+        if setup.http.api_keys {
+            return Err(Checker { path: node_file }.refusal(
+                "http.api_keys",
+                true,
+                "false outside `laneway serve`",
+            ));
+        }
+        Ok(setup.config)
     }
 
     /// Proves every range. The paths are for messages and for paths relative to the node's file.

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -17,6 +18,7 @@ use cluster::ClusterCommand;
 use debug::DebugCommand;
 use table::{Table, masked};
 
+mod access;
 mod cluster;
 mod debug;
 mod status;
@@ -46,6 +48,9 @@ pub struct CtlArgs {
     /// API key or JWT, if authentication is on.
     #[arg(long, global = true, env = "LANEWAY_TOKEN", hide_env_values = true)]
     token: Option<String>,
+    /// Authenticate as admin with the cluster's master key, instead of --token.
+    #[arg(long, global = true, value_name = "FILE", value_parser = crate::flags::path())]
+    master_key_file: Option<PathBuf>,
     /// Response timeout, in seconds or with a unit (30s, 2m). Membership changes may take longer.
     #[arg(long, global = true, value_name = "DURATION", default_value_t = TIMEOUT_SECONDS_DEFAULT, value_parser = crate::flags::timeout_seconds)]
     timeout: u64,
@@ -69,6 +74,11 @@ enum CtlCommand {
     /// Manage nodes and replicas.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Manage API keys.
+    #[command(subcommand, alias = "key")]
+    Keys(access::KeysCommand),
+    /// List peeks, redrives, purges, deletions and key changes, newest first.
+    Audit(access::AuditArgs),
     /// Debugging tools.
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -80,6 +90,8 @@ impl CtlCommand {
             Self::Queue(QueueCommand::Delete { .. }) => true,
             Self::Status | Self::Queue(_) | Self::Debug(_) | Self::Dlq(DlqCommand::List(_)) => false,
             Self::Dlq(DlqCommand::Retry(_) | DlqCommand::Delete { .. } | DlqCommand::Purge { .. }) => true,
+            Self::Keys(command) => !matches!(command, access::KeysCommand::List),
+            Self::Audit(_) => false,
             Self::Cluster(command) => !matches!(command, ClusterCommand::Status),
         }
     }
@@ -212,7 +224,7 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
             args.timeout
         ),
         Some(ClientError::Refused(refusal)) if refusal.status == 401 => {
-            anyhow!("{error}; pass a token with --token or LANEWAY_TOKEN")
+            anyhow!("{error}; pass a token with --token or LANEWAY_TOKEN, or use --master-key-file")
         }
         _ => error,
     }
@@ -220,7 +232,9 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
 
 async fn answer(args: &CtlArgs) -> Result<String> {
     let mut client = Client::new(&args.url)?.with_answer_wait(Duration::from_secs(args.timeout));
-    if let Some(token) = &args.token {
+    if let Some(file) = &args.master_key_file {
+        client = client.with_token(&access::bootstrap_token(file)?);
+    } else if let Some(token) = &args.token {
         client = client.with_token(crate::flags::token(token));
     }
     let json = args.json;
@@ -257,6 +271,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
             purged,
         ),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
+        CtlCommand::Keys(command) => access::keys(&client, command, json).await,
+        CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,
     }
 }

@@ -1,32 +1,32 @@
 //! What SIGHUP changes in a running node: its keys and its log level.
 
-use std::path::PathBuf;
-
 use anyhow::{Result, ensure};
 use laneway_client::Downloader;
-use laneway_http::Auth;
+use laneway_node::Node;
 use tokio::task::JoinSet;
 use tracing::{error, info};
 
-use crate::config::Setup;
+use crate::config::{DevKey, ENCRYPTION_KEY_FILE, Setup};
 use crate::key_set::keep_fresh;
 use crate::logging;
 
 /// Owns the reloadable state. Dropping it stops the JWKS task.
 pub(crate) struct Reloader {
-    file: Option<PathBuf>,
-    auth: Option<Auth>,
+    /// What the node was started with.
+    initial: Setup,
+    node: Node,
     jwks_task: JoinSet<()>,
 }
 
 impl Reloader {
-    pub(crate) fn start(setup: &Setup) -> Self {
+    pub(crate) fn start(initial: Setup, node: Node) -> Self {
+        let endpoint = initial.jwks.clone();
         let mut reloader = Self {
-            file: setup.file.clone(),
-            auth: setup.config.http.auth.clone(),
+            initial,
+            node,
             jwks_task: JoinSet::new(),
         };
-        reloader.follow_jwks(setup.jwks.clone());
+        reloader.follow_jwks(endpoint);
         reloader
     }
 
@@ -39,18 +39,32 @@ impl Reloader {
     }
 
     async fn try_reload(&mut self) -> Result<Option<String>> {
-        let Some(file) = &self.file else {
+        let Some(file) = &self.initial.file else {
+            if self.initial.config.own_key {
+                let keys = DevKey::read(&self.initial.config.node.data_dir.join(ENCRYPTION_KEY_FILE))?;
+                self.node.set_encryption_keys(&keys);
+            }
             return Ok(None);
         };
         let setup = Setup::load(file)?;
         ensure!(
-            setup.config.http.auth.is_some() == self.auth.is_some(),
-            "turning JWT authentication on or off needs a restart"
+            setup.config.http.auth.is_some() == self.initial.config.http.auth.is_some()
+                && setup.http.api_keys == self.initial.http.api_keys,
+            "turning JWTs or API keys on or off needs a restart"
+        );
+        ensure!(
+            setup.node.master_key == self.initial.node.master_key,
+            "changing the master key needs a restart"
         );
         logging::set_level(&setup.log_level)?;
+        self.node.set_encryption_keys(&setup.config.node.encryption_keys);
         // A fetch in progress must not overwrite the new keys.
         self.jwks_task.shutdown().await;
-        if let (Some(auth), Some(loaded), None) = (&self.auth, &setup.config.http.auth, &setup.jwks) {
+        if let (Some(auth), Some(loaded), None) = (
+            &self.initial.config.http.auth,
+            &setup.config.http.auth,
+            &setup.jwks,
+        ) {
             auth.replace_keys(loaded);
         }
         self.follow_jwks(setup.jwks.clone());
@@ -58,7 +72,7 @@ impl Reloader {
     }
 
     fn follow_jwks(&mut self, endpoint: Option<Downloader>) {
-        if let (Some(auth), Some(endpoint)) = (&self.auth, endpoint) {
+        if let (Some(auth), Some(endpoint)) = (&self.initial.config.http.auth, endpoint) {
             self.jwks_task
                 .spawn(keep_fresh(auth.clone(), auth.key_waiters(), endpoint));
         }

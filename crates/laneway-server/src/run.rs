@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use laneway_node::access::MasterKey;
 use laneway_node::{Node, StartError};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use crate::config::{Config, DevKey, Setup};
+use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::reload::Reloader;
 
 /// File descriptors wanted: one per client connection, and the node's files.
@@ -52,7 +53,7 @@ pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> 
         .block_on(serve(setup, until_input_ends))
 }
 
-async fn serve(setup: Setup, until_input_ends: bool) -> Result<()> {
+async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     let mut options = setup.config.node.clone();
     options.data_dir = absolute(&options.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
@@ -63,16 +64,16 @@ async fn serve(setup: Setup, until_input_ends: bool) -> Result<()> {
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
-    let dev_key = setup
-        .config
-        .own_key
-        .then(|| DevKey::load_or_generate(&options.data_dir))
-        .transpose()?;
-    if let Some(dev_key) = &dev_key {
-        options.encryption_keys.clone_from(&dev_key.keys);
+    let mut dev_keys = Vec::new();
+    if setup.config.own_key {
+        let encryption = DevKey::load_or_generate(&options.data_dir, ENCRYPTION_KEY_FILE)?;
+        let master = DevKey::load_or_generate(&options.data_dir, MASTER_KEY_FILE)?;
+        options.encryption_keys.clone_from(&encryption.keys);
+        setup.node.master_key = Some(MasterKey::new(master.keys[0].0));
+        dev_keys = vec![encryption, master];
     }
     let (node, recovered) = tokio::select! {
-        started = Node::start(options) => started.map_err(|refusal| told(&refusal))?,
+        started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
         signal = signals.next() => {
             // Nobody was served yet; what the start was doing is as safe as at a crash.
             info!(signal, "stopped while starting");
@@ -80,11 +81,11 @@ async fn serve(setup: Setup, until_input_ends: bool) -> Result<()> {
         }
     };
     info!(found = %recovered, "recovered");
-    if let Some(Err(error)) = dev_key.map(|key| key.save()) {
+    if let Err(error) = dev_keys.iter().try_for_each(DevKey::save) {
         node.shutdown().await;
         return Err(error.into());
     }
-    let mut reloader = Reloader::start(&setup);
+    let mut reloader = Reloader::start(setup.clone(), node.clone());
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move { stopped.await.unwrap_or_default() };
@@ -122,7 +123,7 @@ async fn serve(setup: Setup, until_input_ends: bool) -> Result<()> {
 /// The refusal as one line.
 fn told(refusal: &StartError) -> anyhow::Error {
     match refusal {
-        StartError::Io { .. } => {
+        StartError::Io { .. } if refusal.too_new().is_none() => {
             anyhow!("{refusal}: the data path must be a readable, writable directory")
         }
         _ => anyhow!("{refusal}"),

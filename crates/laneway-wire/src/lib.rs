@@ -7,6 +7,7 @@
 //!
 //! Deliberately absent: validation (names, ranges), transport, and anything of the broker's internals.
 
+pub mod access;
 mod ack;
 mod cluster;
 mod configure;

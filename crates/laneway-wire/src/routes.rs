@@ -11,10 +11,11 @@ use std::sync::LazyLock;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
+mod access;
 mod admin;
 mod queen;
 
-const TABLES: &[&[Operation]] = &[queen::OPERATIONS, admin::OPERATIONS];
+const TABLES: &[&[Operation]] = &[queen::OPERATIONS, admin::OPERATIONS, access::OPERATIONS];
 
 /// Every operation that a node serves.
 pub fn operations() -> &'static [Operation] {

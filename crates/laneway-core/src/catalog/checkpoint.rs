@@ -6,6 +6,7 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 use super::{CatalogMachine, Changed, GroupRecord, MessageCatalog};
+use crate::access::{AccessRow, AccessRowKey};
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminKey, AdminRow};
@@ -32,6 +33,8 @@ pub enum CatalogRowKey {
     Messages(AdminKey),
     /// A subscription or a recent group deletion, by the version that made it.
     GroupRecord(CatalogVersion),
+    /// An API key or an audit event.
+    Access(AccessRowKey),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -53,6 +56,8 @@ pub enum CatalogRow {
     Messages(AdminRow),
     /// Of [`CatalogRowKey::GroupRecord`].
     GroupRecord(GroupRecord),
+    /// Of [`CatalogRowKey::Access`].
+    Access(AccessRow),
 }
 
 /// Stamps and version.
@@ -118,6 +123,7 @@ pub(super) struct CatalogTables {
     pub(super) conflating: BTreeMap<QueueId, ConflatingRow>,
     pub(super) messages: MessageCatalog,
     pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
+    pub(super) access: BTreeMap<AccessRowKey, AccessRow>,
     has_meta: bool,
 }
 
@@ -132,6 +138,7 @@ impl CatalogTables {
             CatalogRowKey::GroupTombstone(version) => self.group_tombstones.contains_key(&version),
             CatalogRowKey::Conflating(queue) => self.conflating.contains_key(&queue),
             CatalogRowKey::Messages(key) => self.messages.row(key).is_some(),
+            CatalogRowKey::Access(key) => self.access.contains_key(&key),
         }
     }
 
@@ -162,6 +169,7 @@ impl CatalogTables {
                 self.conflating.get(&queue).cloned().map(CatalogRow::Conflating)
             }
             CatalogRowKey::Messages(key) => self.messages.row(key).cloned().map(CatalogRow::Messages),
+            CatalogRowKey::Access(key) => self.access.get(&key).cloned().map(CatalogRow::Access),
         }
     }
 
@@ -191,6 +199,9 @@ impl CatalogTables {
                 self.conflating.insert(queue, row);
             }
             (CatalogRowKey::Messages(key), CatalogRow::Messages(row)) => return self.messages.put(key, row),
+            (CatalogRowKey::Access(key), CatalogRow::Access(row)) if row.fits(key) => {
+                self.access.insert(key, row);
+            }
             (_, _) => return false,
         }
         true
@@ -206,6 +217,7 @@ impl CatalogTables {
             CatalogRowKey::GroupTombstone(version) => drop(self.group_tombstones.remove(&version)),
             CatalogRowKey::Conflating(queue) => drop(self.conflating.remove(&queue)),
             CatalogRowKey::Messages(key) => self.messages.remove(key),
+            CatalogRowKey::Access(key) => drop(self.access.remove(&key)),
         }
     }
 
@@ -225,7 +237,8 @@ impl CatalogTables {
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
-                | CatalogRowKey::Messages(_),
+                | CatalogRowKey::Messages(_)
+                | CatalogRowKey::Access(_),
             )
             | None => QueueId(0),
         };
@@ -238,7 +251,8 @@ impl CatalogTables {
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
-                | CatalogRowKey::Messages(_),
+                | CatalogRowKey::Messages(_)
+                | CatalogRowKey::Access(_),
             )
             | None => (QueueId(0), CatalogVersion(0)),
         };
@@ -264,6 +278,7 @@ impl CatalogTables {
             .chain(conflating.map(CatalogRowKey::Conflating))
             .chain(self.messages.keys_after(after))
             .chain(self.group_records.keys().copied().map(CatalogRowKey::GroupRecord))
+            .chain(self.access.keys().copied().map(CatalogRowKey::Access))
             .filter(beyond)
     }
 }

@@ -12,6 +12,7 @@ use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, RequestId};
 use laneway_wire::limits::{GROUP_DEFAULT, REASON_BYTES_MAX};
 use laneway_wire::{AckBatchRequest, AckResult};
 
+use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -21,12 +22,14 @@ use crate::warning;
 pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_single(request_id(&parts.headers)?, &received.bytes)?;
+    scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
     answer(&gateway, request).await
 }
 
 pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_batch(request_id(&parts.headers)?, &received.bytes)?;
+    scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
     answer(&gateway, request).await
 }
 

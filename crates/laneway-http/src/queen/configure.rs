@@ -15,6 +15,7 @@ use laneway_wire::limits::{
 };
 use laneway_wire::{ConfigureResponse, Given, Int, QueueOptions, QueueOptionsPatch, Text};
 
+use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -25,7 +26,9 @@ pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Resp
     let (parts, received) = gateway.receive(request).await?;
     // Configuring twice is the same as once: the id is checked like on every write, but needs no kept answer.
     request_id(&parts.headers)?;
-    let row = gateway.node.configure(parse(&received.bytes)?).await;
+    let request = parse(&received.bytes)?;
+    caller(&parts.extensions).check_queue(&request.queue)?;
+    let row = gateway.node.configure(request).await;
     let row = row.map_err(|error| error.advising("retry: the request is idempotent"))?;
     warn_of_unenforced(&row.settings);
     Ok(json::response(StatusCode::OK, &answer(&row)))

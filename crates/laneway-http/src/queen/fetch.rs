@@ -15,6 +15,7 @@ use laneway_wire::limits::{
 use laneway_wire::{FetchEntry, FetchRequest, FetchResponse, FetchedEntry, FetchedRecord, Int};
 
 use super::message::raw;
+use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -25,8 +26,11 @@ use crate::stamp;
 const RECORD_BYTES: usize = 100;
 
 pub(crate) async fn fetch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
+    let (parts, received) = gateway.receive(request).await?;
     let request = parse(&received.bytes)?;
+    for read in &request.reads {
+        caller(&parts.extensions).check_queue(&read.queue)?;
+    }
     let reads = request.reads.clone();
     let fetched = gateway.node.fetch(request, gateway.closing()).await?;
     let messages = fetched.iter().flat_map(|found| &found.messages);

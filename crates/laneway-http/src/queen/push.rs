@@ -16,7 +16,7 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::binary;
-use crate::auth::Sender;
+use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -42,6 +42,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
         (request, false)
     };
+    scope::check_pushes(caller(&parts.extensions), &request.items)?;
     let items = request.items.clone();
     let replies = if items.is_empty() {
         Vec::new()
@@ -76,7 +77,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
 
 /// Who sends the messages of a request.
 pub(crate) fn producer(parts: &Parts) -> Option<Arc<str>> {
-    parts.extensions.get().map(|Sender(name)| Arc::clone(name))
+    caller(&parts.extensions).subject()
 }
 
 /// The short answer.

@@ -14,6 +14,7 @@ use laneway_wire::{
 };
 
 use super::configure::options;
+use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -24,8 +25,9 @@ use crate::stamp;
 /// The contract's word for how messages are kept.
 pub(super) const STORAGE: &str = "segments";
 
-pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let queues = gateway.node.queues().await?;
+pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let mut queues = gateway.node.queues().await?;
+    queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
     let list = QueueList {
         queues: queues.iter().map(row).collect(),
         kv_rows: 0,
@@ -50,7 +52,8 @@ pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Re
         .integer("limit", 1..=QUEUES_LISTED_MAX as u64)?
         .and_then(|limit| usize::try_from(limit).ok())
         .unwrap_or(QUEUES_LISTED_MAX);
-    let queues = gateway.node.queues().await?;
+    let mut queues = gateway.node.queues().await?;
+    queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
     let list = QueueStatusList {
         queues: queues.iter().take(limit).map(row).collect(),
     };

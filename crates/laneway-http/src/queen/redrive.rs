@@ -18,6 +18,7 @@ use laneway_wire::{
 
 use super::message::{Address, raw};
 use super::queue::no_such_queue;
+use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -82,6 +83,9 @@ async fn replayed(
 ) -> Result<Option<Response>, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
     let destination = destination(&received.bytes)?;
+    if let Some(queue) = &destination.queue {
+        caller(&parts.extensions).check_queue(queue)?;
+    }
     let request_id = request_id(&parts.headers)?;
     let reply = match letter {
         Some(letter) if destination != Destination::default() => {

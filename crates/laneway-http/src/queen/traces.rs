@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::UuidText;
+use laneway_node::access::LaneObject;
 use laneway_node::{PoppedMessage, Trace, TraceFilter, TracePage};
 use laneway_wire::limits::{
     NAMES_BYTES_MAX, TRACE_BYTES_MAX, TRACE_NAMES_MAX, TRACES_DEFAULT, TRACES_MAX, TRACES_SKIP_MAX,
@@ -18,6 +19,7 @@ use laneway_wire::{
 };
 
 use super::message::Address;
+use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -29,9 +31,10 @@ use crate::stamp;
 const EVENT_DEFAULT: &str = "info";
 
 pub(crate) async fn record(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(request).await?;
+    let (parts, received) = gateway.receive(request).await?;
     let trace = parse(&received.bytes)?;
     let lane = trace.lane;
+    scope::check_objects(&gateway, caller(&parts.extensions), &[LaneObject::Lane(lane)]).await?;
     let Some(id) = gateway.node.record_trace(trace).await? else {
         return Err(ApiError::not_found(format!(
             "Partition not found: there is no lane {lane}; take the partitionId of the message"

@@ -11,6 +11,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{BundleId, parse_uuid};
 use laneway_core::reply::AckedItem;
+use laneway_node::access::Permission;
 use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactOutcome, TransactReply, TransactRequest};
 use laneway_wire::limits::TRANSACTION_BYTES_MAX;
 use laneway_wire::{
@@ -23,6 +24,7 @@ use serde::de::IgnoredAny;
 use super::ack::{Groups, refusal_text};
 use super::binary;
 use super::push::{self, Lanes};
+use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::gateway::body::Received;
@@ -69,6 +71,12 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
         Err(Unfit::Body(error)) => return Err(error),
         Err(Unfit::Operation(error)) => return Ok(rolled_back(BundleId(0), "bad_request", error)),
     };
+    let caller = caller(&parts.extensions);
+    if !request.pushes.is_empty() {
+        caller.check(Permission::Send)?;
+    }
+    scope::check_pushes(caller, &request.pushes)?;
+    scope::check_acks(&gateway, caller, &request.acks).await?;
     let TransactReply { id, outcome } = gateway.node.transact(request.clone()).await?;
     let (acks, pushes) = match outcome {
         TransactOutcome::Committed { acks, pushes } => (acks, pushes),

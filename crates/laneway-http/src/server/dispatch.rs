@@ -12,8 +12,10 @@ use laneway_wire::limits::{
 };
 use tracing::{Instrument, debug_span};
 
+use super::audit::{self, Audited};
 use super::guard;
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
+use crate::access::caller;
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
@@ -48,9 +50,30 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     response
 }
 
-async fn run(gateway: &Gateway, route: &Route, mut request: Request) -> Response {
-    let admitted = guard::admit(gateway, route, &mut request).await;
-    let (request_id, wants_position) = match admitted.and_then(|()| own_headers(request.headers())) {
+async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> Response {
+    if let Err(error) = guard::admit(gateway, route, &mut request).await {
+        return reject(error, request).await;
+    }
+    let Some(action) = audit::action(gateway, route) else {
+        return handle(gateway, route, request).await;
+    };
+    let audited = Audited {
+        gateway: gateway.clone(),
+        route,
+        caller: caller(request.extensions()).clone(),
+        action,
+        uri: request.uri().clone(),
+    };
+    let gateway = gateway.clone();
+    let handler = Box::pin(async move { handle(&gateway, route, request).await });
+    audited
+        .run(handler)
+        .await
+        .unwrap_or_else(|error| error_response(error, route.operation.path))
+}
+
+async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response {
+    let (request_id, wants_position) = match own_headers(request.headers()) {
         Ok(headers) => headers,
         Err(error) => return reject(error, request).await,
     };

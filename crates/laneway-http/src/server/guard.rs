@@ -1,38 +1,66 @@
 //! Decides whether a request may reach its handler.
 
+use std::sync::LazyLock;
+
 use axum::extract::Request;
 use axum::http::{HeaderMap, header};
+pub(crate) use laneway_node::access::Permission;
+use laneway_node::access::{API_KEY_PREFIX, Principal};
 
 use super::router::Route;
-use crate::auth::Sender;
+use super::scope;
 use crate::browser;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 
-/// Checks the route's permission and records the caller in the request's extensions.
+static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
+
+/// Authenticates and authorizes the caller, and adds its [`Principal`] to the request's extensions.
 pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Request) -> Result<(), ApiError> {
-    if route.permission == Permission::Public {
-        return Ok(());
-    }
-    // A browser never adds a bearer token by itself, so a token makes the origin check unnecessary.
-    let Some(auth) = &gateway.options.auth else {
-        let changes_state = route.operation.method != "get" || route.label == "pop";
-        return browser::check(
+    let permission = match route.operation.path {
+        // It names the queues of every project.
+        "/metrics/detailed" if gateway.settings.api_keys => Permission::Monitor,
+        _ => route.permission,
+    };
+    let caller = if permission == Permission::Public {
+        ANONYMOUS.clone()
+    } else if requires_credentials(gateway) {
+        // A browser never adds a bearer token by itself, so the origin needs no check.
+        let token = bearer_token(request.headers())?;
+        let caller = authenticate(gateway, token).await?;
+        caller.check(permission)?;
+        let uri = request.uri();
+        scope::check_route(gateway, &caller, route, uri).await?;
+        caller
+    } else {
+        let changes_state = route.operation.method != "get" || permission == Permission::Receive;
+        browser::check(
             request.headers(),
             changes_state,
             &gateway.settings.allowed_origins,
-        );
+        )?;
+        ANONYMOUS.clone()
     };
-    let token = bearer_token(request.headers())?;
-    let claims = auth.verify(token).await?;
-    let roles: Vec<&str> = claims.roles.iter().map(String::as_str).collect();
-    if !roles.iter().any(|role| route.permission.is_given_to(role)) {
-        return Err(ApiError::insufficient(route.permission.name(), &roles));
-    }
-    if let Some(subject) = claims.subject {
-        request.extensions_mut().insert(Sender(subject));
-    }
+    request.extensions_mut().insert(caller);
     Ok(())
+}
+
+pub(crate) fn requires_credentials(gateway: &Gateway) -> bool {
+    gateway.settings.api_keys || gateway.options.auth.is_some()
+}
+
+async fn authenticate(gateway: &Gateway, token: &str) -> Result<Principal, ApiError> {
+    match &gateway.options.auth {
+        Some(jwt) if !(gateway.settings.api_keys && token.starts_with(API_KEY_PREFIX)) => {
+            let claims = jwt.verify(token).await?;
+            Ok(Principal::from_jwt(claims.subject, claims.roles))
+        }
+        _ => {
+            // Boxed, so that the call to the catalog does not enlarge every request's future.
+            let caller = Box::pin(gateway.node.access().authenticate(token)).await?;
+            caller.ok_or_else(|| ApiError::unauthenticated("the API key is invalid or revoked"))
+        }
+    }
 }
 
 fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
@@ -44,37 +72,5 @@ fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
         _ => Err(ApiError::unauthenticated(
             "send the header Authorization: Bearer <token>",
         )),
-    }
-}
-
-/// What a route needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Permission {
-    Public,
-    Read,
-    Write,
-    ReadAndWrite,
-    Admin,
-}
-
-impl Permission {
-    fn is_given_to(self, role: &str) -> bool {
-        match role {
-            "admin" => true,
-            "read-write" => self != Self::Admin,
-            "read-only" => self == Self::Read,
-            "write-only" => self == Self::Write,
-            _ => false,
-        }
-    }
-
-    /// The least role that has it.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Public | Self::Read => "read-only",
-            Self::Write => "write-only",
-            Self::ReadAndWrite => "read-write",
-            Self::Admin => "admin",
-        }
     }
 }

@@ -26,6 +26,7 @@ use crate::api::{
     FetchRequest, PoppedMessage, PushItem, PushReply, PushRequest, Pushed, ReplayReply, RequestError,
     RequestId,
 };
+use crate::encryption::is_sealed;
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, refused, unexpected, unreadable};
 
@@ -264,10 +265,22 @@ impl AtLeader<Lanes> for Replay {
         let Some(message) = read_some(partition, lane, offset, offset.plus(1)).await?.pop() else {
             return Ok(nothing);
         };
-        let mut frame = BytesMut::with_capacity(message.payload.len() + 64);
+        // The queue may have turned encryption on after this message was stored.
+        let queue = named.row.queue;
+        let encrypts = move |running: &Running| {
+            running
+                .machine
+                .queue(queue)
+                .is_some_and(|row| row.settings.encryption_enabled)
+        };
+        let mut payload = message.payload;
+        if !is_sealed(&payload) && partition.look(encrypts).await? {
+            payload = gateway.keyring.seal(&named.queue, &payload)?;
+        }
+        let mut frame = BytesMut::with_capacity(payload.len() + 64);
         let id = replay_transaction_id(&named.row);
         let producer = message.producer.as_deref();
-        codec::push_frame(&mut frame, &id, message.trace_id, producer, &message.payload);
+        codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
         replay_row(partition, request, named.row.id, frame.freeze()).await
     }
 }

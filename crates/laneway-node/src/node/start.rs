@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::history::History;
 use super::verbs::NodeService;
 use super::{Inner, Node, close_wal};
+use crate::access::Access;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::{Cluster, condemned};
 use crate::encryption::Keyring;
@@ -250,8 +251,12 @@ impl Foundation {
             quorum_lost_after: self.options.raft.quorum_lost_after(),
         });
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), board));
-        let keyring = Arc::new(Keyring::new(&self.options.encryption_keys));
+        let master_key = replicas.settings.master_key.clone();
+        let keyring =
+            Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
         let inner = Inner {
+            access: Access::new(Arc::clone(&router), master_key),
+            keyring: Arc::clone(&keyring),
             lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),
             cluster: Arc::new(Cluster::new(
                 Arc::clone(&router),

@@ -40,6 +40,10 @@ impl Node {
                 self.inner.replicas.data_dir.display()
             ));
         }
+        reasons.extend(self.inner.keyring.problems(|| {
+            let catalog = self.inner.replicas.catalog.machine();
+            catalog.queues().any(|queue| queue.settings.encryption_enabled)
+        }));
         let ready = reasons.is_empty();
         reasons.extend(self.damage());
         reasons.extend(self.inner.cluster.clock_guard.warning());

@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, Verb};
-use crate::{cluster, lanes, routing, waiting};
+use crate::{access, cluster, encryption, lanes, routing, waiting};
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
 
@@ -69,11 +69,15 @@ verbs! {
         33: lanes::traces::FindTraces => replicas,
         34: lanes::traces::ListTraceNames => replicas,
         35: waiting::Probe => replicas,
+        47: access::keys::ListKeys => replicas,
+        48: access::audit::ListEvents => replicas,
+        49: access::owner::FindOwners => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
         21: cluster::Pong => cluster.ping,
         22: cluster::condemned::Condemn => cluster.condemned_by,
+        50: encryption::KeyIds => keyring.exchange,
     }
 }
 

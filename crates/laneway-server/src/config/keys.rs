@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use laneway_node::EncryptionKey;
+use laneway_node::access::MasterKey;
 
 use super::ConfigError;
 use super::check::Checker;
@@ -13,6 +14,9 @@ use super::parse::read;
 
 /// Name of the key file of `laneway dev`, in its data folder.
 pub const ENCRYPTION_KEY_FILE: &str = "encryption.key";
+
+/// Name of the master key file of `laneway dev`.
+pub(crate) const MASTER_KEY_FILE: &str = "master.key";
 
 /// Where keys are looked for when no file is configured.
 const VARIABLE: &str = "LANEWAY_ENCRYPTION_KEYS";
@@ -40,38 +44,55 @@ fn read_keys(path: &Path, remedy: &str) -> Result<Vec<EncryptionKey>, ConfigErro
     Ok(keys)
 }
 
+/// Reads a master key file.
+pub(crate) fn read_master_key(path: &Path) -> Result<MasterKey, ConfigError> {
+    match read_keys(
+        path,
+        "give the cluster's master key, or create one with `openssl rand -hex 32`",
+    )?[..]
+    {
+        [EncryptionKey(bytes)] => Ok(MasterKey::new(bytes)),
+        ref keys => Err(Checker { path }.refusal("keys", keys.len(), "exactly one master key")),
+    }
+}
+
 /// The encryption keys in a development broker's data directory. Creates the file if it is missing.
 pub fn own_key(data: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
-    let key = DevKey::load_or_generate(data)?;
+    let key = DevKey::load_or_generate(data, ENCRYPTION_KEY_FILE)?;
     key.save()?;
     Ok(key.keys)
 }
 
-/// The key of `laneway dev`. Saving is a separate step, so that a failed start leaves no file behind.
+/// A key file of `laneway dev`. Saving is a separate step, so that a failed start leaves no file behind.
 pub(crate) struct DevKey {
+    /// Never empty.
     pub(crate) keys: Vec<EncryptionKey>,
     data: PathBuf,
+    path: PathBuf,
     generated: bool,
-    had_data: bool,
+    may_have_encrypted_data: bool,
 }
 
 impl DevKey {
-    pub(crate) fn read(data: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
-        read_keys(&data.join(ENCRYPTION_KEY_FILE), "restore the key file")
+    pub(crate) fn read(path: &Path) -> Result<Vec<EncryptionKey>, ConfigError> {
+        read_keys(path, "restore the key file")
     }
 
-    pub(crate) fn load_or_generate(data: &Path) -> Result<Self, ConfigError> {
-        let generated = !data.join(ENCRYPTION_KEY_FILE).exists();
+    pub(crate) fn load_or_generate(data: &Path, file: &str) -> Result<Self, ConfigError> {
+        let path = data.join(file);
+        let generated = !path.exists();
         let keys = if generated {
-            vec![EncryptionKey::random().map_err(|reason| cannot_create(data, reason))?]
+            vec![EncryptionKey::random().map_err(|reason| cannot_create(&path, reason))?]
         } else {
-            Self::read(data)?
+            Self::read(&path)?
         };
+        let may_have_encrypted_data = file == ENCRYPTION_KEY_FILE && data.join("identity").exists();
         Ok(Self {
             keys,
             data: data.to_owned(),
+            path,
             generated,
-            had_data: data.join("identity").exists(),
+            may_have_encrypted_data,
         })
     }
 
@@ -80,20 +101,19 @@ impl DevKey {
         if !self.generated {
             return Ok(());
         }
-        let path = self.data.join(ENCRYPTION_KEY_FILE);
-        if self.had_data {
+        if self.may_have_encrypted_data {
             tracing::warn!(
-                file = %path.display(),
+                file = %self.path.display(),
                 "the encryption key is missing, creating a new one; restore the old key to read messages encrypted with it"
             );
         }
-        write_key(&self.data, &path, &self.keys[0]).map_err(|reason| cannot_create(&self.data, reason))
+        write_key(&self.data, &self.path, &self.keys[0]).map_err(|reason| cannot_create(&self.path, reason))
     }
 }
 
-fn cannot_create(data: &Path, reason: io::Error) -> ConfigError {
+fn cannot_create(path: &Path, reason: io::Error) -> ConfigError {
     ConfigError::Read {
-        path: data.join(ENCRYPTION_KEY_FILE),
+        path: path.to_owned(),
         reason,
         remedy: "choose a writable directory".to_owned(),
     }

@@ -128,7 +128,8 @@ pub struct RawNode {
     ///
     /// Unit: path. Default: `"laneway-data"`.
     pub data_dir: String,
-    /// Keys for encrypted queues, one per line, 64 hexadecimal digits each. The first key encrypts and all keys decrypt.
+    /// Keys for encrypted queues, one per line, 64 hexadecimal digits each. All keys decrypt.
+    /// The first key that every node has encrypts.
     /// Every node needs the same keys. Empty uses the comma-separated keys in `LANEWAY_ENCRYPTION_KEYS`.
     ///
     /// Unit: path. Default: `""`.

@@ -3,18 +3,28 @@
 //! They share their tables with [`super::RawNode`], which is public and cannot gain fields without breaking callers. Add new keys
 //! here. Their comments go into docs/configuration.md. The suffix of a key's name selects the units it accepts (see `values.rs`).
 
+use laneway_node::NodeSettings;
 use serde::{Deserialize, Serialize};
 
 use super::values::one_or_many;
 
 /// Top-level keys.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawSettings {
     /// Log level or filter, such as `debug` or `info,laneway_node=debug`. Empty uses `LANEWAY_LOG`, or else `info`.
     ///
     /// Unit: text. Default: `""`.
     pub log_level: String,
+    /// The key that API keys derive from and that protects webhook secrets: 64 hexadecimal digits (`openssl rand -hex 32`), the
+    /// same on every node, outside `data_dir`. Replacing it invalidates every API key.
+    ///
+    /// Unit: path. Default: `""`.
+    pub master_key_file: String,
+    /// Largest forward jump of the system clock, downtime included, that needs no confirmation. 0 accepts any.
+    ///
+    /// Unit: ms, from 0. Default: `259200000`.
+    pub clock_jump_ms_max: u64,
     pub http: RawHttpSettings,
 }
 
@@ -36,6 +46,11 @@ pub(super) struct RawHttpSettings {
     /// Unit: a claim or a list of claims. Default: `["role", "roles"]`.
     #[serde(deserialize_with = "one_or_many")]
     pub jwt_role_claims: Vec<String>,
+    /// Turns on authentication with API keys, beside any JWTs. Requires `master_key_file`. Create the first key with
+    /// `laneway ctl --master-key-file FILE keys create NAME --role admin`.
+    ///
+    /// Unit: boolean. Default: `false`.
+    pub api_keys: bool,
     /// Web origins whose pages may call this node, such as `https://app.example.com`. Without authentication, also list every
     /// origin at which browsers open the node by host name. Clients other than browsers are not affected.
     ///
@@ -44,12 +59,24 @@ pub(super) struct RawHttpSettings {
     pub allowed_origins: Vec<String>,
 }
 
+impl Default for RawSettings {
+    fn default() -> Self {
+        Self {
+            log_level: String::new(),
+            master_key_file: String::new(),
+            clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
+            http: RawHttpSettings::default(),
+        }
+    }
+}
+
 impl Default for RawHttpSettings {
     fn default() -> Self {
         Self {
             responses_bytes_max: laneway_http::HttpSettings::default().responses_bytes_max,
             jwt_keys_ca_file: String::new(),
             jwt_role_claims: laneway_http::ROLE_CLAIMS_DEFAULT.map(str::to_owned).into(),
+            api_keys: false,
             allowed_origins: Vec::new(),
         }
     }

@@ -4,18 +4,21 @@ use std::path::{Path, PathBuf};
 
 use laneway_client::Downloader;
 use laneway_http::HttpSettings;
+use laneway_node::NodeSettings;
 
 use super::check::{Checker, count, quoted};
-use super::settings::RawHttpSettings;
+use super::settings::{RawHttpSettings, RawSettings};
 use super::{Config, ConfigError, jwt, keys, parse};
 use crate::logging;
+use crate::run::absolute;
 
 /// A [`Config`] and the settings that it has no fields for.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) config: Config,
     /// The node file, which SIGHUP reads again. `laneway dev` has none.
     pub(crate) file: Option<PathBuf>,
+    pub(crate) node: NodeSettings,
     pub(crate) http: HttpSettings,
     pub(crate) jwks: Option<Downloader>,
     pub(crate) log_level: String,
@@ -37,6 +40,7 @@ impl Setup {
             return Err(checker.refusal("log_level", quoted(&settings.log_level), wanted));
         }
         Ok(Self {
+            node: node_settings(&settings, &config.node.data_dir, &checker)?,
             config,
             file: Some(node_file.to_owned()),
             http: http_settings(&settings.http, &checker)?,
@@ -47,10 +51,16 @@ impl Setup {
 
     /// Names the authentication mode, for the log and `check-config`.
     pub(crate) fn authentication(&self) -> String {
-        match (&self.jwks, &self.config.http.auth) {
+        let jwt = match (&self.jwks, &self.config.http.auth) {
             (Some(endpoint), _) => format!("JWT, JWKS at {endpoint}"),
             (None, Some(auth)) => format!("JWT, {}", auth.describe_keys()),
-            (None, None) => "off".to_owned(),
+            (None, None) if self.http.api_keys => return "API keys".to_owned(),
+            (None, None) => return "off".to_owned(),
+        };
+        if self.http.api_keys {
+            format!("API keys and {jwt}")
+        } else {
+            jwt
         }
     }
 }
@@ -59,12 +69,37 @@ impl From<Config> for Setup {
     fn from(config: Config) -> Self {
         Self {
             file: None,
+            node: NodeSettings::default(),
             http: HttpSettings::default(),
             jwks: Downloader::new(&config.jwt_keys_url),
             log_level: String::new(),
             config,
         }
     }
+}
+
+fn node_settings(
+    raw: &RawSettings,
+    data_dir: &Path,
+    checker: &Checker<'_>,
+) -> Result<NodeSettings, ConfigError> {
+    let mut settings = NodeSettings::default();
+    settings.clock_jump_ms_max = raw.clock_jump_ms_max;
+    let (key, file) = ("master_key_file", &raw.master_key_file);
+    if !file.is_empty() {
+        let path = checker.resolve(key, file)?;
+        if absolute(&path).starts_with(absolute(data_dir)) {
+            return Err(checker.refusal(
+                key,
+                quoted(file),
+                "outside data_dir, so that a copy of the data reveals no secret",
+            ));
+        }
+        settings.master_key = Some(keys::read_master_key(&path)?);
+    } else if raw.http.api_keys {
+        return Err(checker.refusal(key, quoted(file), "set when http.api_keys is true"));
+    }
+    Ok(settings)
 }
 
 fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSettings, ConfigError> {
@@ -75,6 +110,7 @@ fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSet
         1024 * 1024,
     )?;
     settings.responses_bytes_max = raw.responses_bytes_max;
+    settings.api_keys = raw.api_keys;
     for origin in &raw.allowed_origins {
         let wanted = "a scheme, a host and an optional port, such as https://app.example.com, with no path or wildcard";
         let parsed = laneway_http::Origin::parse(origin)

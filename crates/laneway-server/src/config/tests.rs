@@ -101,7 +101,7 @@ fn wrong_types_are_refused() {
     check(
         "partitions = -1",
         "",
-        Err("x.toml:1: partitions: invalid value: integer `-1`, expected a whole number from 0 to 65535:"),
+        Err("x.toml:1: partitions: invalid value: integer `-1`, expected a whole number from 0 to 65535;"),
     );
     check(
         "partitions = 99999999999999999999",
@@ -372,6 +372,8 @@ fn unclear_settings_name_the_cause() {
             ":2: limits.pop_bytes_max: \"1G\" is ambiguous",
         ),
         ("[limits]\nleader_wait_ms = 30s", "need quotes"),
+        ("master_key_file = 'laneway-data/master.key'", "outside data_dir"),
+        ("http.api_keys = true", "master_key_file"),
         ("log_level = 'verbose'", "error, warn, info"),
         ("[http]\nlog_level = 'info'", "log_level belongs above"),
         ("http.allowed_origins = '*'", "no path or wildcard"),
@@ -511,7 +513,9 @@ fn documented(name: &str) -> Vec<(String, String, String)> {
     for line in body.lines().map(str::trim) {
         if let Some((unit, rest)) = line.split_once(" Default: `") {
             default = Some((unit.to_owned(), rest.split_once('`').unwrap().0.to_owned()));
-        } else if let (Some(key), Some((unit, default))) = (line.strip_prefix("pub "), default.take()) {
+        } else if let Some(key) = line.strip_prefix("pub ")
+            && let Some((unit, default)) = default.take()
+        {
             found.push((key.split_once(':').unwrap().0.to_owned(), unit, default));
         }
     }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use laneway_node::{PARTITIONS_DEFAULT, Resident};
 
 use super::{DEV_NODES_MAX, DevNodes};
-use crate::config::{ENCRYPTION_KEY_FILE, RawCluster, own_key, parse_cluster};
+use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, RawCluster, own_key, parse_cluster};
 use crate::run::absolute;
 
 /// From a node's HTTP port to its port for the other nodes.
@@ -70,14 +70,14 @@ impl Plan {
         let partitions = self.partitions(&found)?;
         self.refuse_fewer(&found)?;
         self.write_files(partitions)?;
-        // That of a single node whose folder became that of node 1.
-        let (shared, first) = (
-            self.data.join(ENCRYPTION_KEY_FILE),
-            folder_of(&self.data, 1).join(ENCRYPTION_KEY_FILE),
-        );
-        if first.exists() && !shared.exists() {
-            fs::rename(&first, &shared).map_err(|error| not_made(&shared, &error))?;
+        // A single node's directory may have become that of node 1.
+        for file in [ENCRYPTION_KEY_FILE, MASTER_KEY_FILE] {
+            let (shared, first) = (self.data.join(file), folder_of(&self.data, 1).join(file));
+            if first.exists() && !shared.exists() {
+                fs::rename(&first, &shared).map_err(|error| not_made(&shared, &error))?;
+            }
         }
+        let shared = self.data.join(ENCRYPTION_KEY_FILE);
         let mut notes = self.notes(&found);
         if !shared.exists() && !found.nodes.is_empty() {
             notes.push(format!(
@@ -86,6 +86,7 @@ impl Plan {
             ));
         }
         own_key(&self.data)?;
+        DevKey::load_or_generate(&self.data, MASTER_KEY_FILE)?.save()?;
         Ok((lock, notes))
     }
 
@@ -170,7 +171,7 @@ impl PlannedNode {
     fn text(&self) -> String {
         let Self { number, http, .. } = self;
         format!(
-            "{MADE_HERE}node = {number}\nlisten = \"{http}\"\ndata_dir = \"node-{number}\"\nencryption_key_file = \"{ENCRYPTION_KEY_FILE}\"\n"
+            "{MADE_HERE}node = {number}\nlisten = \"{http}\"\ndata_dir = \"node-{number}\"\nencryption_key_file = \"{ENCRYPTION_KEY_FILE}\"\nmaster_key_file = \"{MASTER_KEY_FILE}\"\n"
         )
     }
 }

@@ -78,10 +78,16 @@ impl Broker {
         );
         std::fs::write(folder.join("node.toml"), node).unwrap();
         std::fs::write(folder.join("cluster.toml"), "name = \"dev\"\n").unwrap();
+        Self::serve(&folder.join("node.toml"), data, environment)
+    }
+
+    /// Starts it from an existing node file.
+    #[track_caller]
+    pub(crate) fn serve(file: &Path, data: &Path, environment: &[(&str, &str)]) -> Self {
         let mut command = laneway();
         command
             .args(["serve", "--log-format", "json", "--config"])
-            .arg(folder.join("node.toml"));
+            .arg(file);
         command.envs(environment.iter().copied());
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(child.stderr.take().unwrap());
@@ -216,5 +222,17 @@ pub(crate) fn eventually<T>(mut probe: impl FnMut() -> Option<T>) -> T {
         }
         assert!(Instant::now() < deadline, "the condition was never met");
         std::thread::park_timeout(Duration::from_millis(50));
+    }
+}
+
+/// How often `text` occurs in the files under `path`.
+pub(crate) fn occurrences(path: &Path, text: &str) -> usize {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries
+            .map(|entry| occurrences(&entry.unwrap().path(), text))
+            .sum(),
+        Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default())
+            .matches(text)
+            .count(),
     }
 }

@@ -81,6 +81,12 @@ impl Parent {
         signal("-KILL", self.pids[&node]);
     }
 
+    /// SIGHUP to a node. Waits until it has reloaded.
+    pub(crate) fn reload(&self, node: u64) {
+        signal("-HUP", self.pids[&node]);
+        assert_eq!(self.until_logged("reloaded keys and log level"), node);
+    }
+
     /// SIGSTOP to a node: it hangs.
     pub(crate) fn freeze(&self, node: u64) {
         signal("-STOP", self.pids[&node]);

@@ -2,12 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
+mod access;
 mod broker;
 mod clients_page;
 mod ctl;
 mod dev_nodes;
+mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod http;
 mod queen_client;
 mod queen_nodes;
 mod refusals;

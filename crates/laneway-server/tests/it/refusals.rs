@@ -211,7 +211,7 @@ fn other_number_of_partitions_is_refused() {
         &["4 partitions, not 8", "partitions = 4", "leave --partitions out"],
     );
     assert!(
-        !data.join("encryption.key").exists(),
+        !data.join("encryption.key").exists() && !data.join("master.key").exists(),
         "a failed start leaves no key file"
     );
     Broker::start(&data).stop();

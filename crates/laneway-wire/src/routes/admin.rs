@@ -12,7 +12,7 @@ use crate::{
 #[doc(hidden)]
 #[macro_export]
 macro_rules! admin_routes { ($expand:ident) => { $expand! {
-    get "/api/v1/raft/status" => admin::cluster::shown, Read, "cluster",
+    get "/api/v1/raft/status" => admin::cluster::shown, Monitor, "cluster",
         doc("Get this node's view of the nodes and Raft groups").json::<ClusterResponse>();
     get "/health" => admin::health::health, Public, "health",
         doc("Health check for clients").json::<HealthResponse>();
@@ -28,16 +28,16 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
         doc("Get metrics per queue and consumer group as Prometheus text").text();
     get "/openapi.json" => admin::openapi::document, Public, "health",
         doc("Get this document").json::<Map<String, Value>>();
-    get "/admin/v1/status" => admin::status::status, Admin, "status",
+    get "/admin/v1/status" => admin::status::status, Cluster, "status",
         doc("Get the node's Raft and storage status (local callers only)").json::<StatusResponse>();
-    get "/admin/v1/digest" => admin::status::digest, Admin, "status",
+    get "/admin/v1/digest" => admin::status::digest, Cluster, "status",
         doc("Get state digests (local callers only)").json::<DigestResponse>();
-    get "/admin/v1/journal" => admin::journal::journal, Admin, "status",
+    get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines (local callers only)")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
-    get "/admin/v1/cluster" => admin::cluster::status, Admin, "cluster",
+    get "/admin/v1/cluster" => admin::cluster::status, Cluster, "cluster",
         doc("Get nodes, groups and replicas (local callers only)").json::<ClusterResponse>();
-    post "/admin/v1/cluster/changes" => admin::cluster::change, Admin, "cluster",
+    post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
         doc("Add or remove a node, or transfer leadership (local callers only)")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();
 } } }

@@ -62,119 +62,119 @@ const DELETION: &[Parameter] = &[(
 #[doc(hidden)]
 #[macro_export]
 macro_rules! queen_routes { ($expand:ident) => { $expand! {
-    post "/api/v1/push" => queen::push::push, Write, "push",
+    post "/api/v1/push" => queen::push::push, Send, "push",
         doc("Store messages durably").body::<PushRequest<'_>>().created::<Vec<PushResult<'_>>>();
-    get "/api/v1/pop" => queen::pop::discover, ReadAndWrite, "pop",
+    get "/api/v1/pop" => queen::pop::discover, Receive, "pop",
         doc("Lease messages from the queues of a namespace or task")
             .query(DISCOVER).json_or_empty::<PopResponse>();
-    get "/api/v1/pop/queue/{queue}" => queen::pop::queue, ReadAndWrite, "pop",
+    get "/api/v1/pop/queue/{queue}" => queen::pop::queue, Receive, "pop",
         doc("Lease messages from any lanes of a queue").query(POP).json_or_empty::<PopResponse>();
-    get "/api/v1/pop/queue/{queue}/partition/{partition}" => queen::pop::lane, ReadAndWrite, "pop",
+    get "/api/v1/pop/queue/{queue}/partition/{partition}" => queen::pop::lane, Receive, "pop",
         doc("Lease messages from one lane").query(POP).json_or_empty::<PopResponse>();
-    post "/api/v1/fetch" => queen::fetch::fetch, Read, "fetch",
+    post "/api/v1/fetch" => queen::fetch::fetch, Peek, "fetch",
         doc("Read lanes from an offset, without a consumer group")
             .body::<FetchRequest<'_>>().json::<FetchResponse<'_>>();
-    post "/api/v1/partitions/changed" => queen::lanes::changed, Read, "queues",
+    post "/api/v1/partitions/changed" => queen::lanes::changed, QueuesList, "queues",
         doc("List lanes, optionally only those written since a time")
             .body::<ChangedRequest<'_>>().json::<ChangedResponse<'_>>();
-    post "/api/v1/ack" => queen::ack::single, ReadAndWrite, "ack",
+    post "/api/v1/ack" => queen::ack::single, Settle, "ack",
         doc("Complete, fail or dead-letter a message").body::<AckRequest<'_>>().json::<Vec<AckResult<'_>>>();
-    post "/api/v1/ack/batch" => queen::ack::batch, ReadAndWrite, "ack",
+    post "/api/v1/ack/batch" => queen::ack::batch, Settle, "ack",
         doc("Complete, fail or dead-letter several messages")
             .body::<AckBatchRequest<'_>>().json::<Vec<AckResult<'_>>>();
-    post "/api/v1/transaction" => queen::transaction::transact, ReadAndWrite, "transact",
+    post "/api/v1/transaction" => queen::transaction::transact, Settle, "transact",
         doc("Acknowledge and push atomically")
             .body::<TransactionRequest<'_>>().json::<TransactionResponse<'_>>();
-    post "/api/v1/lease/{lease}/extend" => queen::extend::extend, ReadAndWrite, "extend",
+    post "/api/v1/lease/{lease}/extend" => queen::extend::extend, Settle, "extend",
         doc("Extend a lease").body::<ExtendRequest>().json::<ExtendResponse>();
-    post "/api/v1/configure" => queen::configure::configure, ReadAndWrite, "configure",
+    post "/api/v1/configure" => queen::configure::configure, QueuesUpdate, "configure",
         doc("Create or update a lane queue").body::<ConfigureRequest<'_>>().json::<ConfigureResponse<'_>>();
-    get "/api/v1/messages" => queen::message::list, Read, "message",
+    get "/api/v1/messages" => queen::message::list, Peek, "message",
         doc("List messages, newest first").query(MESSAGES).json::<MessageList<'_>>();
-    get "/api/v1/messages/{partition}/{transaction}" => queen::message::detail, Read, "message",
+    get "/api/v1/messages/{partition}/{transaction}" => queen::message::detail, Peek, "message",
         doc("Get a message and its delivery state").json::<MessageDetail<'_>>();
     delete "/api/v1/messages/{partition}/{transaction}"
-        => queen::redrive::delete, ReadAndWrite, "dead_letters",
+        => queen::redrive::delete, DeadLettersDelete, "dead_letters",
         doc("Delete the dead letters of a message").json::<DeleteDeadLettersResponse<'_>>();
-    post "/api/v1/messages/{partition}/{transaction}/retry" => queen::redrive::retry, ReadAndWrite, "replay",
+    post "/api/v1/messages/{partition}/{transaction}/retry" => queen::redrive::retry, RedrivesStart, "replay",
         doc("Replay the newest dead letter of a message")
             .body::<ReplayDestination<'_>>().json::<ReplayResponse<'_>>();
-    get "/api/v1/dlq" => queen::redrive::list, Read, "dead_letters",
+    get "/api/v1/dlq" => queen::redrive::list, Peek, "dead_letters",
         doc("List dead letters, newest first")
             .query(&[QUEUE, GROUP, LIMIT, OFFSET]).json::<DeadLetterList<'_>>();
-    delete "/api/v1/dlq" => queen::redrive::purge, Admin, "dead_letters",
+    delete "/api/v1/dlq" => queen::redrive::purge, Purge, "dead_letters",
         doc("Delete the dead letters of a queue (required), optionally of one group")
             .query(&[QUEUE, GROUP]).json::<PurgeDeadLettersResponse<'_>>();
-    post "/api/v1/dlq/{row}/replay" => queen::redrive::replay, ReadAndWrite, "replay",
+    post "/api/v1/dlq/{row}/replay" => queen::redrive::replay, RedrivesStart, "replay",
         doc("Replay a dead letter").body::<ReplayDestination<'_>>().json::<ReplayResponse<'_>>();
-    get "/api/v1/resources/overview" => queen::resources::overview, Read, "queues",
+    get "/api/v1/resources/overview" => queen::resources::overview, QueuesList, "queues",
         doc("Get totals over all lane queues").json::<Overview>();
-    get "/api/v1/resources/namespaces" => queen::resources::namespaces, Read, "queues",
+    get "/api/v1/resources/namespaces" => queen::resources::namespaces, QueuesList, "queues",
         doc("List namespaces").json::<NamespaceList<'_>>();
-    get "/api/v1/resources/tasks" => queen::resources::tasks, Read, "queues",
+    get "/api/v1/resources/tasks" => queen::resources::tasks, QueuesList, "queues",
         doc("List tasks").json::<TaskList<'_>>();
-    get "/api/v1/resources/partitions" => queen::resources::lanes, Read, "queues",
+    get "/api/v1/resources/partitions" => queen::resources::lanes, QueuesList, "queues",
         doc("List lanes, largest backlog first").query(&[QUEUE, LIMIT]).json::<LaneList<'_>>();
-    get "/api/v1/resources/queues" => queen::queue::list, Read, "queues",
+    get "/api/v1/resources/queues" => queen::queue::list, QueuesList, "queues",
         doc("List lane queues with their counters").json::<QueueList<'_>>();
-    get "/api/v1/resources/queues/{queue}" => queen::queue::one, Read, "queues",
+    get "/api/v1/resources/queues/{queue}" => queen::queue::one, QueuesList, "queues",
         doc("Get a queue and its lanes").query(&[LIMIT]).json::<QueueDetail<'_>>();
-    delete "/api/v1/resources/queues/{queue}" => queen::queue::delete, Admin, "delete_queue",
+    delete "/api/v1/resources/queues/{queue}" => queen::queue::delete, QueuesDelete, "delete_queue",
         doc("Delete a queue and its messages").json::<DeleteQueueResponse<'_>>();
-    get "/api/v1/resources/queues/{queue}/depth" => queen::resources::depth, Read, "queues",
+    get "/api/v1/resources/queues/{queue}/depth" => queen::resources::depth, QueuesList, "queues",
         doc("Get a consumer group's backlog on a queue")
             .query(&[("group", Text, "Consumer group. Default: queue mode.")]).json::<Depth<'_>>();
-    get "/api/v1/status" => queen::figures::status, Read, "queues",
+    get "/api/v1/status" => queen::figures::status, Monitor, "queues",
         doc("Get dashboard statistics").query(&[FROM, TO]).json::<StatusFigures<'_>>().alias("/status");
-    get "/api/v1/status/analytics" => queen::figures::analytics, Read, "queues",
+    get "/api/v1/status/analytics" => queen::figures::analytics, Monitor, "queues",
         doc("Get throughput over time").query(&[FROM, TO]).json::<Analytics>();
-    get "/api/v1/status/queues" => queen::queue::status_list, Read, "queues",
+    get "/api/v1/status/queues" => queen::queue::status_list, QueuesList, "queues",
         doc("List the status of queues").query(&[LIMIT]).json::<QueueStatusList<'_>>();
-    get "/api/v1/status/queues/{queue}" => queen::queue::status_one, Read, "queues",
+    get "/api/v1/status/queues/{queue}" => queen::queue::status_one, QueuesList, "queues",
         doc("Get the status of a queue").json::<QueueStatus<'_>>();
-    get "/api/v1/analytics/system-metrics" => queen::figures::system, Read, "queues",
+    get "/api/v1/analytics/system-metrics" => queen::figures::system, Monitor, "queues",
         doc("Get memory and CPU usage over time").query(&[FROM, TO]).json::<SystemMetrics>();
-    get "/api/v1/analytics/worker-metrics" => queen::figures::workers, Read, "queues",
+    get "/api/v1/analytics/worker-metrics" => queen::figures::workers, Monitor, "queues",
         doc("Get message rates over time").query(&[FROM, TO]).json::<WorkerMetrics<'_>>();
-    post "/api/v1/stats/refresh" => queen::queue::refresh, Admin, "queues",
+    post "/api/v1/stats/refresh" => queen::queue::refresh, Cluster, "queues",
         doc("No effect: counters are always current").json::<RefreshResponse<'_>>();
-    get "/api/v1/consumer-groups" => queen::group::list, Read, "groups",
+    get "/api/v1/consumer-groups" => queen::group::list, QueuesList, "groups",
         doc("List consumer groups with their lag").json::<Vec<GroupRow<'_>>>();
-    get "/api/v1/consumer-groups/lagging" => queen::group::lagging, Read, "groups",
+    get "/api/v1/consumer-groups/lagging" => queen::group::lagging, QueuesList, "groups",
         doc("List lanes on which a consumer group lags")
             .query(&[("minLagSeconds", Number, "Minimum lag. Default 3600.")]).json::<Vec<LaggingRow<'_>>>();
-    get "/api/v1/consumer-groups/{group}" => queen::group::one, Read, "groups",
+    get "/api/v1/consumer-groups/{group}" => queen::group::one, QueuesList, "groups",
         doc("Get a consumer group by queue and lane").json::<GroupDetail<'_>>();
-    delete "/api/v1/consumer-groups/{group}" => queen::group::delete, Admin, "groups",
+    delete "/api/v1/consumer-groups/{group}" => queen::group::delete, QueuesDelete, "groups",
         doc("Delete a consumer group from all queues")
             .query(DELETION).json::<DeleteGroupResponse>().alias("/api/v1/consumer-groups/lagging");
-    delete "/api/v1/consumer-groups/{group}/queues/{queue}" => queen::group::delete_on_queue, Admin, "groups",
+    delete "/api/v1/consumer-groups/{group}/queues/{queue}" => queen::group::delete_on_queue, QueuesDelete, "groups",
         doc("Delete a consumer group from one queue").query(DELETION).json::<DeleteGroupResponse>();
-    post "/api/v1/consumer-groups/{group}/subscription" => queen::group::subscribe, ReadAndWrite, "groups",
+    post "/api/v1/consumer-groups/{group}/subscription" => queen::group::subscribe, QueuesUpdate, "groups",
         doc("Change the start time of a consumer group")
             .body::<SubscriptionRequest<'_>>().json::<SubscriptionResponse>();
-    post "/api/v1/consumer-groups/{group}/queues/{queue}/seek" => queen::seek::queue, ReadAndWrite, "seek",
+    post "/api/v1/consumer-groups/{group}/queues/{queue}/seek" => queen::seek::queue, QueuesUpdate, "seek",
         doc("Move a group's cursors in all lanes of a queue")
             .body::<SeekRequest<'_>>().json::<SeekResponse>();
     post "/api/v1/consumer-groups/{group}/queues/{queue}/partitions/{partition}/seek"
-        => queen::seek::lane, ReadAndWrite, "seek",
+        => queen::seek::lane, QueuesUpdate, "seek",
         doc("Move a group's cursor in one lane").body::<SeekRequest<'_>>().json::<SeekResponse>();
-    post "/api/v1/traces" => queen::traces::record, ReadAndWrite, "traces",
+    post "/api/v1/traces" => queen::traces::record, Settle, "traces",
         doc("Record a trace event for a message").body::<TraceRequest<'_>>().created::<TraceResponse>();
-    get "/api/v1/traces/names" => queen::traces::names, Read, "traces",
+    get "/api/v1/traces/names" => queen::traces::names, QueuesList, "traces",
         doc("List trace names").query(&[LIMIT, OFFSET]).json::<TraceNameList>();
-    get "/api/v1/traces/by-name/{name}" => queen::traces::by_name, Read, "traces",
+    get "/api/v1/traces/by-name/{name}" => queen::traces::by_name, QueuesList, "traces",
         doc("List trace events by name").query(&[LIMIT, OFFSET]).json::<TraceList<'_>>();
-    get "/api/v1/traces/{partition}/{transaction}" => queen::traces::of_message, Read, "traces",
+    get "/api/v1/traces/{partition}/{transaction}" => queen::traces::of_message, QueuesList, "traces",
         doc("List the trace events of a message").query(&[LIMIT, OFFSET]).json::<TraceList<'_>>();
-    get "/api/v1/system/maintenance" => queen::figures::maintenance, Admin, "status",
+    get "/api/v1/system/maintenance" => queen::figures::maintenance, Cluster, "status",
         doc("Get the maintenance mode, which is always off").json::<MaintenanceResponse<'_>>();
-    post "/api/v1/system/maintenance" => queen::figures::set_maintenance, Admin, "status",
+    post "/api/v1/system/maintenance" => queen::figures::set_maintenance, Cluster, "status",
         doc("Set the maintenance mode; only false is accepted")
             .body::<MaintenanceRequest>().json::<MaintenanceResponse<'_>>();
-    get "/api/v1/system/maintenance/pop" => queen::figures::maintenance, Admin, "status",
+    get "/api/v1/system/maintenance/pop" => queen::figures::maintenance, Cluster, "status",
         doc("Get the pop maintenance mode, which is always off").json::<MaintenanceResponse<'_>>();
-    post "/api/v1/system/maintenance/pop" => queen::figures::set_maintenance, Admin, "status",
+    post "/api/v1/system/maintenance/pop" => queen::figures::set_maintenance, Cluster, "status",
         doc("Set the pop maintenance mode; only false is accepted")
             .body::<MaintenanceRequest>().json::<MaintenanceResponse<'_>>();
 } } }

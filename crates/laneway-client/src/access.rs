@@ -1,0 +1,67 @@
+//! API keys and the audit trail.
+
+use laneway_wire::access::{ApiKey, AuditList, CreateKey, CreatedKey, KeyList};
+use laneway_wire::queues::PAGE_MAX;
+
+use crate::path::{push_query, push_segment};
+use crate::{Client, ClientError};
+
+/// Selects a page of audit events.
+#[derive(Clone, Debug, Default)]
+pub struct AuditQuery {
+    /// Such as `purge` or `key.create`.
+    pub action: Option<String>,
+    /// A queue name or a key id.
+    pub target: Option<String>,
+    /// The earliest date or time.
+    pub since: Option<String>,
+    /// 1 to 100. Default 20.
+    pub limit: Option<u32>,
+    /// `next_cursor` of the previous page.
+    pub cursor: Option<String>,
+}
+
+impl Client {
+    /// Creates an API key. Pass the returned token to [`Client::with_token`].
+    pub async fn create_key(&self, key: &CreateKey) -> Result<CreatedKey, ClientError> {
+        self.post("/v1/keys", key).await
+    }
+
+    /// Lists all API keys that the caller manages.
+    pub async fn keys(&self) -> Result<Vec<ApiKey>, ClientError> {
+        let (mut keys, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = next {
+            let mut path = format!("/v1/keys?limit={PAGE_MAX}");
+            push_query(&mut path, "cursor", &cursor);
+            let page: KeyList = self.get(&path).await?;
+            keys.extend(page.keys);
+            next = page.next_cursor;
+        }
+        Ok(keys)
+    }
+
+    /// Revokes an API key. After `Ok`, no node accepts a new request with it.
+    pub async fn revoke_key(&self, id: &str) -> Result<(), ClientError> {
+        let mut path = "/v1/keys".to_owned();
+        push_segment(&mut path, id);
+        self.delete(&path).await
+    }
+
+    /// Lists audit events, newest first.
+    pub async fn audit(&self, query: &AuditQuery) -> Result<AuditList, ClientError> {
+        let mut path = "/v1/audit".to_owned();
+        let limit = query.limit.map(|limit| limit.to_string());
+        for (name, value) in [
+            ("action", &query.action),
+            ("target", &query.target),
+            ("since", &query.since),
+            ("limit", &limit),
+            ("cursor", &query.cursor),
+        ] {
+            if let Some(value) = value {
+                push_query(&mut path, name, value);
+            }
+        }
+        self.get(&path).await
+    }
+}

@@ -1,0 +1,211 @@
+//! API keys and audit events as the catalog stores them. No secret is stored. Enum variants are append-only.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::WallTime;
+
+/// API keys in a cluster.
+pub const API_KEYS_MAX: usize = 10_000;
+
+/// Audit events kept of each [`AuditClass`].
+pub const AUDIT_EVENTS_MAX: u64 = 10_000;
+
+/// The public, random id of an API key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ApiKeyId(pub u64);
+
+impl ApiKeyId {
+    /// Parses 16 hexadecimal digits.
+    pub fn parse(text: &str) -> Option<Self> {
+        let well_formed = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        u64::from_str_radix(text, 16)
+            .ok()
+            .filter(|_| well_formed)
+            .map(Self)
+    }
+}
+
+impl fmt::Display for ApiKeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// What an API key is created with.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeySpec {
+    /// A label. It need not be unique, so that a key can overlap with its replacement.
+    pub name: String,
+    pub project: String,
+    pub roles: Vec<String>,
+    /// Queue name patterns. `None` allows every queue of the project.
+    pub queues: Option<Vec<String>>,
+}
+
+/// A live API key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ApiKey {
+    pub id: ApiKeyId,
+    pub spec: KeySpec,
+    pub created: WallTime,
+    /// Hash of the creator and its idempotency key.
+    pub request: Option<u128>,
+}
+
+/// What an audit event records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AuditAction {
+    Peek,
+    Redrive,
+    CancelRedrive,
+    Purge,
+    Delete,
+    Subscribe,
+    CreateKey,
+    RevokeKey,
+}
+
+impl AuditAction {
+    pub const ALL: &[Self] = &[
+        Self::Peek,
+        Self::Redrive,
+        Self::CancelRedrive,
+        Self::Purge,
+        Self::Delete,
+        Self::Subscribe,
+        Self::CreateKey,
+        Self::RevokeKey,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Peek => "peek",
+            Self::Redrive => "redrive",
+            Self::CancelRedrive => "redrive.cancel",
+            Self::Purge => "purge",
+            Self::Delete => "delete",
+            Self::Subscribe => "subscribe",
+            Self::CreateKey => "key.create",
+            Self::RevokeKey => "key.revoke",
+        }
+    }
+
+    pub(crate) fn class(self) -> AuditClass {
+        match self {
+            Self::Peek => AuditClass::Reads,
+            Self::Redrive | Self::CancelRedrive => AuditClass::Redrives,
+            Self::Purge | Self::Delete | Self::Subscribe => AuditClass::Changes,
+            Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
+        }
+    }
+}
+
+/// Each class has its own limit, so that frequent peeks cannot evict the record of a deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AuditClass {
+    Reads,
+    Redrives,
+    Changes,
+    Keys,
+}
+
+/// Who did what.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AuditRecord {
+    pub actor: String,
+    pub project: String,
+    pub action: AuditAction,
+    /// A queue name or a key id. Empty if the action spans queues.
+    pub target: String,
+    pub detail: String,
+}
+
+/// A record with its place in the trail.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AuditEvent {
+    /// Counts all events of the cluster, from 1.
+    pub seq: u64,
+    pub at: WallTime,
+    pub record: AuditRecord,
+}
+
+/// Selects audit events. `None` matches everything.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AuditFilter {
+    pub project: Option<String>,
+    pub action: Option<AuditAction>,
+    pub target: Option<String>,
+    pub since: Option<WallTime>,
+    pub before_seq: Option<u64>,
+}
+
+impl AuditFilter {
+    pub(crate) fn matches(&self, AuditEvent { seq, at, record }: &AuditEvent) -> bool {
+        self.before_seq.is_none_or(|before| *seq < before)
+            && self.since.is_none_or(|since| *at >= since)
+            && self.action.is_none_or(|action| record.action == action)
+            && self
+                .project
+                .as_ref()
+                .is_none_or(|project| record.project == *project)
+            && self.target.as_ref().is_none_or(|target| record.target == *target)
+    }
+}
+
+/// A catalog command. A key change writes its audit event in the same step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessCommand {
+    CreateKey {
+        id: ApiKeyId,
+        spec: KeySpec,
+        request: Option<u128>,
+        actor: String,
+    },
+    RevokeKey {
+        id: ApiKeyId,
+        /// If set, a key of another project counts as not found.
+        project: Option<String>,
+        actor: String,
+    },
+    Record(AuditRecord),
+}
+
+/// The reply to an [`AccessCommand`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessReply {
+    Done,
+    Created(ApiKey),
+    KeyNotFound,
+    TooManyKeys,
+    /// The id or the idempotency key belongs to a different key.
+    Conflict,
+}
+
+/// The key of an [`AccessRow`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AccessRowKey {
+    Key(ApiKeyId),
+    /// The nth event of a class, from 1.
+    Audit(AuditClass, u64),
+}
+
+/// A catalog row.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum AccessRow {
+    Key(ApiKey),
+    Audit(AuditEvent),
+}
+
+impl AccessRow {
+    pub(crate) fn fits(&self, key: AccessRowKey) -> bool {
+        match self {
+            Self::Key(row) => key == AccessRowKey::Key(row.id),
+            Self::Audit(event) => {
+                matches!(key, AccessRowKey::Audit(class, _) if class == event.record.action.class())
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! API keys and the audit trail. Partitions do not need them, so they take no catalog version.
+
+use std::cmp::Reverse;
+
+use super::{CatalogMachine, CatalogRowKey};
+use crate::access::{
+    API_KEYS_MAX, AUDIT_EVENTS_MAX, AccessCommand, AccessReply, AccessRow, AccessRowKey, ApiKey, ApiKeyId,
+    AuditAction, AuditClass, AuditEvent, AuditFilter, AuditRecord, KeySpec,
+};
+
+/// How long a retry with the same idempotency key gets the same API key.
+const IDEMPOTENCY_SECONDS: u64 = 600;
+
+const CLASSES: [AuditClass; 4] = [
+    AuditClass::Reads,
+    AuditClass::Redrives,
+    AuditClass::Changes,
+    AuditClass::Keys,
+];
+
+impl CatalogMachine {
+    /// A live API key.
+    pub fn api_key(&self, id: ApiKeyId) -> Option<&ApiKey> {
+        self.api_keys_from(id).next().filter(|key| key.id == id)
+    }
+
+    /// Live API keys in id order, starting at `first`.
+    pub fn api_keys_from(&self, first: ApiKeyId) -> impl Iterator<Item = &ApiKey> {
+        self.tables
+            .access
+            .range(AccessRowKey::Key(first)..)
+            .map_while(|(_, row)| match row {
+                AccessRow::Key(key) => Some(key),
+                AccessRow::Audit(_) => None,
+            })
+    }
+
+    /// Up to `limit` matching events, newest first.
+    pub fn audit_events(&self, filter: &AuditFilter, limit: usize) -> Vec<AuditEvent> {
+        let mut events = Vec::new();
+        for class in CLASSES {
+            let newest = self.newest_events(class).map(|(_, event)| event);
+            events.extend(newest.filter(|event| filter.matches(event)).take(limit));
+        }
+        events.sort_by_key(|event| Reverse(event.seq));
+        events.into_iter().take(limit).cloned().collect()
+    }
+
+    pub(super) fn apply_access(&mut self, command: AccessCommand) -> AccessReply {
+        match command {
+            AccessCommand::CreateKey {
+                id,
+                spec,
+                request,
+                actor,
+            } => self.create_key(id, spec, request, actor),
+            AccessCommand::RevokeKey { id, project, actor } => {
+                let visible = |key: &&ApiKey| project.is_none_or(|project| key.spec.project == project);
+                let Some(key) = self.api_key(id).filter(visible) else {
+                    return AccessReply::KeyNotFound;
+                };
+                self.append_event(key_record(key, AuditAction::RevokeKey, actor));
+                self.remove_row(CatalogRowKey::Access(AccessRowKey::Key(id)));
+                AccessReply::Done
+            }
+            AccessCommand::Record(record) => {
+                self.append_event(record);
+                AccessReply::Done
+            }
+        }
+    }
+
+    fn create_key(
+        &mut self,
+        id: ApiKeyId,
+        spec: KeySpec,
+        request: Option<u128>,
+        actor: String,
+    ) -> AccessReply {
+        let now = self.stamps().wall;
+        let keys = || self.api_keys_from(ApiKeyId(0));
+        let is_retry = |key: &ApiKey| {
+            request.is_some() && key.request == request && now < key.created.plus_seconds(IDEMPOTENCY_SECONDS)
+        };
+        match keys().find(|key| key.id == id || is_retry(key)) {
+            Some(key) if key.spec == spec => return AccessReply::Created(key.clone()),
+            Some(_) => return AccessReply::Conflict,
+            None if keys().count() >= API_KEYS_MAX => return AccessReply::TooManyKeys,
+            None => {}
+        }
+        let key = ApiKey {
+            id,
+            spec,
+            created: now,
+            request,
+        };
+        self.append_event(key_record(&key, AuditAction::CreateKey, actor));
+        self.put_access_row(AccessRowKey::Key(id), AccessRow::Key(key.clone()));
+        AccessReply::Created(key)
+    }
+
+    fn append_event(&mut self, record: AuditRecord) {
+        let count = |class| self.newest_events(class).next().map_or(0, |(number, _)| number);
+        let class = record.action.class();
+        let number = count(class) + 1;
+        let event = AuditEvent {
+            seq: CLASSES.map(count).iter().sum::<u64>() + 1,
+            at: self.stamps().wall,
+            record,
+        };
+        self.put_access_row(AccessRowKey::Audit(class, number), AccessRow::Audit(event));
+        if number > AUDIT_EVENTS_MAX {
+            self.remove_row(CatalogRowKey::Access(AccessRowKey::Audit(
+                class,
+                number - AUDIT_EVENTS_MAX,
+            )));
+        }
+    }
+
+    /// The events of a class with their numbers in it, newest first.
+    fn newest_events(&self, class: AuditClass) -> impl Iterator<Item = (u64, &AuditEvent)> {
+        let range = AccessRowKey::Audit(class, 0)..=AccessRowKey::Audit(class, u64::MAX);
+        self.tables
+            .access
+            .range(range)
+            .rev()
+            .filter_map(|entry| match entry {
+                (AccessRowKey::Audit(_, number), AccessRow::Audit(event)) => Some((*number, event)),
+                (_, _) => None,
+            })
+    }
+
+    fn put_access_row(&mut self, key: AccessRowKey, row: AccessRow) {
+        self.touch(CatalogRowKey::Access(key));
+        self.tables.access.insert(key, row);
+    }
+}
+
+fn key_record(key: &ApiKey, action: AuditAction, actor: String) -> AuditRecord {
+    AuditRecord {
+        actor,
+        project: key.spec.project.clone(),
+        action,
+        target: key.id.to_string(),
+        detail: format!("{} ({})", key.spec.name, key.spec.roles.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

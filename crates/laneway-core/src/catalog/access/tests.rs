@@ -1,0 +1,97 @@
+use super::*;
+use crate::catalog::CatalogLimits;
+use crate::time::{Stamps, WallTime};
+
+fn create(machine: &mut CatalogMachine, id: u64, name: &str, request: Option<u128>) -> AccessReply {
+    let spec = KeySpec {
+        name: name.to_owned(),
+        project: "shop".to_owned(),
+        roles: vec!["admin".to_owned()],
+        queues: None,
+    };
+    machine.create_key(ApiKeyId(id), spec, request, "test".to_owned())
+}
+
+fn revoke(machine: &mut CatalogMachine, id: u64, project: &str) -> AccessReply {
+    machine.apply_access(AccessCommand::RevokeKey {
+        id: ApiKeyId(id),
+        project: Some(project.to_owned()),
+        actor: "test".to_owned(),
+    })
+}
+
+fn checkpoint(from: &mut CatalogMachine, full: bool, to: &mut CatalogMachine) {
+    from.begin_checkpoint(full);
+    loop {
+        let step = from.checkpoint_step(999);
+        for (key, row) in step.rows {
+            to.load_row(key, row);
+        }
+        if step.done {
+            return;
+        }
+    }
+}
+
+#[test]
+fn retry_gets_the_same_key_for_ten_minutes() {
+    let machine = &mut CatalogMachine::new(CatalogLimits::default());
+    let first = create(machine, 1, "a", Some(7));
+    assert_eq!(create(machine, 2, "a", Some(7)), first);
+    assert_eq!(create(machine, 2, "b", Some(7)), AccessReply::Conflict);
+    assert_eq!(machine.audit_events(&AuditFilter::default(), 9).len(), 1);
+    machine.begin_entry(Stamps {
+        wall: WallTime(0).plus_seconds(600),
+        ..Stamps::default()
+    });
+    create(machine, 2, "b", Some(7));
+    assert_eq!(machine.api_keys_from(ApiKeyId(0)).count(), 2);
+}
+
+#[test]
+fn key_limit_holds_until_a_key_is_revoked() {
+    let machine = &mut CatalogMachine::new(CatalogLimits::default());
+    create(machine, 0, "a", None);
+    let key = machine.api_key(ApiKeyId(0)).unwrap().clone();
+    for id in (1..API_KEYS_MAX as u64).map(ApiKeyId) {
+        machine.put_access_row(
+            AccessRowKey::Key(id),
+            AccessRow::Key(ApiKey { id, ..key.clone() }),
+        );
+    }
+    assert_eq!(revoke(machine, 0, "other"), AccessReply::KeyNotFound);
+    assert_eq!(create(machine, u64::MAX, "a", None), AccessReply::TooManyKeys);
+    assert_eq!(revoke(machine, 0, "shop"), AccessReply::Done);
+    assert!(matches!(
+        create(machine, u64::MAX, "a", None),
+        AccessReply::Created(_)
+    ));
+}
+
+#[test]
+fn peeks_evict_only_peeks_and_checkpoints_restore_the_trail() {
+    let [machine, restored] = &mut [(); 2].map(|()| CatalogMachine::new(CatalogLimits::default()));
+    create(machine, 1, "a", None);
+    create(machine, 2, "b", None);
+    let peek = key_record(
+        machine.api_key(ApiKeyId(1)).unwrap(),
+        AuditAction::Peek,
+        String::new(),
+    );
+    for _ in 0..AUDIT_EVENTS_MAX {
+        machine.append_event(peek.clone());
+    }
+    checkpoint(machine, true, restored);
+    machine.append_event(peek);
+    revoke(machine, 1, "shop");
+    checkpoint(machine, false, restored);
+    restored.finish_load().unwrap();
+    assert_eq!(restored.digest(), machine.digest());
+    assert_eq!(
+        [1, 2].map(|id| restored.api_key(ApiKeyId(id)).is_some()),
+        [false, true]
+    );
+    let events = restored.audit_events(&AuditFilter::default(), usize::MAX);
+    let expected = (1..=AUDIT_EVENTS_MAX + 4).rev().filter(|seq| *seq != 3);
+    assert!(events.iter().map(|event| event.seq).eq(expected));
+}

@@ -1,0 +1,42 @@
+//! The HTTP side of [`laneway_node::access`]: queue patterns, and the routes for keys and the audit trail.
+
+pub(crate) mod routes;
+pub(crate) mod scope;
+
+use axum::http::Extensions;
+use laneway_node::access::{AccessError, Denied, Principal};
+use laneway_node::{ErrorClass, RequestError};
+
+use crate::error::ApiError;
+
+/// The caller of a request that has reached its handler.
+pub(crate) fn caller(extensions: &Extensions) -> &Principal {
+    extensions
+        .get()
+        .expect("the guard adds the caller to every request")
+}
+
+impl From<Denied> for ApiError {
+    fn from(denied: Denied) -> Self {
+        Self::forbidden(format!("Insufficient permissions: {denied}"))
+    }
+}
+
+impl From<AccessError> for ApiError {
+    fn from(error: AccessError) -> Self {
+        let (class, code) = match error {
+            AccessError::Denied(denied) => return denied.into(),
+            AccessError::Failed(error) => return error.into(),
+            AccessError::Invalid { .. } => (ErrorClass::Invalid, "invalid_request"),
+            AccessError::KeysDisabled => (ErrorClass::Conflict, "api_keys_disabled"),
+            AccessError::KeyNotFound => (ErrorClass::NotFound, "key_not_found"),
+            AccessError::IdempotencyMismatch => (ErrorClass::Conflict, "idempotency_mismatch"),
+        };
+        RequestError {
+            class,
+            code,
+            message: error.to_string(),
+        }
+        .into()
+    }
+}

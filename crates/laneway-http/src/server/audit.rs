@@ -1,0 +1,95 @@
+//! Records the requests that belong in the audit trail. The route's permission decides, so no handler can forget it.
+
+use axum::http::Uri;
+use axum::response::Response;
+use laneway_node::access::{AuditAction, Permission, Principal};
+
+use super::guard::requires_credentials;
+use super::router::Route;
+use super::scope::Target;
+use crate::error::{ApiError, Failure};
+use crate::gateway::Gateway;
+
+/// The action under which a route is audited, if it is.
+pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
+    let (method, path) = (route.operation.method, route.operation.path);
+    match route.permission {
+        // Fetch is a way to consume, and far too frequent.
+        Permission::Peek if path == "/api/v1/fetch" => None,
+        // Without a caller to name, reads of lane queues stay free of writes.
+        Permission::Peek => {
+            (path.starts_with("/v1/") || requires_credentials(gateway)).then_some(AuditAction::Peek)
+        }
+        Permission::RedrivesStart => Some(AuditAction::Redrive),
+        Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
+        Permission::Purge => Some(AuditAction::Purge),
+        Permission::SubscriptionsManage if method == "post" => Some(AuditAction::Subscribe),
+        // The catalog records key changes itself.
+        Permission::Keys => None,
+        _ => (method == "delete").then_some(AuditAction::Delete),
+    }
+}
+
+/// An admitted request that is to be audited.
+pub(super) struct Audited {
+    pub(super) gateway: Gateway,
+    pub(super) route: &'static Route,
+    pub(super) caller: Principal,
+    pub(super) action: AuditAction,
+    pub(super) uri: Uri,
+}
+
+impl Audited {
+    /// Runs the handler and records its outcome, in a task of its own so that disconnecting does not evade the record.
+    pub(super) async fn run(
+        self,
+        handler: impl Future<Output = Response> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        let task = tokio::spawn(async move {
+            // The handler may delete what the URI names.
+            let target = self.queue_name().await.unwrap_or_default();
+            let response = handler.await;
+            if !may_have_taken_effect(&response) {
+                return Ok(response);
+            }
+            let detail = format!(
+                "{} {} {}",
+                response.status().as_u16(),
+                self.route.operation.method.to_uppercase(),
+                self.uri
+            );
+            match self
+                .gateway
+                .node
+                .access()
+                .record(&self.caller, self.action, &target, &detail)
+                .await
+            {
+                // Messages can be withheld, but a change cannot be undone.
+                Err(error) if self.action == AuditAction::Peek => Err(error.into()),
+                _ => Ok(response),
+            }
+        });
+        task.await
+            .map_err(|_| ApiError::internal("the request handler failed"))?
+    }
+
+    async fn queue_name(&self) -> Option<String> {
+        match Target::of(self.route, &self.uri).ok()?? {
+            Target::Queue(name) => Some(name),
+            Target::Object(object) => self
+                .gateway
+                .node
+                .access()
+                .owning_queues(&[object])
+                .await
+                .ok()??
+                .pop_first(),
+        }
+    }
+}
+
+fn may_have_taken_effect(response: &Response) -> bool {
+    let failure = response.extensions().get::<Failure>();
+    !response.status().is_client_error() && failure.is_none_or(|failure| failure.code != "no_leader")
+}

@@ -1,0 +1,58 @@
+//! Who may do what: principals, API keys and the audit trail. Every protocol authorizes through this module.
+
+pub(crate) mod audit;
+mod credentials;
+pub(crate) mod keys;
+pub(crate) mod owner;
+mod principal;
+
+use std::sync::Arc;
+
+pub use credentials::{API_KEY_PREFIX, bootstrap_token};
+pub use laneway_core::access::{ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
+pub use laneway_replica::options::MasterKey;
+pub use owner::LaneObject;
+pub use principal::{Denied, Permission, Principal};
+
+use crate::api::RequestError;
+use crate::routing::Router;
+
+/// A node's API keys and audit trail. See [`crate::Node::access`].
+#[derive(Debug)]
+pub struct Access {
+    router: Arc<Router>,
+    master_key: Option<MasterKey>,
+    cache: keys::KeyCache,
+}
+
+/// Why a request about keys or the audit trail failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error("{field} must be {expected}")]
+    Invalid { field: &'static str, expected: String },
+    #[error("API keys are off: set master_key_file and http.api_keys on every node")]
+    KeysDisabled,
+    #[error("no API key has this id")]
+    KeyNotFound,
+    #[error("this idempotency key was used for a different request")]
+    IdempotencyMismatch,
+    #[error(transparent)]
+    Failed(#[from] RequestError),
+}
+
+impl Access {
+    pub(crate) fn new(router: Arc<Router>, master_key: Option<MasterKey>) -> Self {
+        Self {
+            router,
+            master_key,
+            cache: keys::KeyCache::default(),
+        }
+    }
+
+    /// A key for the purpose that `label` names, the same on every node. `None` without a master key.
+    pub fn derive_key(&self, label: &str) -> Option<[u8; 32]> {
+        Some(credentials::derive(self.master_key.as_ref()?, "label", label))
+    }
+}

@@ -1,0 +1,248 @@
+//! Creating, listing, revoking and authenticating API keys.
+
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use laneway_core::access::{API_KEYS_MAX, AccessCommand, AccessReply, ApiKey, ApiKeyId, KeySpec};
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::ids::PartitionId;
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::credentials::{self, Credential};
+use super::principal::ROLES;
+use super::{Access, AccessError, Denied, Permission, Principal};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::{AtLeader, unexpected};
+
+/// How long a node trusts the catalog leader's response about a key. Its own replica could lag without limit.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+const NAME_BYTES_MAX: usize = 80;
+const PATTERNS_MAX: usize = 32;
+const PATTERN_BYTES_MAX: usize = 256;
+
+impl Access {
+    /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no leader.
+    pub async fn authenticate(&self, token: &str) -> Result<Option<Principal>, RequestError> {
+        let now = WallTime(self.router.replicas.clock.own_wall_us());
+        let id = match self
+            .master_key
+            .as_ref()
+            .and_then(|master| credentials::verify(master, token, now))
+        {
+            Some(Credential::Key(id)) => id,
+            Some(Credential::Bootstrap) => return Ok(Some(Principal::admin("master-key"))),
+            None => return Ok(None),
+        };
+        if let Some(cached) = self.cache.get(id) {
+            return Ok(cached.principal);
+        }
+        let expires = Instant::now() + CACHE_TTL;
+        let request = ListKeys {
+            project: None,
+            first: id,
+            limit: 1,
+        };
+        let key = self.router.at_leader(PartitionId::CATALOG, request).await?.pop();
+        let principal = key.filter(|key| key.id == id).map(Principal::from_key);
+        self.cache.insert(
+            id,
+            Cached {
+                expires,
+                principal: principal.clone(),
+            },
+        );
+        Ok(principal)
+    }
+
+    /// Creates a key and returns it with its bearer token.
+    pub async fn create_key(
+        &self,
+        caller: &Principal,
+        spec: KeySpec,
+        idempotency_key: Option<&str>,
+    ) -> Result<(ApiKey, String), AccessError> {
+        caller.check(Permission::Keys)?;
+        let master = self.master_key.as_ref().ok_or(AccessError::KeysDisabled)?;
+        let spec = validate(spec)?;
+        if caller
+            .managed_project()
+            .is_some_and(|project| project != spec.project)
+        {
+            return Err(Denied::Project.into());
+        }
+        let actor = caller.actor().to_owned();
+        let request = idempotency_key.map(|key| {
+            let hash = credentials::derive(master, "request", &format!("{actor}\0{key}"));
+            u128::from_be_bytes(hash.as_chunks().0[0])
+        });
+        let id = ApiKeyId(rand::random());
+        match self
+            .propose(AccessCommand::CreateKey {
+                id,
+                spec,
+                request,
+                actor,
+            })
+            .await?
+        {
+            AccessReply::Created(key) => {
+                let token = credentials::token(master, &key.id.to_string());
+                Ok((key, token))
+            }
+            AccessReply::Conflict => Err(AccessError::IdempotencyMismatch),
+            AccessReply::TooManyKeys => {
+                let message = format!("the cluster has {API_KEYS_MAX} API keys: revoke unused ones");
+                Err(RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message).into())
+            }
+            reply => Err(unexpected(&reply).into()),
+        }
+    }
+
+    /// Up to `limit` of the keys that `caller` manages, in id order from `first`.
+    pub async fn keys(
+        &self,
+        caller: &Principal,
+        first: ApiKeyId,
+        limit: usize,
+    ) -> Result<Vec<ApiKey>, AccessError> {
+        caller.check(Permission::Keys)?;
+        let request = ListKeys {
+            project: caller.managed_project(),
+            first,
+            limit,
+        };
+        Ok(self.router.at_leader(PartitionId::CATALOG, request).await?)
+    }
+
+    /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request with it.
+    pub async fn revoke_key(&self, caller: &Principal, id: ApiKeyId) -> Result<(), AccessError> {
+        caller.check(Permission::Keys)?;
+        let command = AccessCommand::RevokeKey {
+            id,
+            project: caller.managed_project(),
+            actor: caller.actor().to_owned(),
+        };
+        if self.propose(command).await? == AccessReply::KeyNotFound {
+            return Err(AccessError::KeyNotFound);
+        }
+        tokio::time::sleep(CACHE_TTL).await;
+        Ok(())
+    }
+
+    pub(super) async fn propose(&self, command: AccessCommand) -> Result<AccessReply, RequestError> {
+        match self
+            .router
+            .propose_to_catalog(CatalogCommand::Access(command))
+            .await?
+            .answer
+        {
+            (CatalogReply::Access(reply), _) => Ok(reply),
+            (reply, _) => Err(unexpected(&reply)),
+        }
+    }
+}
+
+/// Checks the limits, and brings role names to their standard spelling.
+fn validate(mut spec: KeySpec) -> Result<KeySpec, AccessError> {
+    let invalid = |field, expected| Err(AccessError::Invalid { field, expected });
+    let is_text =
+        |text: &str, bytes_max| (1..=bytes_max).contains(&text.len()) && !text.contains(char::is_control);
+    if !is_text(&spec.name, NAME_BYTES_MAX) {
+        return invalid(
+            "name",
+            format!("1 to {NAME_BYTES_MAX} bytes without control characters"),
+        );
+    }
+    if !is_text(&spec.project, NAME_BYTES_MAX)
+        || !spec
+            .project
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
+    {
+        return invalid("project", format!("1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 _ - ."));
+    }
+    for role in &mut spec.roles {
+        *role = role.trim().to_ascii_lowercase().replace('_', "-");
+    }
+    spec.roles.sort();
+    spec.roles.dedup();
+    if spec.roles.is_empty() || !spec.roles.iter().all(|role| ROLES.contains(&role.as_str())) {
+        return invalid("roles", format!("one or more of {}", ROLES.join(", ")));
+    }
+    // An empty list could mean all queues or none.
+    if let Some(patterns) = &spec.queues
+        && !((1..=PATTERNS_MAX).contains(&patterns.len())
+            && patterns.iter().all(|pattern| is_text(pattern, PATTERN_BYTES_MAX)))
+    {
+        return invalid(
+            "queues",
+            format!(
+                "1 to {PATTERNS_MAX} patterns of 1 to {PATTERN_BYTES_MAX} bytes, or omitted for all queues"
+            ),
+        );
+    }
+    Ok(spec)
+}
+
+/// Holds only ids whose secret was verified, so guessed tokens cannot fill it.
+#[derive(Debug, Default)]
+pub(super) struct KeyCache(RwLock<BTreeMap<ApiKeyId, Cached>>);
+
+#[derive(Clone, Debug)]
+struct Cached {
+    expires: Instant,
+    /// `None` for a revoked key.
+    principal: Option<Principal>,
+}
+
+impl KeyCache {
+    fn get(&self, id: ApiKeyId) -> Option<Cached> {
+        let entries = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        entries
+            .get(&id)
+            .filter(|cached| Instant::now() < cached.expires)
+            .cloned()
+    }
+
+    fn insert(&self, id: ApiKeyId, cached: Cached) {
+        let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() > API_KEYS_MAX {
+            entries.clear();
+        }
+        entries.insert(id, cached);
+    }
+}
+
+/// A linearizable read of keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListKeys {
+    project: Option<String>,
+    first: ApiKeyId,
+    limit: usize,
+}
+
+impl AtLeader for ListKeys {
+    const WRITES: bool = false;
+    type Answer = Vec<ApiKey>;
+
+    async fn run(self, replicas: &Replicas, _group: PartitionId) -> Result<Vec<ApiKey>, RequestError> {
+        replicas.catalog.read_index().await?;
+        let machine = replicas.catalog.machine();
+        let visible = |key: &&ApiKey| {
+            self.project
+                .as_ref()
+                .is_none_or(|project| key.spec.project == *project)
+        };
+        Ok(machine
+            .api_keys_from(self.first)
+            .filter(visible)
+            .take(self.limit)
+            .cloned()
+            .collect())
+    }
+}

@@ -1,0 +1,246 @@
+//! An authenticated caller, its roles and their permissions.
+
+use std::sync::Arc;
+
+use laneway_core::access::ApiKey;
+
+/// The project of lane queues, JWTs and unauthenticated callers.
+const DEFAULT_PROJECT: &str = "default";
+
+/// The built-in roles. The last two come from Queen.
+pub(super) const ROLES: [&str; 8] = [
+    "admin",
+    "operator",
+    "producer",
+    "consumer",
+    "queues-read-only",
+    "read-only",
+    "read-write",
+    "write-only",
+];
+
+/// What an operation requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Permission {
+    /// Requires no credentials.
+    Public,
+    QueuesCreate,
+    QueuesUpdate,
+    QueuesDelete,
+    QueuesList,
+    Send,
+    Receive,
+    Settle,
+    Peek,
+    Purge,
+    /// Delete the dead letters of one message in a lane queue.
+    DeadLettersDelete,
+    RedrivesStart,
+    RedrivesList,
+    RedrivesCancel,
+    SubscriptionsList,
+    SubscriptionsManage,
+    /// Read statistics of the whole cluster.
+    Monitor,
+    Audit,
+    Keys,
+    Cluster,
+}
+
+impl Permission {
+    fn is_granted_to(self, role: &str) -> bool {
+        use Permission::*;
+        match role {
+            "admin" => true,
+            "operator" => !matches!(self, Keys | Cluster),
+            "read-write" => !matches!(self, Keys | Cluster | QueuesDelete | Purge | SubscriptionsManage),
+            "producer" | "write-only" => self == Send,
+            "consumer" => matches!(self, Receive | Settle),
+            "queues-read-only" => matches!(self, QueuesList | Peek),
+            "read-only" => matches!(
+                self,
+                QueuesList | Peek | RedrivesList | SubscriptionsList | Monitor | Audit
+            ),
+            _ => false,
+        }
+    }
+
+    fn roles(self) -> String {
+        let roles: Vec<_> = ROLES
+            .into_iter()
+            .filter(|role| self.is_granted_to(role))
+            .collect();
+        roles.join(", ")
+    }
+}
+
+/// Why a principal may not do something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Denied {
+    #[error("this needs one of the roles {}", .0.roles())]
+    Role(Permission),
+    /// Does not name the queue, which the caller may know only by an id.
+    #[error("the request names a queue or an id outside this key's queue patterns")]
+    Queue,
+    #[error("this key is limited to some queues, and the request is not")]
+    Unscoped,
+    #[error("this needs a key of the default project")]
+    Project,
+}
+
+/// A caller. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Principal(Arc<Identity>);
+
+#[derive(Debug)]
+struct Identity {
+    actor: String,
+    subject: Option<Arc<str>>,
+    project: String,
+    roles: Vec<String>,
+    queues: Option<Vec<String>>,
+}
+
+impl Principal {
+    /// The caller when authentication is off. It may do everything.
+    pub fn anonymous() -> Self {
+        Self::admin("anonymous")
+    }
+
+    /// The holder of a verified JWT. Unknown roles grant nothing.
+    pub fn from_jwt(subject: Option<Arc<str>>, roles: Vec<String>) -> Self {
+        Self::unscoped(
+            format!("jwt:{}", subject.as_deref().unwrap_or_default()),
+            subject,
+            roles,
+        )
+    }
+
+    pub(super) fn admin(actor: &str) -> Self {
+        Self::unscoped(actor.to_owned(), None, vec!["admin".to_owned()])
+    }
+
+    fn unscoped(actor: String, subject: Option<Arc<str>>, roles: Vec<String>) -> Self {
+        Self(Arc::new(Identity {
+            actor,
+            subject,
+            project: DEFAULT_PROJECT.to_owned(),
+            roles,
+            queues: None,
+        }))
+    }
+
+    pub(super) fn from_key(ApiKey { id, spec, .. }: ApiKey) -> Self {
+        Self(Arc::new(Identity {
+            actor: format!("key:{id} ({})", spec.name),
+            subject: Some(format!("key:{id}").into()),
+            project: spec.project,
+            roles: spec.roles,
+            queues: spec.queues,
+        }))
+    }
+
+    /// Its name in the audit trail.
+    pub fn actor(&self) -> &str {
+        &self.0.actor
+    }
+
+    /// The producer that is stored with its messages.
+    pub fn subject(&self) -> Option<Arc<str>> {
+        self.0.subject.clone()
+    }
+
+    /// The only project whose queues it sees.
+    pub fn project(&self) -> &str {
+        &self.0.project
+    }
+
+    pub fn in_default_project(&self) -> bool {
+        self.project() == DEFAULT_PROJECT
+    }
+
+    /// Whether queue name patterns limit it.
+    pub fn has_patterns(&self) -> bool {
+        self.0.queues.is_some()
+    }
+
+    /// Checks a permission. An operation on a queue also needs [`Principal::check_queue`].
+    pub fn check(&self, permission: Permission) -> Result<(), Denied> {
+        use Permission::{Audit, Cluster, Keys, Monitor, Public};
+        match permission {
+            Public => Ok(()),
+            _ if !self.0.roles.iter().any(|role| permission.is_granted_to(role)) => {
+                Err(Denied::Role(permission))
+            }
+            // These reveal other queues, or could create a broader key.
+            Monitor | Cluster | Audit | Keys if self.has_patterns() => Err(Denied::Unscoped),
+            Monitor | Cluster if !self.in_default_project() => Err(Denied::Project),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether its patterns allow this queue of its project.
+    pub fn can_access(&self, queue: &str) -> bool {
+        self.0
+            .queues
+            .as_ref()
+            .is_none_or(|patterns| patterns.iter().any(|pattern| matches_pattern(pattern, queue)))
+    }
+
+    pub fn check_queue(&self, queue: &str) -> Result<(), Denied> {
+        if self.can_access(queue) {
+            Ok(())
+        } else {
+            Err(Denied::Queue)
+        }
+    }
+
+    /// The project whose keys it manages. `None` means all: the default project administers the others.
+    pub(super) fn managed_project(&self) -> Option<String> {
+        (!self.in_default_project()).then(|| self.project().to_owned())
+    }
+}
+
+/// `*` matches any run of characters. Everything else is literal, because a lane queue's name may contain anything.
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let mut literals = pattern.split('*');
+    let (Some(first), Some(last)) = (literals.next(), literals.next_back()) else {
+        return pattern == name;
+    };
+    name.strip_prefix(first)
+        .and_then(|rest| rest.strip_suffix(last))
+        .and_then(|middle| literals.try_fold(middle, |rest, literal| Some(rest.split_once(literal)?.1)))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn by_backtracking(pattern: &[u8], name: &[u8]) -> bool {
+        match pattern {
+            [] => name.is_empty(),
+            [b'*', rest @ ..] => (0..=name.len()).any(|skip| by_backtracking(rest, &name[skip..])),
+            [first, rest @ ..] => name.first() == Some(first) && by_backtracking(rest, &name[1..]),
+        }
+    }
+
+    #[test]
+    fn all_short_patterns_agree_with_a_backtracking_matcher() {
+        let mut texts = vec![String::new()];
+        for at in 0..121 {
+            texts.extend(['a', 'é', '*'].map(|next| format!("{}{next}", texts[at])));
+        }
+        for pattern in &texts {
+            for name in texts.iter().filter(|name| !name.contains('*')) {
+                assert_eq!(
+                    matches_pattern(pattern, name),
+                    by_backtracking(pattern.as_bytes(), name.as_bytes()),
+                    "{pattern} {name}"
+                );
+            }
+        }
+    }
+}

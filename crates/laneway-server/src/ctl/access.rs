@@ -1,0 +1,168 @@
+//! `laneway ctl keys` and `laneway ctl audit`.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use anyhow::{Result, bail};
+use clap::{Args, Subcommand};
+use laneway_client::wire::access::{ApiKey, AuditList, CreateKey};
+use laneway_client::{AuditQuery, Client};
+use laneway_core::time::WallTime;
+
+use super::shown;
+use super::table::{Table, masked};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum KeysCommand {
+    /// Create an API key and print its token. For the first key, pass --master-key-file.
+    Create {
+        /// A label for the key.
+        name: String,
+        /// admin, operator, producer, consumer, queues-read-only or read-only. Repeat it, or separate roles with commas.
+        #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
+        roles: Vec<String>,
+        /// Project whose queues the key sees [default: the caller's].
+        #[arg(long)]
+        project: Option<String>,
+        /// Limit the key to queues that match, such as 'orders.*'. Repeat it, or separate patterns with commas.
+        #[arg(long = "queue", value_name = "PATTERN", value_delimiter = ',')]
+        queues: Option<Vec<String>>,
+    },
+    /// List API keys.
+    List,
+    /// Revoke an API key.
+    Revoke {
+        /// Key id or name.
+        key: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AuditArgs {
+    /// Only this action: peek, redrive, redrive.cancel, purge, delete, subscribe, key.create or key.revoke.
+    #[arg(long)]
+    action: Option<String>,
+    /// Only this queue name or key id.
+    #[arg(long, alias = "queue")]
+    target: Option<String>,
+    /// Earliest date or time, such as 2026-01-31. UTC unless it has an offset.
+    #[arg(long, value_name = "DATE")]
+    since: Option<String>,
+    /// Maximum number of events.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
+    limit: u32,
+    /// Continue a previous listing.
+    #[arg(long)]
+    cursor: Option<String>,
+}
+
+/// A short-lived admin token. The master key itself is never sent.
+pub(super) fn bootstrap_token(master_key_file: &Path) -> Result<String> {
+    let master = crate::config::read_master_key(master_key_file)?;
+    let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed()?.as_secs());
+    Ok(laneway_node::access::bootstrap_token(&master, now))
+}
+
+pub(super) async fn keys(client: &Client, command: &KeysCommand, json: bool) -> Result<String> {
+    match command {
+        KeysCommand::Create {
+            name,
+            roles,
+            project,
+            queues,
+        } => {
+            let trimmed =
+                |patterns: &Vec<String>| patterns.iter().map(|pattern| pattern.trim().to_owned()).collect();
+            let request = CreateKey {
+                name: name.clone(),
+                roles: roles.clone(),
+                project: project.clone(),
+                queues: queues.as_ref().map(trimmed),
+            };
+            let created = client.create_key(&request).await?;
+            // Standard output holds only the token, so that scripts can capture it.
+            let _ = writeln!(
+                io::stderr(),
+                "created key {}; its token is shown only once",
+                masked(&created.key.id)
+            );
+            shown(json, &created, |created| masked(&created.token) + "\n")
+        }
+        KeysCommand::List => {
+            let mut keys = client.keys().await?;
+            keys.sort_by(|a, b| (&a.project, &a.name).cmp(&(&b.project, &b.name)));
+            shown(json, &keys, |keys| key_table(keys))
+        }
+        KeysCommand::Revoke { key } => {
+            let keys = client.keys().await?;
+            let key = find(&keys, key.trim())?;
+            client.revoke_key(&key.id).await?;
+            shown(json, key, |key| {
+                masked(&format!("revoked key {} ({})", key.id, key.name)) + "\n"
+            })
+        }
+    }
+}
+
+fn find<'a>(keys: &'a [ApiKey], wanted: &str) -> Result<&'a ApiKey> {
+    if let Some(key) = keys.iter().find(|key| key.id.eq_ignore_ascii_case(wanted)) {
+        return Ok(key);
+    }
+    let named: Vec<_> = keys.iter().filter(|key| key.name == wanted).collect();
+    match named[..] {
+        [key] => Ok(key),
+        [] => bail!("no key has this id or name: see laneway ctl keys list"),
+        _ => bail!(
+            "{} keys are named {wanted:?}: use an id from laneway ctl keys list",
+            named.len()
+        ),
+    }
+}
+
+fn key_table(keys: &[ApiKey]) -> String {
+    let mut table = Table::new(["ID", "NAME", "PROJECT", "ROLES", "CREATED", "QUEUES"]);
+    for key in keys.iter().cloned() {
+        let queues = key
+            .queues
+            .map_or_else(|| "(all)".to_owned(), |patterns| patterns.join(","));
+        table.whole_row([
+            key.id,
+            key.name,
+            key.project,
+            key.roles.join(","),
+            key.created_at,
+            queues,
+        ]);
+    }
+    table.to_string()
+}
+
+pub(super) async fn audit(client: &Client, args: &AuditArgs, json: bool) -> Result<String> {
+    let query = AuditQuery {
+        action: args.action.clone(),
+        target: args.target.clone(),
+        since: args.since.clone(),
+        limit: Some(args.limit),
+        cursor: args.cursor.clone(),
+    };
+    shown(json, &client.audit(&query).await?, audit_table)
+}
+
+fn audit_table(list: &AuditList) -> String {
+    let mut table = Table::new(["TIME", "ACTOR", "PROJECT", "ACTION", "TARGET", "DETAIL"]);
+    for event in list.events.iter().cloned() {
+        table.whole_row([
+            event.at,
+            event.actor,
+            event.project,
+            event.action,
+            event.target,
+            event.detail,
+        ]);
+    }
+    match &list.next_cursor {
+        Some(cursor) => format!("{table}there are more: --cursor {}\n", masked(cursor)),
+        None => table.to_string(),
+    }
+}

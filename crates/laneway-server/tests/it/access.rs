@@ -1,0 +1,185 @@
+//! API keys, roles, projects, queue patterns and the audit trail.
+
+mod keys;
+mod lanes;
+
+use std::fs;
+use std::net::TcpListener;
+use std::time::UNIX_EPOCH;
+
+use laneway_core::time::WallTime;
+use laneway_node::access::{MasterKey, bootstrap_token};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::broker::Broker;
+use crate::http::Http;
+
+const JWT_SECRET: &str = "a secret of the tests, long enough";
+
+/// Nodes that accept API keys and JWTs.
+struct Cluster {
+    brokers: Vec<Broker>,
+    /// The holder of the master key, on the first node.
+    admin: Http,
+    dir: TempDir,
+}
+
+impl Cluster {
+    async fn start(nodes: usize) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        write("master.key", &"07".repeat(32));
+        write("jwt.key", JWT_SECRET);
+        let mut cluster = "partitions = 2\n".to_owned();
+        let ports: Vec<_> = (0..nodes)
+            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
+            .collect();
+        for (node, port) in (1..).zip(ports) {
+            cluster += &format!(
+                "[[nodes]]\nnode = {node}\npeer = '{}'\n",
+                port.local_addr().unwrap()
+            );
+            let file = format!(
+                "node = {node}\ndata_dir = '{node}'\nlisten = 'localhost:0'\nmaster_key_file = 'master.key'\n\
+                 storage.wal_segment_bytes = '1MiB'\nlimits.leader_wait_ms = '30s'\n\
+                 [http]\napi_keys = true\njwt_key_file = 'jwt.key'"
+            );
+            write(&format!("{node}.toml"), &file);
+        }
+        write("cluster.toml", &cluster);
+        let brokers: Vec<_> = (1..=nodes).map(|node| serve(&dir, node)).collect();
+        for broker in &brokers {
+            Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
+        }
+        let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
+        let admin = Http::new(&brokers[0].url, &bootstrap_token(&MasterKey::new([7; 32]), now));
+        Self { brokers, admin, dir }
+    }
+
+    /// Creates a key that is named after its role. `spec` holds further fields.
+    async fn key(&self, role: &str, mut spec: Value) -> Http {
+        spec["name"] = json!(role);
+        spec["roles"] = json!([role]);
+        let created = self.admin.until(201, "", &format!("POST /v1/keys {spec}")).await;
+        Http::new(&self.admin.url, created["token"].as_str().unwrap())
+    }
+
+    fn jwt(&self, role: &str) -> Http {
+        let key = jsonwebtoken::EncodingKey::from_secret(JWT_SECRET.as_bytes());
+        let claims = json!({"sub": "ops", "role": role, "exp": 32_503_680_000u64});
+        Http::new(
+            &self.admin.url,
+            &jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap(),
+        )
+    }
+}
+
+fn serve(dir: &TempDir, node: usize) -> Broker {
+    let data = dir.path().join(node.to_string());
+    Broker::serve(&data.with_extension("toml"), &data, &[])
+}
+
+fn key_id(key: &Http) -> &str {
+    key.token.split('_').nth(1).unwrap()
+}
+
+fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a str> {
+    rows.as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row[field].as_str().unwrap())
+        .collect()
+}
+
+/// A request line for every route, with `x` for each parameter.
+fn every_route() -> impl Iterator<Item = String> {
+    laneway_client::wire::operations().iter().map(|operation| {
+        let segments: Vec<_> = operation
+            .path
+            .split('/')
+            .map(|segment| if segment.starts_with('{') { "x" } else { segment })
+            .collect();
+        format!("{} {}", operation.method.to_uppercase(), segments.join("/"))
+    })
+}
+
+#[tokio::test]
+async fn only_health_metrics_and_the_schema_are_public() {
+    let cluster = Cluster::start(1).await;
+    let (anonymous, guest) = (Http::new(&cluster.admin.url, ""), cluster.jwt("guest"));
+    let tenant = cluster.key("admin", json!({"project": "shop"})).await;
+    let mut public = Vec::new();
+    for line in every_route() {
+        if anonymous.send(&line).await.0 != 401 {
+            public.push(line);
+            continue;
+        }
+        guest.expect(403, &line).await;
+        if !line.contains(" /v1/") {
+            tenant.expect(403, &line).await;
+        }
+    }
+    let expected = [
+        "health",
+        "livez",
+        "readyz",
+        "metrics",
+        "metrics/prometheus",
+        "openapi.json",
+    ];
+    assert_eq!(public, expected.map(|path| format!("GET /{path}")));
+}
+
+#[tokio::test]
+async fn roles_grant_the_same_to_keys_and_jwts() {
+    let cluster = Cluster::start(1).await;
+    let requests = [
+        ("push", "POST /api/v1/push"),
+        ("pop", "GET /api/v1/pop/queue/q"),
+        ("ack", "POST /api/v1/ack"),
+        (
+            "forward",
+            r#"POST /api/v1/transaction {"operations":[{"type":"push","queue":"t","payload":1}]}"#,
+        ),
+        ("list", "GET /api/v1/resources/queues"),
+        ("peek", "GET /api/v1/dlq"),
+        ("audit", "GET /v1/audit"),
+        ("update", "POST /api/v1/configure"),
+        ("purge", "DELETE /api/v1/dlq"),
+        ("delete", "DELETE /api/v1/resources/queues/x"),
+        ("keys", "GET /v1/keys"),
+        ("cluster", "GET /admin/v1/status"),
+    ];
+    for (role, expected) in [
+        (
+            "admin",
+            "push pop ack forward list peek audit update purge delete keys cluster",
+        ),
+        (
+            "operator",
+            "push pop ack forward list peek audit update purge delete",
+        ),
+        ("read-write", "push pop ack forward list peek audit update"),
+        ("read-only", "list peek audit"),
+        ("queues-read-only", "list peek"),
+        ("consumer", "pop ack"),
+        ("producer", "push"),
+        ("write-only", "push"),
+    ] {
+        for caller in [cluster.key(role, json!({})).await, cluster.jwt(role)] {
+            assert_eq!(allowed(&caller, &requests).await, expected, "{role}");
+        }
+    }
+}
+
+/// The names of the requests that are not forbidden.
+async fn allowed(caller: &Http, requests: &[(&str, &str)]) -> String {
+    let mut names = Vec::new();
+    for (name, line) in requests {
+        if !matches!(caller.send(line).await.0, 401 | 403) {
+            names.push(*name);
+        }
+    }
+    names.join(" ")
+}

@@ -1,0 +1,112 @@
+//! Queue patterns and auditing on the Queen routes.
+
+use serde_json::json;
+
+use super::{Cluster, column, every_route};
+use crate::http::Http;
+
+const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"$Q","transactionId":"$T","payload":1}]}"#;
+const ACK: &str = r#""partitionId":"$LANE","transactionId":"live","status":"completed""#;
+
+/// Every way to name a queue, in an order in which all succeed.
+const REQUESTS: &[&str] = &[
+    r#"POST /api/v1/push {"items":[{"queue":"mine.b","payload":1},{"queue":"$Q","payload":1}]}"#,
+    r#"POST /api/v1/transaction {"operations":[{"type":"push","queue":"$Q","payload":1}]}"#,
+    r#"POST /api/v1/configure {"queue":"$Q","mode":"merge","options":{}}"#,
+    r#"POST /api/v1/fetch {"entries":[{"queue":"$Q","partition":"Default","offset":0}]}"#,
+    r#"POST /api/v1/partitions/changed {"entries":[{"queue":"$Q"}]}"#,
+    r#"POST /api/v1/traces {"partitionId":"$LANE","transactionId":"live","data":{}}"#,
+    "GET /api/v1/traces/$LANE/live",
+    "POST /api/v1/lease/$LEASE/extend {}",
+    r#"POST /api/v1/transaction {"operations":[{"type":"ack",$ACK}]}"#,
+    "POST /api/v1/ack {$ACK}",
+    r#"POST /api/v1/ack/batch {"acknowledgments":[{$ACK}]}"#,
+    "GET //api/v1/pop/queue/$Q/?consumerGroup=g",
+    "GET /api/v1/pop/queue/$Q/partition/mine.a",
+    r#"POST /api/v1/consumer-groups/g/queues/$Q/seek {"toEnd":true}"#,
+    "GET /api/v1/resources/queues/$Q/depth",
+    "GET /api/v1/resources/partitions?queue=$Q",
+    "GET /api/v1/messages?queue=mine.a&queue=$Q",
+    "GET /api/v1/messages/$LANE/live",
+    "GET /api/v1/dlq?queue=$Q",
+    r#"POST /api/v1/dlq/$ROW/replay {"queue":"mine.b"}"#,
+    "POST /api/v1/messages/$LANE/dead1/retry",
+    "DELETE /api/v1/messages/$LANE/dead2",
+    "DELETE /api/v1/dlq?queue=$Q",
+    "DELETE /api/v1/consumer-groups/g/queues/$Q",
+    "DELETE /api/v1/resources/queues/$Q",
+];
+
+/// Gives a queue three dead letters and a leased message. Returns a function that fills their ids into a request.
+async fn prepare(admin: &Http, queue: &str) -> impl Fn(&str) -> String {
+    let mut message = json!(null);
+    for id in ["dead1", "dead2", "dead3", "live"] {
+        admin
+            .expect(201, &PUSH.replace("$Q", queue).replace("$T", id))
+            .await;
+        message = admin.expect(200, &format!("GET /api/v1/pop/queue/{queue}")).await["messages"][0].take();
+        if id != "live" {
+            let ack = json!({"partitionId": message["partitionId"], "transactionId": id, "status": "dlq"});
+            admin.expect(200, &format!("POST /api/v1/ack {ack}")).await;
+        }
+    }
+    let letters = admin.expect(200, &format!("GET /api/v1/dlq?queue={queue}")).await;
+    move |line| {
+        line.replace("$ACK", ACK)
+            .replace("$Q", queue)
+            .replace("$LANE", message["partitionId"].as_str().unwrap())
+            .replace("$LEASE", message["leaseId"].as_str().unwrap())
+            .replace("$ROW", letters["messages"][0]["id"].as_str().unwrap())
+    }
+}
+
+#[tokio::test]
+async fn patterns_hold_for_paths_queries_bodies_and_ids() {
+    let cluster = Cluster::start(1).await;
+    let admin = &cluster.admin;
+    let (mine, theirs) = (prepare(admin, "mine.a").await, prepare(admin, "theirs").await);
+    let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
+    key.expect(403, &mine(r#"POST /api/v1/dlq/$ROW/replay {"queue":"theirs"}"#))
+        .await;
+    for line in REQUESTS {
+        key.expect(403, &theirs(line)).await;
+    }
+    for line in ["GET /api/v1/resources/queues", "GET /api/v1/status/queues"] {
+        assert_eq!(column(&key.expect(200, line).await["queues"], "name"), ["mine.a"]);
+    }
+    for line in REQUESTS {
+        let (status, body) = key.send(&mine(line)).await;
+        assert!(status < 300, "{line}: {status} {body}");
+    }
+    let trail = admin.expect(200, "GET /v1/audit?target=mine.a").await;
+    assert_eq!(
+        column(&trail["events"], "action").join(" "),
+        "delete delete purge delete redrive redrive peek peek peek peek"
+    );
+    assert_eq!(
+        trail["events"][0]["detail"],
+        "200 DELETE /api/v1/resources/queues/mine.a"
+    );
+    assert_eq!(
+        column(
+            &admin.expect(200, "GET /v1/audit?target=theirs").await["events"],
+            "actor"
+        ),
+        ["master-key"]
+    );
+}
+
+#[tokio::test]
+async fn routes_that_span_queues_deny_a_key_with_patterns() {
+    let cluster = Cluster::start(1).await;
+    let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
+    for line in every_route().filter(|line| line.contains("/v1/") && !line.contains(" /v1/queues")) {
+        let is_filtered_list = line.ends_with("/queues");
+        let names_queue_in_body = REQUESTS
+            .iter()
+            .any(|request| request.starts_with(&format!("{line} ")));
+        if !is_filtered_list && !names_queue_in_body {
+            key.expect(403, &line).await;
+        }
+    }
+}
