@@ -1,8 +1,9 @@
 //! A node: takes requests from the protocols and has the right partition's leader carry them out, here or on a peer.
 //!
-//! [`Node`] is a facade over five owners. Each uses only those listed after it:
+//! [`Node`] is a facade over these owners. Each uses only those listed after it:
 //!
 //! - `lanes`: the verbs of lane queues.
+//! - [`messages`]: message queues.
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting`: long polls.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
@@ -20,6 +21,7 @@ mod encryption;
 mod hash;
 mod identity;
 mod lanes;
+pub mod messages;
 mod node;
 mod options;
 mod process;

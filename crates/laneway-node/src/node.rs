@@ -22,6 +22,7 @@ use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::encryption::Keyring;
 use crate::lanes::Lanes;
+use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
 use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
 use crate::routing::Router;
@@ -44,6 +45,7 @@ pub(crate) struct Inner {
     pub(crate) lanes: Arc<Lanes>,
     access: Access,
     keyring: Arc<Keyring>,
+    pub(crate) messages: Arc<Messages>,
     /// Where replicas keep them, if they do.
     journals: Option<Arc<dyn Vfs>>,
     started: Instant,
@@ -72,7 +74,7 @@ impl Node {
     }
 
     /// Like [`Node::start`], on another disk, clock and network than the machine's.
-    #[cfg(feature = "test-util")]
+    #[cfg(any(test, feature = "test-util"))]
     pub async fn start_on(options: NodeOptions, seams: Seams) -> Result<(Self, Recovered), StartError> {
         start::start_node(options, NodeSettings::default(), seams).await
     }
@@ -87,10 +89,16 @@ impl Node {
         self.inner.keyring.replace(keys);
     }
 
+    /// The message queues.
+    pub fn message_queues(&self) -> &Messages {
+        &self.inner.messages
+    }
+
     fn run_tasks(&self) {
         let inner = &self.inner;
         let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.extend(inner.lanes.spawn_tasks());
+        tasks.extend(inner.messages.spawn_tasks());
         tasks.extend(inner.cluster.spawn_tasks());
         tasks.extend(inner.waiters.spawn_tasks());
         tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));

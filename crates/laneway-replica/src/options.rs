@@ -15,6 +15,8 @@ pub struct NodeSettings {
     pub clock_jump_ms_max: u64,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
+    /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
+    pub messages_in_flight_max: u64,
 }
 
 impl Default for NodeSettings {
@@ -23,6 +25,7 @@ impl Default for NodeSettings {
             // Longer than a weekend.
             clock_jump_ms_max: 72 * 3_600_000,
             master_key: None,
+            messages_in_flight_max: 1_000_000,
         }
     }
 }

@@ -57,13 +57,13 @@ pub struct Sent {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Received {
     pub messages: Vec<Leased>,
+    /// The time of the receive.
+    pub at: WallTime,
     pub visible_at: WallTime,
     /// Messages older than this have expired. The machine does not know send times, so the reader drops them.
     pub retention_cutoff: WallTime,
     /// Exhausted messages wait for their move.
     pub dead_letters_due: bool,
-    /// The queue has more to deliver in this partition.
-    pub more: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -306,6 +306,14 @@ impl PartitionMachine {
             .chain(self.messages().heads())
     }
 
+    /// Head and tail of a live lane of either kind of queue. Every payload between them must exist.
+    pub fn retained_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
+        let of_messages = || self.messages().live_lane(lane).map(|lane| (lane.head, lane.tail));
+        self.live_lane(lane)
+            .map(|lane| (lane.head, lane.tail))
+            .or_else(of_messages)
+    }
+
     /// Everything that a client can observe.
     pub fn dump(&self) -> StateDump {
         let queues = self.tables.queues.values().map(|row| QueueDump {

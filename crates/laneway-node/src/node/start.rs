@@ -27,6 +27,7 @@ use crate::cluster::{Cluster, condemned};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::lanes::Lanes;
+use crate::messages::Messages;
 use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
 use crate::routing::Router;
 use crate::routing::liveness::Pulses;
@@ -257,6 +258,7 @@ impl Foundation {
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key),
             keyring: Arc::clone(&keyring),
+            messages: Arc::new(Messages::new(Arc::clone(&router), Arc::clone(&waiters))),
             lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),
             cluster: Arc::new(Cluster::new(
                 Arc::clone(&router),

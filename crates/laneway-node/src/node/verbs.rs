@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, Verb};
-use crate::{access, cluster, encryption, lanes, routing, waiting};
+use crate::{access, cluster, encryption, lanes, messages, routing, waiting};
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
 
@@ -72,6 +72,15 @@ verbs! {
         47: access::keys::ListKeys => replicas,
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
+        60: messages::leader::Apply => replicas,
+        61: messages::lease::Lease => replicas,
+        62: messages::lease::Probe => replicas,
+        63: messages::counts::Count => replicas,
+        64: messages::peek::AdmitPeek => messages,
+        65: messages::peek_scan::Scan => replicas,
+        66: messages::redrive::Estimate => replicas,
+        67: messages::redrive::Progress => replicas,
+        68: messages::redrive_step::Step => messages,
     }
     at_node {
         15: cluster::Founded => cluster.founded,

@@ -4,6 +4,7 @@ mod auto_ack;
 mod basics;
 mod damage;
 mod limits;
+mod messages;
 mod nack;
 mod newer;
 mod outside;

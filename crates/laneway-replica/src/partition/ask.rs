@@ -157,6 +157,8 @@ pub struct PartitionHandle {
     waits: Waits,
     /// Held alone by who moves a dead letter to another lane, which takes two steps, and shared by who replays or deletes some.
     pub moving: tokio::sync::RwLock<()>,
+    /// Held while exhausted messages are copied to a dead-letter queue.
+    pub dead_lettering: tokio::sync::Mutex<()>,
     /// Lanes in which the checkpoint has messages without a place, until it is known why.
     gaps: Mutex<Vec<LaneId>>,
 }
@@ -186,6 +188,7 @@ impl PartitionHandle {
             live: RwLock::default(),
             waits: Waits::new(limits),
             moving: tokio::sync::RwLock::default(),
+            dead_lettering: tokio::sync::Mutex::default(),
             gaps: Mutex::default(),
         })
     }
@@ -220,8 +223,8 @@ impl PartitionHandle {
     pub async fn first_missing(&self, gaps: Vec<LaneId>) -> Result<Option<(LaneId, Offset)>, RequestError> {
         let first_gap = move |running: &Running| {
             gaps.into_iter().find_map(|lane| {
-                let view = running.machine.lane(lane)?;
-                let offset = running.payloads().first_gap(lane, view.head, view.tail)?;
+                let (head, tail) = running.machine.retained_span(lane)?;
+                let offset = running.payloads().first_gap(lane, head, tail)?;
                 Some((lane, offset))
             })
         };

@@ -237,8 +237,11 @@ impl Opened {
     /// Every retained message must have a place; a removed file shows here rather than as a silent gap in a lane.
     fn note_gaps(&self, machine: &PartitionMachine) {
         let payloads = &self.stores.payloads;
-        let lanes = machine.queue_ids().flat_map(|queue| machine.lanes_of(queue));
-        let gapped = lanes.filter(|(lane, view)| payloads.first_gap(*lane, view.head, view.tail).is_some());
+        let gapped = machine.heads().filter(|(lane, _)| {
+            machine
+                .retained_span(*lane)
+                .is_some_and(|(head, tail)| payloads.first_gap(*lane, head, tail).is_some())
+        });
         self.handle.set_gaps(gapped.map(|(lane, _)| lane).collect());
     }
 

@@ -5,6 +5,7 @@
 mod codec;
 mod golden;
 mod golden_groups;
+mod golden_messages;
 mod store;
 mod version;
 mod vfs;

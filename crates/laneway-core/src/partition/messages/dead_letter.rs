@@ -50,8 +50,15 @@ impl Engine<'_> {
         if self.tables.dead_letter_target(queue) != Some(target) {
             return Err(Rejection::Outdated);
         }
+        let is_fifo = self.tables.queues[&queue].queue.is_fifo();
         for copy in copies {
-            if self.tables.state_at(queue, copy.from) != Some(DeliveryState::Exhausted) {
+            // An earlier message of the group may have been revived since the leader made the copies.
+            let first = self
+                .tables
+                .messages_from(Position::start_of(copy.from.lane))
+                .next();
+            let overtakes = is_fifo && first.is_some_and(|first| first.position < copy.from);
+            if overtakes || self.tables.state_at(queue, copy.from) != Some(DeliveryState::Exhausted) {
                 continue;
             }
             let name = LaneName {

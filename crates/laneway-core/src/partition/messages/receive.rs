@@ -61,16 +61,15 @@ impl Engine<'_> {
                 self.set_ready(lane, true);
             }
         }
-        let more = self.tables.is_receivable(id);
-        if more && !found_any && wanted > 0 {
+        if !found_any && wanted > 0 && self.tables.is_receivable(id) {
             return Err(Rejection::TrackedFull);
         }
         Ok(Received {
             messages,
+            at: now.wall,
             visible_at: now.wall.plus_seconds(u64::from(seconds)),
             retention_cutoff: settings.retention_cutoff(now.wall),
             dead_letters_due: self.tables.has_dead_letters_due(id),
-            more,
         })
     }
 }

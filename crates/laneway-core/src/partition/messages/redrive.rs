@@ -86,7 +86,7 @@ impl Engine<'_> {
         {
             let destination = redrive
                 .destination
-                .or(tables.lanes[&message.position.lane].name.source);
+                .or_else(|| tables.lanes[&message.position.lane].name.source);
             let is_idle = matches!(
                 message.state(),
                 DeliveryState::Visible | DeliveryState::Delayed(_)

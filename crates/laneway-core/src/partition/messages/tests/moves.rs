@@ -128,6 +128,16 @@ fn fifo_dead_letters_keep_their_order() {
     driver.settle(&leased[1..], NACK).unwrap();
     assert!(!driver.tables().has_dead_letters_due(SOURCE));
     driver.settle(&leased[..1], NACK).unwrap();
+    let stale = driver.plan_dead_letters();
+    driver.settle_in(
+        SOURCE,
+        &leased[..1],
+        &SettleAction::Visibility { seconds: 5 },
+        true,
+    );
+    driver.run(SOURCE, stale);
+    assert_eq!(driver.counts(DLQ), [0, 0, 0]);
+    driver.pass(5);
     driver.dead_letter();
     let moved = driver
         .tables()

@@ -1,0 +1,79 @@
+//! Message queues: messages that are received and settled one by one.
+//!
+//! [`Messages`] validates requests and routes them to the partitions' leaders. Protocol adapters only parse, authorize
+//! and format. A `key` argument is the client's idempotency key: a repeat within ten minutes gets the first result.
+
+pub(crate) mod counts;
+mod dead_letter;
+mod error;
+mod idempotency;
+pub(crate) mod leader;
+pub(crate) mod lease;
+mod payloads;
+pub(crate) mod peek;
+pub(crate) mod peek_scan;
+mod queues;
+mod receive;
+pub(crate) mod redrive;
+mod redrive_coordinator;
+pub(crate) mod redrive_step;
+mod send;
+mod settle;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod types;
+mod upkeep;
+mod validate;
+
+pub use error::{Error, ErrorCode, SettleError};
+pub use laneway_core::ids::MessageId;
+pub use laneway_core::messages::{
+    BATCH_MESSAGES_MAX, Backoff, DeadLetterPolicy, DedupScope, MessageState, NewQueue, NewRedrive,
+    NewSubscription, Queue, QueueKey, QueuePatch, QueueType, REDRIVE_RATE_DEFAULT, Receipt, ReceiptError,
+    Redrive, RedriveCounts, RedriveStatus, ResourceId, RetryPolicy, Settings, SettleAction, Subscription,
+};
+pub use laneway_core::time::WallTime;
+pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
+pub use types::*;
+
+use std::sync::Arc;
+
+use laneway_core::catalog::MessageCatalog;
+use laneway_replica::Replicas;
+use tokio::task::JoinHandle;
+
+use crate::routing::Router;
+use crate::waiting::Waiters;
+
+/// The message queues of a cluster, as one node serves them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Messages {
+    router: Arc<Router>,
+    replicas: Arc<Replicas>,
+    waiters: Arc<Waiters>,
+    peeks: Arc<peek::RateLimiter>,
+}
+
+impl Messages {
+    pub(crate) fn new(router: Arc<Router>, waiters: Arc<Waiters>) -> Self {
+        Self {
+            replicas: Arc::clone(&router.replicas),
+            router,
+            waiters,
+            peeks: Arc::default(),
+        }
+    }
+
+    pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
+        let upkeep = |partition| tokio::spawn(upkeep::run(Arc::clone(&self.replicas), partition));
+        let mut tasks: Vec<_> = self.replicas.partitions.iter().cloned().map(upkeep).collect();
+        tasks.push(tokio::spawn(self.clone().coordinate_redrives()));
+        tasks
+    }
+
+    /// Reads this node's replica of the catalog, which may lag.
+    fn catalog<T>(&self, read: impl FnOnce(&MessageCatalog) -> T) -> T {
+        read(self.replicas.catalog.machine().messages())
+    }
+}

@@ -1,0 +1,65 @@
+//! Idempotency keys.
+//!
+//! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request reaches records
+//! its own result under the key.
+
+use laneway_core::ids::PartitionId;
+use laneway_core::messages::{Idempotency, MessageReply, Operation, SendBatch};
+use laneway_storage::codec;
+use serde::Serialize;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::leader::Apply;
+use super::{Error, Messages, Queue, validate};
+
+const KEY_CHARS_MAX: usize = 128;
+
+/// A hash that is the same on every node and in every release.
+pub(super) fn hash128(value: &impl Serialize) -> u128 {
+    xxh3_128(&codec::encode(value))
+}
+
+pub(super) fn hash64(value: &impl Serialize) -> u64 {
+    xxh3_64(&codec::encode(value))
+}
+
+/// Hashes a client's key, which is unique within `scope`, and its request.
+pub(super) fn idempotency(
+    key: Option<&str>,
+    scope: impl Serialize,
+    request: &impl Serialize,
+) -> Result<Option<Idempotency>, Error> {
+    validate::text("Idempotency-Key", key, KEY_CHARS_MAX)?;
+    Ok(key.map(|key| Idempotency {
+        key: hash128(&(scope, key)),
+        content: hash64(request),
+    }))
+}
+
+impl Messages {
+    pub(super) fn partition_of_key(&self, queue: &Queue, idempotency: Idempotency) -> PartitionId {
+        self.router
+            .partition_of_slot(queue.hashed_slot(hash64(&idempotency.key)))
+    }
+
+    /// Binds the key to its request, and returns the key under which partitions record their replies.
+    pub(super) async fn bind_key(
+        &self,
+        queue: &Queue,
+        idempotency: Option<Idempotency>,
+    ) -> Result<Option<u128>, Error> {
+        let Some(given) = idempotency else { return Ok(None) };
+        let bind = Operation::Send(SendBatch {
+            version: queue.version,
+            idempotency,
+            lanes: Vec::new(),
+        });
+        match self
+            .apply(self.partition_of_key(queue, given), Apply::new(queue, None, bind))
+            .await?
+        {
+            MessageReply::Sent(_) => Ok(Some(hash128(&given))),
+            other => Err(Error::of_reply(&other)),
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Getting a command into a partition's log, from any node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::command::Command;
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
+use laneway_core::partition::MessageTables;
+use laneway_core::reply::Reply;
+use laneway_core::time::Stamps;
+use laneway_replica::Replicas;
+use laneway_replica::caller::WhoseOutcome;
+use laneway_replica::partition::{Ask, PartitionHandle, Stores};
+use serde::{Deserialize, Serialize};
+
+use super::{Error, Messages, Queue, SettleAction};
+use crate::api::{ErrorClass, RequestError};
+use crate::routing::{AtLeader, Patience, unexpected};
+
+/// A partition on the node that leads it.
+pub(super) struct Leader<'a> {
+    pub(super) replicas: &'a Replicas,
+    pub(super) partition: &'a PartitionHandle,
+    pub(super) stores: Arc<Stores>,
+}
+
+impl<'a> Leader<'a> {
+    pub(super) fn new(replicas: &'a Replicas, partition: &'a PartitionHandle) -> Result<Self, RequestError> {
+        Ok(Self {
+            replicas,
+            partition,
+            stores: partition.stores()?,
+        })
+    }
+
+    /// Waits until the partition has the catalog version that the gateway saw.
+    pub(super) async fn at_version(
+        replicas: &'a Replicas,
+        id: PartitionId,
+        version: CatalogVersion,
+    ) -> Result<Self, RequestError> {
+        let partition = replicas.own_partition(id)?;
+        if *partition.catalog_version.borrow() < version.0 {
+            let mut seen = partition.catalog_version.subscribe();
+            let wait = Duration::from_millis(replicas.limits.leader_wait_ms);
+            if tokio::time::timeout(wait, seen.wait_for(|seen| *seen >= version.0))
+                .await
+                .is_err()
+            {
+                return Err(partition.not_taken_up());
+            }
+        }
+        Self::new(replicas, partition)
+    }
+
+    /// Reads the tables and the current time, without confirming leadership.
+    pub(super) async fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&MessageTables, Stamps) -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.partition
+            .look(move |running| read(running.machine.messages(), running.now()))
+            .await
+    }
+
+    /// Makes later queries reflect every acknowledged request and every deadline that has passed.
+    pub(super) async fn sync(&self) -> Result<(), RequestError> {
+        if self
+            .query(|tables, now| {
+                tables
+                    .next_deadline()
+                    .is_some_and(|deadline| deadline <= now.lease)
+            })
+            .await?
+        {
+            // If the tick fails, the read index decides whether the read can go on.
+            drop(
+                self.partition
+                    .ask(Ask::Command(Command::Tick, Bytes::new()), 0)
+                    .await,
+            );
+        }
+        self.partition.read_index().await.map(drop)
+    }
+
+    pub(super) async fn propose(
+        &self,
+        command: MessageCommand,
+        blob: Bytes,
+    ) -> Result<MessageReply, RequestError> {
+        let bytes = blob.len();
+        match self
+            .partition
+            .ask(Ask::Command(Command::Messages(command), blob), bytes)
+            .await?
+            .answer
+        {
+            Reply::Messages(reply) => Ok(reply),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Proposes an operation that stores no payload.
+    pub(super) async fn run(
+        &self,
+        queue: QueueId,
+        operation: Operation,
+    ) -> Result<MessageReply, RequestError> {
+        self.propose(MessageCommand::on(queue, operation), Bytes::new())
+            .await
+    }
+}
+
+/// Proposes an operation as the gateway built it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Apply {
+    queue: QueueId,
+    /// The leader first waits for this catalog version.
+    pub(super) version: CatalogVersion,
+    replay_key: Option<u128>,
+    operation: Operation,
+    blob: Bytes,
+}
+
+impl Apply {
+    pub(super) fn new(queue: &Queue, replay_key: Option<u128>, operation: Operation) -> Self {
+        Self {
+            queue: queue.queue_id(),
+            version: queue.version,
+            replay_key,
+            operation,
+            blob: Bytes::new(),
+        }
+    }
+
+    /// Adds the bytes that the operation's blocks refer to.
+    pub(super) fn with_blob(self, blob: Vec<u8>) -> Self {
+        Self {
+            blob: blob.into(),
+            ..self
+        }
+    }
+
+    fn only_acks(&self) -> bool {
+        matches!(&self.operation, Operation::Settle(settle) if settle.receipts.iter().all(|(_, action)| *action == SettleAction::Ack))
+    }
+
+    /// Whether applying it twice gives the same result as applying it once.
+    fn is_idempotent(&self) -> bool {
+        match &self.operation {
+            Operation::Send(send) => send
+                .lanes
+                .iter()
+                .flat_map(|lane| &lane.items)
+                .all(|item| item.retry_key.is_some()),
+            _ => self.replay_key.is_some() || self.only_acks(),
+        }
+    }
+}
+
+impl AtLeader for Apply {
+    const WRITES: bool = true;
+    type Answer = MessageReply;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<MessageReply, RequestError> {
+        let may_exhaust = !self.only_acks();
+        let Self {
+            queue,
+            version,
+            replay_key,
+            operation,
+            blob,
+        } = self;
+        let mut command = MessageCommand::Queue {
+            queue,
+            replay_key,
+            operation,
+        };
+        if command
+            .blocks_mut()
+            .iter()
+            .any(|block| block.at as usize + block.bytes as usize > blob.len())
+        {
+            return Err(unexpected(&"a block outside its blob"));
+        }
+        if !blob.is_empty() {
+            replicas.check_disk()?;
+        }
+        let leader = Leader::at_version(replicas, group, version).await?;
+        let reply = leader.propose(command, blob).await?;
+        if may_exhaust
+            && matches!(
+                reply,
+                MessageReply::Settled {
+                    dead_letters_due: true,
+                    ..
+                }
+            )
+        {
+            // Clients look in the dead-letter queue next. If the move fails, upkeep retries it.
+            drop(Box::pin(leader.move_dead_letters(queue)).await);
+        }
+        Ok(reply)
+    }
+
+    fn take_payload(&mut self) -> Vec<Bytes> {
+        vec![std::mem::take(&mut self.blob)]
+    }
+
+    fn set_payload(&mut self, payload: Bytes) -> bool {
+        self.blob = payload;
+        true
+    }
+}
+
+impl Messages {
+    /// Applies an operation in a partition. An idempotent one is retried when its outcome is unknown.
+    pub(super) async fn apply(&self, partition: PartitionId, apply: Apply) -> Result<MessageReply, Error> {
+        let mut backoff = Patience::new(&self.replicas.limits);
+        let mut unknown = None;
+        loop {
+            let result = Box::pin(self.router.at_leader(partition, apply.clone())).await;
+            let retry = match &result {
+                Err(error) if error.class == ErrorClass::OutcomeUnknown => {
+                    unknown = Some(error.clone());
+                    apply.is_idempotent()
+                }
+                Err(_) => false,
+                Ok(MessageReply::Rejected(rejection)) => *rejection == Rejection::KeyPending,
+                Ok(_) => return Ok(result?),
+            };
+            if !retry || !backoff.wait().await {
+                return Ok(unknown.map_or(result, Err)?);
+            }
+        }
+    }
+}

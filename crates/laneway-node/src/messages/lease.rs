@@ -1,0 +1,153 @@
+//! The leader's side of a receive.
+
+use bytes::Bytes;
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::leader::Leader;
+use super::{Error, ReceivedMessage, SettleAction};
+use crate::api::RequestError;
+use crate::routing::AtLeader;
+
+/// Leases messages in one partition and reads them.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    pub(super) queue: QueueId,
+    pub(super) version: CatalogVersion,
+    pub(super) replay_key: Option<u128>,
+    pub(super) receive: Receive,
+    pub(super) bytes_max: u64,
+    /// The visibility timeout is zero, so only a lenient settle can undo the receive.
+    pub(super) expires_at_once: bool,
+}
+
+impl AtLeader for Lease {
+    const WRITES: bool = true;
+    /// `None` if nothing was leased. Errors after the commit are inside, so that the router does not retry them.
+    type Answer = Result<Option<Vec<ReceivedMessage>>, Error>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::at_version(replicas, group, self.version).await?;
+        let command = MessageCommand::Queue {
+            queue: self.queue,
+            replay_key: self.replay_key,
+            operation: Operation::Receive(self.receive),
+        };
+        Ok(match leader.propose(command, Bytes::new()).await? {
+            MessageReply::Received(received) => self.complete(&leader, &received).await.map_err(Error::from),
+            other => Err(Error::of_reply(&other)),
+        })
+    }
+}
+
+impl Lease {
+    async fn complete(
+        &self,
+        leader: &Leader<'_>,
+        received: &Received,
+    ) -> Result<Option<Vec<ReceivedMessage>>, RequestError> {
+        let messages = if received.messages.is_empty() {
+            None
+        } else {
+            Some(self.read(leader, received).await?)
+        };
+        // Clients expect an exhausted message to be in the dead-letter queue once a receive has passed it.
+        if received.dead_letters_due
+            && let Err(error) = Box::pin(leader.move_dead_letters(self.queue)).await
+            && messages.is_none()
+        {
+            return Err(error);
+        }
+        Ok(messages)
+    }
+
+    /// Reads the leased messages. Deletes those that have expired, and releases those that do not fit or cannot be read.
+    async fn read(
+        &self,
+        leader: &Leader<'_>,
+        received: &Received,
+    ) -> Result<Vec<ReceivedMessage>, RequestError> {
+        let positions = received
+            .messages
+            .iter()
+            .map(|leased| leased.receipt.position)
+            .collect();
+        let (mut stored, error) = match leader.read(positions, self.bytes_max).await {
+            Ok(stored) => (stored.into_iter(), None),
+            Err(error) => (Vec::new().into_iter(), Some(error)),
+        };
+
+        let (mut messages, mut receipts) = (Vec::with_capacity(stored.len()), Vec::new());
+        for leased in &received.messages {
+            match stored.next() {
+                None => receipts.push((leased.receipt, SettleAction::Release)),
+                Some(None) => {}
+                Some(Some(stored)) if stored.is_expired(received.retention_cutoff, received.at) => {
+                    receipts.push((leased.receipt, SettleAction::Ack))
+                }
+                Some(Some(stored)) => messages.push(ReceivedMessage {
+                    message: stored.into_message(leased.receive_count),
+                    receipt: leased.receipt,
+                    first_received: leased.first_received,
+                    visible_at: received.visible_at,
+                }),
+            }
+        }
+        if !receipts.is_empty() {
+            // If this fails, their visibility timeout returns them.
+            drop(
+                leader
+                    .run(
+                        self.queue,
+                        Operation::Settle(Settle {
+                            receipts,
+                            lenient: self.expires_at_once,
+                        }),
+                    )
+                    .await,
+            );
+        }
+        error.map_or(Ok(messages), Err)
+    }
+}
+
+/// Asks, with a quorum's confirmation, what a [`Lease`] would find.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Probe(pub(super) Lease);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Found {
+    Nothing,
+    Work,
+    RecordedReply,
+}
+
+impl AtLeader for Probe {
+    const WRITES: bool = false;
+    type Answer = Found;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Found, RequestError> {
+        let Lease {
+            queue,
+            version,
+            replay_key,
+            ..
+        } = self.0;
+        let leader = Leader::at_version(replicas, group, version).await?;
+        let found = leader.partition.look_linear(move |running| {
+            match replay_key.and_then(|key| {
+                running
+                    .machine
+                    .messages()
+                    .recorded_reply(key, running.now().lease)
+            }) {
+                Some(_) => Found::RecordedReply,
+                None if running.receive_has_work(queue, None) => Found::Work,
+                None => Found::Nothing,
+            }
+        });
+        found.await
+    }
+}

@@ -1,0 +1,211 @@
+//! Reading and writing stored messages.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_core::command::Block;
+use laneway_core::ids::{LaneId, Offset};
+use laneway_core::messages::{Age, Position, uuid_v7};
+use laneway_raft::run_blocking;
+use laneway_storage::codec::Envelope;
+use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
+
+use super::leader::Leader;
+use super::{Message, MessageId, WallTime};
+use crate::api::RequestError;
+use crate::routing::unreadable;
+
+/// Payload bytes that one command copies between queues.
+pub(super) const MOVE_BYTES_MAX: u64 = 2 << 20;
+
+/// A message as it was read.
+pub(super) struct Stored {
+    offset: Offset,
+    appended: WallTime,
+    pub(super) envelope: Envelope,
+    body: Bytes,
+}
+
+impl Stored {
+    fn sent(&self) -> WallTime {
+        self.envelope.sent.unwrap_or(self.appended)
+    }
+
+    fn retained_since(&self) -> WallTime {
+        self.envelope.retained_since.unwrap_or(self.appended)
+    }
+
+    pub(super) fn is_expired(&self, retention_cutoff: WallTime, now: WallTime) -> bool {
+        let age_ms = now.0.saturating_sub(self.sent().0) / 1000;
+        self.retained_since() < retention_cutoff
+            || self.envelope.ttl_ms.is_some_and(|ttl_ms| age_ms >= ttl_ms)
+    }
+
+    /// Records the message's times in its envelope, so that a copy keeps them, and returns its age.
+    pub(super) fn keep_times(&mut self, age: Option<Age>) -> Age {
+        let since = self.retained_since();
+        self.envelope.sent = Some(self.sent());
+        self.envelope.retained_since = Some(since);
+        age.unwrap_or(Age {
+            since,
+            rank: self.offset,
+        })
+    }
+
+    pub(super) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {
+        write_block(blob, |blob| self.envelope.push_frame(blob, &self.body))
+    }
+
+    pub(super) fn into_message(self, receive_count: u32) -> Message {
+        let sent = self.sent();
+        let Envelope {
+            id_seed,
+            group_id,
+            dedup_id,
+            sender,
+            trace_header,
+            attributes,
+            dead_letter,
+            ..
+        } = self.envelope;
+        let id = MessageId(uuid_v7(sent, id_seed));
+        Message {
+            id,
+            body: self.body,
+            attributes,
+            sent,
+            seq: self.offset.0,
+            group_id,
+            dedup_id,
+            sender,
+            trace_header,
+            receive_count,
+            dead_letter,
+        }
+    }
+}
+
+/// The range of `blob` that `write` appends.
+pub(super) fn write_block(blob: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> Block {
+    let length = |blob: &[u8]| u32::try_from(blob.len()).expect("batches are limited to a few MiB");
+    let at = length(blob);
+    write(blob);
+    Block {
+        at,
+        bytes: length(blob) - at,
+    }
+}
+
+impl Leader<'_> {
+    /// Reads messages in the given order, and stops after the one that reaches `bytes_max`. `None` is one that was deleted.
+    pub(super) async fn read(
+        &self,
+        positions: Vec<Position>,
+        bytes_max: u64,
+    ) -> Result<Vec<Option<Stored>>, RequestError> {
+        let cache = |lane, from, to, bytes| self.stores.payloads.read_cached(lane, from, to, bytes).ok_or(());
+        let found = match read_runs(&positions, bytes_max, cache) {
+            Ok(found) => found,
+            Err(()) => {
+                self.on_disk(move |store| {
+                    read_runs(&positions, bytes_max, |lane, from, to, bytes| {
+                        store.read(lane, from, to, bytes)
+                    })
+                })
+                .await?
+            }
+        };
+        let decode = |stored: StoredMessage| {
+            let (envelope, body) = Envelope::decode(stored.payload).map_err(|error| unreadable(&error))?;
+            Ok(Stored {
+                offset: stored.offset,
+                appended: stored.wall,
+                envelope,
+                body,
+            })
+        };
+        found
+            .into_iter()
+            .map(|stored| stored.map(decode).transpose())
+            .collect()
+    }
+
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&PayloadStore) -> Result<T, PayloadError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let stores = Arc::clone(&self.stores);
+        let result = run_blocking(&*self.stores.vfs, move || read(&stores.payloads)).await;
+        result
+            .map_err(|error| unreadable(&error))?
+            .map_err(|error| unreadable(&error))
+    }
+}
+
+/// Reads each run of consecutive offsets with one call.
+fn read_runs<E>(
+    positions: &[Position],
+    bytes_max: u64,
+    read: impl Fn(LaneId, Offset, Offset, u64) -> Result<Vec<StoredMessage>, E>,
+) -> Result<Vec<Option<StoredMessage>>, E> {
+    let mut found = Vec::with_capacity(positions.len());
+    let mut room = bytes_max.max(1);
+    for run in positions.chunk_by(|a, b| a.successor() == *b) {
+        let Position {
+            lane,
+            offset: mut next,
+        } = run[0];
+        let end = next.plus(run.len() as u64);
+        while next < end {
+            if room == 0 {
+                return Ok(found);
+            }
+            let messages = read(lane, next, end, room)?;
+            if messages.is_empty() {
+                found.extend((next.0..end.0).map(|_| None));
+                break;
+            }
+            for message in messages {
+                found.extend((next.0..message.offset.0).map(|_| None));
+                next = message.offset.plus(1);
+                room = room.saturating_sub(message.payload.len() as u64);
+                found.push(Some(message));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Append time and offset of the first stored message in a range. Blocking.
+pub(super) fn first_in(
+    store: &PayloadStore,
+    lane: LaneId,
+    offsets: Range<Offset>,
+) -> Result<Option<Age>, PayloadError> {
+    let headers = store.headers(lane, offsets.start, offsets.end, 1)?;
+    Ok(headers.first().map(|header| Age {
+        since: header.wall,
+        rank: header.offset,
+    }))
+}
+
+/// The offset after the last message in a range that was appended before `age`. Blocking.
+///
+/// This searches the messages themselves, because the store's own time index omits pinned ones.
+pub(super) fn skip_older(
+    store: &PayloadStore,
+    lane: LaneId,
+    mut offsets: Range<Offset>,
+    age: Age,
+) -> Result<Offset, PayloadError> {
+    let mut probe = offsets.start;
+    while !offsets.is_empty() {
+        match first_in(store, lane, probe..offsets.end)? {
+            Some(found) if found < age => offsets.start = found.rank.plus(1),
+            _ => offsets.end = probe,
+        }
+        probe = Offset(offsets.start.0.midpoint(offsets.end.0));
+    }
+    Ok(offsets.start)
+}

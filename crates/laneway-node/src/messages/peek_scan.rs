@@ -1,0 +1,232 @@
+//! The leader's side of a peek: merging a partition's lanes in sent order.
+//!
+//! The machine knows the age of moved messages. All others are in sent order within their lane, and the payload store
+//! has their times.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
+use laneway_core::messages::{Age, Position};
+use laneway_core::partition::{MessageTables, MessageView};
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::leader::Leader;
+use super::payloads::{first_in, skip_older};
+use super::{MessageState, PeekedMessage, WallTime};
+use crate::api::RequestError;
+use crate::routing::AtLeader;
+
+/// Lanes visited in one turn of the partition's actor.
+const LANES_PER_QUERY: usize = 256;
+
+pub(super) type SortKey = (Age, Position);
+
+/// The oldest messages found so far: a page, and one more to tell whether another page follows.
+type Oldest = BTreeMap<SortKey, Candidate>;
+
+/// A place in the order of `MessageTables::lanes_by_age`.
+type LaneCursor = Option<(WallTime, LaneId)>;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Scan {
+    pub(super) queue: QueueId,
+    pub(super) after: SortKey,
+    pub(super) state: Option<MessageState>,
+    pub(super) limit: usize,
+    pub(super) bytes_max: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Scanned {
+    pub(super) messages: Vec<(SortKey, PeekedMessage)>,
+    /// The partition has more messages after this key.
+    pub(super) stopped_at: Option<SortKey>,
+}
+
+struct Candidate {
+    position: Position,
+    state: MessageState,
+    receive_count: u32,
+    last_error: Option<String>,
+}
+
+impl Candidate {
+    fn of(message: MessageView<'_>) -> Self {
+        Self {
+            position: message.position,
+            state: message
+                .state()
+                .public()
+                .expect("a peek finds only unsettled messages"),
+            receive_count: message.receive_count(),
+            last_error: message.last_error().map(str::to_owned),
+        }
+    }
+}
+
+impl AtLeader for Scan {
+    const WRITES: bool = false;
+    type Answer = Scanned;
+
+    async fn run(mut self, replicas: &Replicas, group: PartitionId) -> Result<Scanned, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        leader.sync().await?;
+        let times = leader.query(move |tables, now| {
+            Some((
+                tables.queue(self.queue)?.settings.retention_cutoff(now.wall),
+                now.wall,
+            ))
+        });
+        let Some((cutoff, now)) = times.await? else {
+            return Ok(Scanned::default());
+        };
+        self.after = self.after.max((
+            Age {
+                since: cutoff,
+                rank: Offset(0),
+            },
+            Position::MIN,
+        ));
+        let oldest = self.find_oldest(&leader).await?;
+        let positions = oldest
+            .keys()
+            .take(self.limit)
+            .map(|(_, position)| *position)
+            .collect();
+        let stored = leader.read(positions, self.bytes_max).await?;
+        let stopped_at = oldest
+            .keys()
+            .take(stored.len())
+            .next_back()
+            .copied()
+            .filter(|_| stored.len() < oldest.len());
+        let messages = oldest
+            .into_iter()
+            .zip(stored)
+            .filter_map(|((key, found), stored)| {
+                let message = stored
+                    .filter(|stored| !stored.is_expired(cutoff, now))?
+                    .into_message(found.receive_count);
+                Some((
+                    key,
+                    PeekedMessage {
+                        message,
+                        state: found.state,
+                        last_error: found.last_error,
+                    },
+                ))
+            });
+        Ok(Scanned {
+            messages: messages.collect(),
+            stopped_at,
+        })
+    }
+}
+
+impl Scan {
+    async fn find_oldest(self, leader: &Leader<'_>) -> Result<Oldest, RequestError> {
+        let moved = leader.query(move |tables, _| {
+            let moved = tables.peek_moved(self.queue, self.after, self.state, self.limit + 1);
+            moved
+                .into_iter()
+                .map(|(key, message)| (key, Candidate::of(message)))
+                .collect()
+        });
+        let mut oldest: Oldest = moved.await?;
+        let mut cursor = None;
+        loop {
+            let horizon = oldest.keys().nth(self.limit).map(|(age, _)| age.since);
+            let lanes;
+            (lanes, cursor) = leader
+                .query(move |tables, _| self.next_lanes(tables, cursor, horizon))
+                .await?;
+            if cursor.is_none() {
+                return Ok(oldest);
+            }
+            if !lanes.is_empty() {
+                oldest = self.merge(leader, lanes, oldest).await?;
+            }
+        }
+    }
+
+    /// The next lanes that may have a message up to `horizon`, each with the offsets in which to search for the cursor.
+    fn next_lanes(
+        self,
+        tables: &MessageTables,
+        cursor: LaneCursor,
+        horizon: Option<WallTime>,
+    ) -> (Vec<(LaneId, Range<Offset>)>, LaneCursor) {
+        let (mut lanes, mut last) = (Vec::new(), None);
+        for (id, lane) in tables.lanes_by_age(self.queue, cursor).take(LANES_PER_QUERY) {
+            if horizon.is_some_and(|horizon| lane.oldest > horizon) {
+                break;
+            }
+            last = Some((lane.oldest, id));
+            if lane.newest >= self.after.0.since
+                && let Some(first) = tables.messages_from(Position::start_of(id)).next()
+            {
+                let first = first.position.offset;
+                lanes.push((
+                    id,
+                    first..if lane.oldest > self.after.0.since {
+                        first
+                    } else {
+                        lane.tail
+                    },
+                ));
+            }
+        }
+        (lanes, last)
+    }
+
+    async fn merge(
+        self,
+        leader: &Leader<'_>,
+        lanes: Vec<(LaneId, Range<Offset>)>,
+        mut oldest: Oldest,
+    ) -> Result<Oldest, RequestError> {
+        let starts = leader.on_disk(move |store| {
+            let start = |(lane, offsets)| {
+                Ok(Position {
+                    lane,
+                    offset: skip_older(store, lane, offsets, self.after.0)?,
+                })
+            };
+            lanes.into_iter().map(start).collect()
+        });
+        let starts: Vec<Position> = starts.await?;
+        let candidates = leader.query(move |tables, _| {
+            // The first of them may be the cursor's own message.
+            let of_lane = |start| {
+                tables
+                    .peek_lane(start, self.state, self.limit + 2)
+                    .into_iter()
+                    .map(Candidate::of)
+                    .collect()
+            };
+            starts.into_iter().map(of_lane).collect()
+        });
+        let candidates: Vec<Vec<Candidate>> = candidates.await?;
+        let merged = leader.on_disk(move |store| {
+            for lane in candidates {
+                for candidate in lane {
+                    let at = candidate.position;
+                    let age = first_in(store, at.lane, at.offset..at.offset.plus(1))?;
+                    let Some(key) = age.map(|age| (age, at)).filter(|key| *key > self.after) else {
+                        continue;
+                    };
+                    oldest.insert(key, candidate);
+                    if oldest.len() > self.limit + 1
+                        && oldest.pop_last().is_some_and(|(newest, _)| newest == key)
+                    {
+                        break;
+                    }
+                }
+            }
+            Ok(oldest)
+        });
+        merged.await
+    }
+}

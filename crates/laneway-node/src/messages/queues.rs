@@ -1,0 +1,147 @@
+//! Finding, creating, changing, purging and deleting queues.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::messages::{
+    AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
+    Rejection,
+};
+
+use super::idempotency::idempotency;
+use super::leader::Apply;
+use super::{Error, ErrorCode, Messages, NewQueue, Page, PageRequest, Queue, QueuePatch, QueueRef, validate};
+use crate::routing::unexpected;
+
+impl Messages {
+    /// Finds a queue, without a round trip if this node knows it. The row may be slightly out of date.
+    pub async fn resolve(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
+        match self.find(queue) {
+            Ok(found) => Ok(found),
+            Err(_) => self.queue(queue).await,
+        }
+    }
+
+    /// Finds a queue, with every change that was acknowledged before the call.
+    pub async fn queue(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
+        Box::pin(self.router.catalog_up_to_date()).await?;
+        self.find(queue)
+    }
+
+    /// Creates a queue, or returns an existing one with the same settings. The flag tells whether it was created.
+    pub async fn create_queue(&self, new: NewQueue, key: Option<&str>) -> Result<(Arc<Queue>, bool), Error> {
+        validate::queue_name(&new.name)?;
+        validate::patch(&new.settings)?;
+        let idempotency = idempotency(key, ("create", &new.project), &new)?;
+        match self.administer(idempotency, AdminAction::Create(new)).await? {
+            AdminReply::Queue { queue, created } => Ok((queue, created)),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Returns once every partition has the new settings.
+    pub async fn update_queue(&self, queue: &QueueRef, patch: QueuePatch) -> Result<Arc<Queue>, Error> {
+        validate::patch(&patch)?;
+        match self.change(queue, QueueAction::Update(patch)).await? {
+            AdminReply::Queue { queue, .. } => Ok(queue),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Deletes a queue and its messages. Without `force`, a queue that others move messages into is `QueueInUse`.
+    pub async fn delete_queue(&self, queue: &QueueRef, force: bool) -> Result<(), Error> {
+        self.change(queue, QueueAction::Delete { force }).await.map(drop)
+    }
+
+    /// Lists the project's queues that pass the filter, by name.
+    pub async fn list_queues(
+        &self,
+        project: &str,
+        page: &PageRequest,
+        filter: impl Fn(&Queue) -> bool + Send,
+    ) -> Result<Page<Arc<Queue>>, Error> {
+        const CURSOR_PREFIX: &str = "after.";
+        let cursor: Option<String> = validate::page(page)?;
+        let after = cursor
+            .as_deref()
+            .map_or(Some(""), |cursor| cursor.strip_prefix(CURSOR_PREFIX));
+        let after = after.ok_or_else(Error::invalid_cursor)?;
+        self.router.catalog_up_to_date().await?;
+        Ok(self.catalog(|catalog| {
+            let queues = catalog
+                .queues_after(project, after)
+                .filter(|queue| filter(queue))
+                .cloned();
+            Page::take(queues, page.limit, |last| format!("{CURSOR_PREFIX}{}", last.name))
+        }))
+    }
+
+    /// Deletes all messages, including those in flight, and returns how many. Dedup ids stay in force.
+    pub async fn purge(&self, queue: &QueueRef, key: Option<&str>) -> Result<u64, Error> {
+        let queue = self.queue(queue).await?;
+        let replay_key = idempotency(key, ("purge", queue.id), &())?.map(|given| given.key);
+        let purge = |partition| self.apply(partition, Apply::new(&queue, replay_key, Operation::Purge));
+        let (mut purged, mut errors) = (0, Vec::new());
+        for result in join_all(self.router.partition_ids().map(purge)).await {
+            match result {
+                Ok(MessageReply::Purged(count)) => purged += count,
+                Ok(other) => errors.push(Error::of_reply(&other)),
+                Err(error) => errors.push(error),
+            }
+        }
+        match Error::worst(errors) {
+            None => Ok(purged),
+            Some(error) if purged == 0 => Err(error),
+            Some(error) => Err(Error::new(
+                ErrorCode::OutcomeUnknown,
+                format!("only some partitions were purged: {error}"),
+            )),
+        }
+    }
+
+    pub(super) fn find(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
+        let found = self.catalog(|catalog| catalog.find(&queue.project, &queue.key).cloned());
+        Ok(found.ok_or(AdminError::QueueNotFound)?)
+    }
+
+    /// Runs a request on the queue as this node knows it, and again if the name turns out to belong to a newer queue.
+    pub(super) async fn on_queue<T, F>(
+        &self,
+        queue: &QueueRef,
+        run: impl Fn(Arc<Queue>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut row = self.resolve(queue).await?;
+        for _ in 0..2 {
+            match Box::pin(run(row)).await {
+                Err(error) if error.code == ErrorCode::QueueNotFound => row = self.queue(queue).await?,
+                result => return result,
+            }
+        }
+        Err(Rejection::Outdated.into())
+    }
+
+    pub(super) async fn change(&self, queue: &QueueRef, action: QueueAction) -> Result<AdminReply, Error> {
+        let id = self.queue(queue).await?.queue_id();
+        self.administer(None, AdminAction::Change(id, action)).await
+    }
+
+    /// Commits a change to the catalog and waits until every partition has it.
+    pub(super) async fn administer(
+        &self,
+        idempotency: Option<Idempotency>,
+        action: AdminAction,
+    ) -> Result<AdminReply, Error> {
+        let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));
+        let (reply, version) = Box::pin(self.router.propose_to_catalog(command)).await?.answer;
+        let CatalogReply::Messages(reply) = reply else {
+            return Err(unexpected(&reply).into());
+        };
+        let reply = reply?;
+        self.router.taken_everywhere(version).await?;
+        Ok(reply)
+    }
+}

@@ -1,0 +1,328 @@
+//! The gateway's side of a receive: choosing partitions, and long polls.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use laneway_core::ids::PartitionId;
+use laneway_core::messages::{Operation, Receive, Settle};
+use laneway_replica::ready::Consumer;
+use tokio::time::{Instant, sleep_until};
+
+use super::idempotency::{hash64, idempotency};
+use super::leader::Apply;
+use super::lease::{Found, Lease, Probe};
+use super::validate::{self, BATCH_BYTES_MAX};
+use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
+use crate::routing::{Patience, unexpected};
+use crate::waiting::Interest;
+
+/// Partitions that a receive tries in turn to fill its batch.
+const SWEEP_PARTITIONS_MAX: usize = 16;
+
+impl Messages {
+    /// Leases visible messages. The batch may be short, but it is empty only if no partition has a visible message.
+    ///
+    /// Cancel safety: dropping the future releases what it has leased, unless there is a key to get it again with.
+    pub async fn receive(
+        &self,
+        queue: &QueueRef,
+        request: ReceiveRequest,
+        key: Option<&str>,
+    ) -> Result<Vec<ReceivedMessage>, Error> {
+        self.receive_until(queue, request, key, std::future::pending())
+            .await
+    }
+
+    /// Like [`Self::receive`], but `stop` ends a long poll early.
+    pub async fn receive_until(
+        &self,
+        queue: &QueueRef,
+        request: ReceiveRequest,
+        key: Option<&str>,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Vec<ReceivedMessage>, Error> {
+        validate::receive(&request)?;
+        let started = Instant::now();
+        let mut receiver = self
+            .on_queue(queue, |queue| Receiver::start(self, queue, request, key))
+            .await?;
+        let wait_seconds = request
+            .wait_seconds
+            .unwrap_or(receiver.queue.settings.wait_seconds);
+        if !receiver.has_result() && wait_seconds > 0 {
+            let end = async {
+                tokio::select! {
+                    biased;
+                    () = stop => {}
+                    () = sleep_until(started + Duration::from_secs(wait_seconds.into())) => {}
+                }
+            };
+            Box::pin(receiver.long_poll(end)).await?;
+        }
+        if !receiver.has_result() {
+            Box::pin(receiver.confirm_empty()).await?;
+        }
+        Ok(receiver
+            .batches
+            .iter_mut()
+            .flat_map(|batch| std::mem::take(&mut batch.messages))
+            .collect())
+    }
+}
+
+/// One receive in progress.
+struct Receiver<'a> {
+    owner: &'a Messages,
+    queue: Arc<Queue>,
+    /// What is still wanted.
+    lease: Lease,
+    batches: Vec<Batch>,
+}
+
+impl<'a> Receiver<'a> {
+    /// Takes what is visible now.
+    async fn start(
+        owner: &'a Messages,
+        queue: Arc<Queue>,
+        request: ReceiveRequest,
+        key: Option<&str>,
+    ) -> Result<Self, Error> {
+        let ReceiveRequest {
+            messages_max,
+            wait_seconds,
+            visibility_seconds,
+            bytes_max,
+        } = request;
+        let idempotency = idempotency(
+            key,
+            ("receive", queue.id),
+            &(messages_max, wait_seconds, visibility_seconds),
+        )?;
+        let shares = if queue.single_slot {
+            1
+        } else {
+            owner.router.partition_ids().len() as u64
+        };
+        let in_flight_max = owner.replicas.settings.messages_in_flight_max.div_ceil(shares);
+        let lease = Lease {
+            queue: queue.queue_id(),
+            version: queue.version,
+            replay_key: owner.bind_key(&queue, idempotency).await?,
+            receive: Receive {
+                nonce: 0,
+                messages_max,
+                visibility_seconds,
+                in_flight_max,
+            },
+            bytes_max: bytes_max.unwrap_or(u64::MAX).clamp(1, BATCH_BYTES_MAX as u64),
+            expires_at_once: visibility_seconds.unwrap_or(queue.settings.visibility_seconds) == 0,
+        };
+        let mut receiver = Self {
+            owner,
+            queue,
+            lease,
+            batches: Vec::new(),
+        };
+        match receiver.find_recorded_reply().await? {
+            Some(partition) => receiver.take(partition).await?,
+            None => receiver.sweep().await?,
+        }
+        Ok(receiver)
+    }
+
+    fn has_result(&self) -> bool {
+        !self.batches.is_empty()
+    }
+
+    /// A receive with a key takes from one partition only, so that one recorded reply is its whole response.
+    fn is_full(&self) -> bool {
+        self.lease.receive.messages_max == 0
+            || self.lease.bytes_max == 0
+            || self.lease.replay_key.is_some() && self.has_result()
+    }
+
+    async fn find_recorded_reply(&self) -> Result<Option<PartitionId>, Error> {
+        if self.lease.replay_key.is_none() {
+            return Ok(None);
+        }
+        let router = &self.owner.router;
+        let found = Box::pin(router.ask_all(Probe(self.lease))).await?;
+        Ok(router
+            .partition_ids()
+            .zip(found)
+            .find_map(|(partition, found)| (found == Found::RecordedReply).then_some(partition)))
+    }
+
+    /// Tries the partitions that have a leader, starting at a random one.
+    async fn sweep(&mut self) -> Result<(), Error> {
+        let mut partitions: Vec<_> = self.owner.router.partition_ids().collect();
+        let first = self
+            .lease
+            .replay_key
+            .map_or_else(rand::random, |key| hash64(&key))
+            % partitions.len() as u64;
+        partitions.rotate_left(usize::try_from(first).expect("below the length"));
+        let mut errors = Vec::new();
+        for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {
+            if self.is_full() {
+                break;
+            }
+            if self.owner.router.lack_of(partition).is_some() {
+                continue;
+            }
+            match self.take(partition).await {
+                Err(error) if error.code == ErrorCode::NoLeader => {}
+                Err(error) if self.lease.replay_key.is_some() => return Err(error),
+                result => errors.extend(result.err()),
+            }
+        }
+        Error::worst(errors)
+            .filter(|_| !self.has_result())
+            .map_or(Ok(()), Err)
+    }
+
+    async fn long_poll(&mut self, end: impl Future<Output = ()>) -> Result<(), Error> {
+        let waiters = &self.owner.waiters;
+        let _slot = waiters.parking_slot()?;
+        let waiter = waiters.wait_for(Interest::new([self.lease.queue], Consumer::Messages));
+        let by_id = QueueRef::from(&*self.queue);
+        let mut end = pin!(end);
+        while !self.has_result() && end.as_mut().now_or_never().is_none() {
+            self.owner.find(&by_id)?;
+            if let Some(ticket) = waiter.take(|_, _| true) {
+                let result = self.take(ticket.partition).await;
+                match result {
+                    Ok(()) => ticket.finish(self.has_result()),
+                    Err(_) => ticket.fail(),
+                }
+                ignore_no_leader(result)?;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = &mut end => break,
+                () = waiter.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns with a result, or when every partition has confirmed that it has nothing.
+    async fn confirm_empty(&mut self) -> Result<(), Error> {
+        let router = &self.owner.router;
+        let probe = Probe(self.lease);
+        let ask = |partition| {
+            router
+                .at_leader(partition, probe)
+                .map(move |found| (partition, found))
+        };
+        let mut probes: FuturesUnordered<_> = router.partition_ids().map(ask).collect();
+        let mut backoff = Patience::new(&self.owner.replicas.limits);
+        while let Some((partition, found)) = probes.next().await {
+            if found? == Found::Nothing {
+                continue;
+            }
+            ignore_no_leader(self.take(partition).await)?;
+            if self.has_result() {
+                break;
+            }
+            if !backoff.wait().await {
+                return Err(Error::new(
+                    ErrorCode::RateLimited,
+                    "the queue is busy with expired or exhausted messages; retry",
+                ));
+            }
+            probes.push(ask(partition));
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, partition: PartitionId) -> Result<(), Error> {
+        self.lease.receive.nonce = rand::random();
+        let batch = Batch {
+            owner: self.owner.clone(),
+            queue: Arc::clone(&self.queue),
+            partition,
+            lease: self.lease,
+            messages: Vec::new(),
+        };
+        // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
+        let Some(batch) = tokio::spawn(batch.fill())
+            .await
+            .map_err(|error| unexpected(&error))??
+        else {
+            return Ok(());
+        };
+        for ReceivedMessage { message, .. } in &batch.messages {
+            let bytes = validate::message_bytes(&message.body, &message.attributes);
+            self.lease.bytes_max = self.lease.bytes_max.saturating_sub(bytes as u64);
+            self.lease.receive.messages_max = self.lease.receive.messages_max.saturating_sub(1);
+        }
+        // A recorded reply is final, even if its messages are gone.
+        if !batch.messages.is_empty() || self.lease.replay_key.is_some() {
+            self.batches.push(batch);
+        }
+        Ok(())
+    }
+}
+
+fn ignore_no_leader(result: Result<(), Error>) -> Result<(), Error> {
+    result.or_else(|error| {
+        if error.code == ErrorCode::NoLeader {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+}
+
+/// Messages leased in one partition. Those still in it when it is dropped are released.
+struct Batch {
+    owner: Messages,
+    queue: Arc<Queue>,
+    partition: PartitionId,
+    lease: Lease,
+    messages: Vec<ReceivedMessage>,
+}
+
+impl Batch {
+    async fn fill(mut self) -> Result<Option<Self>, Error> {
+        let leased = self
+            .owner
+            .router
+            .at_leader_by(Instant::now(), self.partition, self.lease)
+            .await??;
+        let Some(messages) = leased else { return Ok(None) };
+        self.messages = messages;
+        Ok(Some(self))
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        if self.messages.is_empty() || self.lease.replay_key.is_some() {
+            return;
+        }
+        let receipts = self
+            .messages
+            .iter()
+            .map(|message| (message.receipt, SettleAction::Release))
+            .collect();
+        let release = Operation::Settle(Settle {
+            receipts,
+            lenient: self.lease.expires_at_once,
+        });
+        let (owner, partition, release) = (
+            self.owner.clone(),
+            self.partition,
+            Apply::new(&self.queue, None, release),
+        );
+        // If this fails, the visibility timeout returns the messages.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { owner.apply(partition, release).await });
+        }
+    }
+}

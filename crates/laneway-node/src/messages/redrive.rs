@@ -1,0 +1,148 @@
+//! Starting, watching and cancelling redrives.
+
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::messages::{AdminAction, AdminReply, QueueAction, RedriveEstimate};
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::idempotency::idempotency;
+use super::leader::Leader;
+use super::{
+    Error, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts, ResourceId,
+    validate,
+};
+use crate::api::RequestError;
+use crate::routing::{AtLeader, unexpected};
+
+impl Messages {
+    /// Starts moving the messages that are now in a dead-letter queue. A dry run only counts them and is done at once.
+    pub async fn start_redrive(
+        &self,
+        queue: &QueueRef,
+        new: NewRedrive,
+        key: Option<&str>,
+    ) -> Result<Redrive, Error> {
+        validate::range("maxMessagesPerSecond", new.rate, 1..=10_000)?;
+        validate::queue_key("destinationQueueId", new.destination.as_ref())?;
+        let queue = self.queue(queue).await?.queue_id();
+        let idempotency = idempotency(key, ("redrive", queue), &new)?;
+        let mut estimate = RedriveEstimate::default();
+        for share in Box::pin(self.router.ask_all(Estimate {
+            queue,
+            has_destination: new.destination.is_some(),
+        }))
+        .await?
+        {
+            estimate.counts += share.counts;
+            estimate.has_dead_letters |= share.has_dead_letters;
+        }
+        let start = AdminAction::Change(queue, QueueAction::StartRedrive(new, estimate));
+        redrive_of(self.administer(idempotency, start).await?)
+    }
+
+    pub async fn redrive(&self, queue: &QueueRef, id: ResourceId) -> Result<Redrive, Error> {
+        let queue = self.queue(queue).await?;
+        let mut redrive = self.catalog(|catalog| catalog.redrive(queue.queue_id(), id).cloned())?;
+        self.add_progress(&queue, &mut redrive).await?;
+        Ok(redrive)
+    }
+
+    /// Lists a queue's latest redrives, newest first.
+    pub async fn list_redrives(&self, queue: &QueueRef, page: &PageRequest) -> Result<Page<Redrive>, Error> {
+        let before: Option<ResourceId> = validate::page(page)?;
+        let queue = self.queue(queue).await?;
+        let mut page = self.catalog(|catalog| {
+            let older = catalog
+                .redrives(queue.queue_id())
+                .rev()
+                .filter(|redrive| before.is_none_or(|before| redrive.id < before));
+            Page::take(older.cloned(), page.limit, |last| last.id.to_string())
+        });
+        for redrive in &mut page.items {
+            self.add_progress(&queue, redrive).await?;
+        }
+        Ok(page)
+    }
+
+    /// Stops a redrive after its current batch. A finished redrive is returned unchanged.
+    pub async fn cancel_redrive(&self, queue: &QueueRef, id: ResourceId) -> Result<Redrive, Error> {
+        let cancelling = redrive_of(self.change(queue, QueueAction::CancelRedrive(id)).await?)?;
+        // The cancellation stands even if the progress cannot be read.
+        Ok(self.redrive(queue, id).await.unwrap_or(cancelling))
+    }
+
+    async fn add_progress(&self, queue: &Queue, redrive: &mut Redrive) -> Result<(), Error> {
+        if redrive.finished.is_some() {
+            return Ok(());
+        }
+        let task = Task {
+            queue: queue.queue_id(),
+            id: redrive.id,
+            version: self.replicas.catalog.version(),
+        };
+        redrive.counts = RedriveCounts::default();
+        for share in Box::pin(self.router.ask_all(Progress(task))).await? {
+            let Some(share) = share else {
+                // It has finished meanwhile, so the catalog has the counts.
+                self.queue(&queue.into()).await?;
+                *redrive = self.catalog(|catalog| catalog.redrive(task.queue, task.id).cloned())?;
+                break;
+            };
+            redrive.counts += share;
+        }
+        Ok(())
+    }
+}
+
+fn redrive_of(reply: AdminReply) -> Result<Redrive, Error> {
+    match reply {
+        AdminReply::Redrive(redrive) => Ok(*redrive),
+        other => Err(unexpected(&other).into()),
+    }
+}
+
+/// Names a redrive to a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Task {
+    pub(super) queue: QueueId,
+    pub(super) id: ResourceId,
+    /// A catalog version that has the redrive and its destination.
+    pub(super) version: CatalogVersion,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Estimate {
+    queue: QueueId,
+    has_destination: bool,
+}
+
+impl AtLeader for Estimate {
+    const WRITES: bool = false;
+    type Answer = RedriveEstimate;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        leader.sync().await?;
+        leader
+            .query(move |tables, _| tables.redrive_estimate(self.queue, self.has_destination))
+            .await
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Progress(Task);
+
+impl AtLeader for Progress {
+    const WRITES: bool = false;
+    /// `None` once the redrive has finished.
+    type Answer = Option<RedriveCounts>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Task { queue, id, version } = self.0;
+        let leader = Leader::at_version(replicas, group, version).await?;
+        leader.sync().await?;
+        leader
+            .query(move |tables, _| tables.redrive(queue, id).map(|(_, progress)| progress.counts))
+            .await
+    }
+}

@@ -1,0 +1,271 @@
+//! Sending messages: one command per partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use laneway_core::ids::{PartitionId, Slot};
+use laneway_core::messages::{
+    Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
+};
+use laneway_storage::codec::Envelope;
+use ring::digest::{SHA256, digest};
+
+use super::idempotency::{hash64, hash128, idempotency};
+use super::leader::Apply;
+use super::payloads::write_block;
+use super::validate::{self, BATCH_BYTES_MAX};
+use super::{DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage};
+
+/// Lanes of a standard queue that one tenant uses.
+const TENANT_LANES: u64 = 4;
+
+/// How often a send is validated again because the queue changed under it.
+const REVALIDATIONS_MAX: u32 = 8;
+
+type SendResult = Result<SentMessage, Error>;
+
+/// A valid message and where it goes.
+struct Routed<'a> {
+    /// Its index in the request.
+    index: usize,
+    /// Later messages of the request with the same dedup id.
+    duplicates: Vec<usize>,
+    lane: (Slot, &'a str),
+    item: SendItem,
+    envelope: Envelope,
+    body: &'a [u8],
+}
+
+impl Messages {
+    /// Stores messages, and returns one result for each once they are durable on a quorum.
+    ///
+    /// An invalid message fails alone. So do the messages of a failed partition, unless no partition succeeded.
+    pub async fn send(
+        &self,
+        queue: &QueueRef,
+        messages: Vec<NewMessage>,
+        key: Option<&str>,
+    ) -> Result<Vec<SendResult>, Error> {
+        validate::batch("messages", messages.len())?;
+        let bytes: usize = messages
+            .iter()
+            .map(|message| validate::message_bytes(&message.body, &message.attributes))
+            .sum();
+        if bytes > BATCH_BYTES_MAX {
+            let text =
+                format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
+            return Err(Error::new(ErrorCode::MessageTooLarge, text));
+        }
+        self.replicas.check_disk()?;
+        self.on_queue(queue, |queue| self.send_to(queue, &messages, key))
+            .await
+    }
+
+    async fn send_to(
+        &self,
+        mut queue: Arc<Queue>,
+        messages: &[NewMessage],
+        key: Option<&str>,
+    ) -> Result<Vec<SendResult>, Error> {
+        let idempotency = idempotency(key, ("send", queue.id), &messages)?;
+        // No partition sees a rejected message, so nothing else would notice that the settings are stale.
+        if messages
+            .iter()
+            .any(|message| validate::message(&queue, message).is_err())
+        {
+            queue = self.queue(&QueueRef::from(&*queue)).await?;
+        }
+        let mut results = vec![None; messages.len()];
+        let mut failures = Vec::new();
+        let mut parts = self.route(&queue, messages, idempotency, &mut results);
+        // The usual send goes to the key's own partition alone, and binds the key in the same command.
+        let bind_inline =
+            idempotency.filter(|given| parts.keys().eq([&self.partition_of_key(&queue, *given)]));
+        if bind_inline.is_none() && !parts.is_empty() {
+            self.bind_key(&queue, idempotency).await?;
+        }
+        for attempts_left in (0..=REVALIDATIONS_MAX).rev() {
+            let calls: Vec<_> = parts
+                .iter()
+                .map(|(partition, part)| self.apply(*partition, command(&queue, part, bind_inline)))
+                .collect();
+            let replies = join_all(calls).await;
+            for (part, reply) in parts.values().zip(replies) {
+                let sent = match reply {
+                    Ok(MessageReply::Rejected(Rejection::Outdated)) if attempts_left > 0 => continue,
+                    Ok(MessageReply::Sent(sent)) if sent.len() == part.len() => Ok(sent),
+                    Ok(other) => Err(Error::of_reply(&other)),
+                    Err(error) => Err(error),
+                };
+                record(part, &sent, &mut results);
+                failures.extend(sent.err());
+            }
+            if results.iter().all(Option::is_some) {
+                break;
+            }
+            match self.queue(&QueueRef::from(&*queue)).await {
+                Ok(newer) => queue = newer,
+                Err(error) => {
+                    results
+                        .iter_mut()
+                        .filter(|result| result.is_none())
+                        .for_each(|result| *result = Some(Err(error.clone())));
+                    failures.push(error);
+                    break;
+                }
+            }
+            parts = self.route(&queue, messages, idempotency, &mut results);
+        }
+        let results: Vec<_> = results.into_iter().flatten().collect();
+        match Error::worst(failures) {
+            Some(error) if results.iter().all(Result::is_err) => Err(error),
+            _ => Ok(results),
+        }
+    }
+
+    /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
+    fn route<'a>(
+        &self,
+        queue: &Queue,
+        messages: &'a [NewMessage],
+        idempotency: Option<Idempotency>,
+        results: &mut [Option<SendResult>],
+    ) -> BTreeMap<PartitionId, Vec<Routed<'a>>> {
+        let batch_hash = idempotency.map_or_else(rand::random, |given| hash64(&given.key));
+        let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
+        for (index, (message, result)) in messages.iter().zip(results).enumerate() {
+            if result.is_none() {
+                *result = validate::message(queue, message).err().map(Err);
+            }
+            if result.is_some() {
+                continue;
+            }
+            let routed = Routed::new(queue, index, message, idempotency, batch_hash);
+            let part = parts
+                .entry(self.router.partition_of_slot(routed.lane.0))
+                .or_default();
+            match routed.item.dedup_key.and_then(|key| {
+                part.iter_mut()
+                    .find(|earlier| earlier.item.dedup_key == Some(key))
+            }) {
+                Some(original) => original.duplicates.push(index),
+                None => part.push(routed),
+            }
+        }
+        for part in parts.values_mut() {
+            // Lanes keep the order of their first messages, which is the order in which they become ready.
+            let lanes: Vec<_> = part.iter().map(|routed| routed.lane).collect();
+            part.sort_by_cached_key(|routed| lanes.iter().position(|lane| *lane == routed.lane));
+        }
+        parts
+    }
+}
+
+impl<'a> Routed<'a> {
+    fn new(
+        queue: &Queue,
+        index: usize,
+        message: &'a NewMessage,
+        idempotency: Option<Idempotency>,
+        batch_hash: u64,
+    ) -> Self {
+        let settings = &queue.settings;
+        let group = message.group_id.as_deref().unwrap_or_default();
+        let dedup_id = message
+            .dedup_id
+            .clone()
+            .or_else(|| settings.content_based_dedup.then(|| sha256_hex(&message.body)));
+        let scope = if settings.dedup_scope == DedupScope::Group {
+            group
+        } else {
+            ""
+        };
+        let dedup_key = dedup_id
+            .as_ref()
+            .map(|id| hash128(&("dedup", queue.id, scope, id)));
+        let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
+        let slot = match (dedup_key, &message.tenant) {
+            _ if queue.is_fifo() => queue.group_slot(group),
+            (Some(key), _) => queue.hashed_slot(hash64(&key)),
+            (None, Some(tenant)) => queue.hashed_slot(hash64(&(tenant, batch_hash % TENANT_LANES))),
+            (None, None) => queue.hashed_slot(batch_hash),
+        };
+        let envelope = Envelope {
+            // A dedup row has no room for an id, so a repeat must be able to derive it.
+            id_seed: dedup_key.or(retry_key).unwrap_or_else(rand::random),
+            ttl_ms: message.ttl_ms,
+            group_id: message.group_id.clone().or_else(|| message.tenant.clone()),
+            dedup_id,
+            sender: message.sender.clone(),
+            trace_header: message.trace_header.clone(),
+            attributes: message.attributes.clone(),
+            ..Envelope::default()
+        };
+        let delay_seconds = message.delay_seconds.filter(|_| !queue.is_fifo());
+        let item = SendItem {
+            delay_seconds,
+            dedup_key,
+            retry_key,
+            known: None,
+        };
+        Self {
+            index,
+            duplicates: Vec::new(),
+            lane: (slot, group),
+            item,
+            envelope,
+            body: &message.body,
+        }
+    }
+}
+
+fn command(queue: &Queue, part: &[Routed<'_>], idempotency: Option<Idempotency>) -> Apply {
+    const FRAME_OVERHEAD_GUESS: usize = 64;
+    let mut blob = Vec::with_capacity(
+        part.iter()
+            .map(|routed| routed.body.len() + FRAME_OVERHEAD_GUESS)
+            .sum(),
+    );
+    let lanes = part.chunk_by(|a, b| a.lane == b.lane).map(|messages| SendLane {
+        slot: messages[0].lane.0,
+        group: messages[0].lane.1.to_owned(),
+        items: messages.iter().map(|routed| routed.item).collect(),
+        block: write_block(&mut blob, |blob| {
+            for routed in messages {
+                routed.envelope.push_frame(blob, routed.body);
+            }
+        }),
+    });
+    let send = SendBatch {
+        version: queue.version,
+        idempotency,
+        lanes: lanes.collect(),
+    };
+    Apply::new(queue, None, Operation::Send(send)).with_blob(blob)
+}
+
+fn record(part: &[Routed<'_>], reply: &Result<Vec<Sent>, Error>, results: &mut [Option<SendResult>]) {
+    for (at, routed) in part.iter().enumerate() {
+        let result = reply.as_ref().map_err(Error::clone).map(|sent| SentMessage {
+            id: MessageId(uuid_v7(sent[at].wall, routed.envelope.id_seed)),
+            seq: sent[at].offset.0,
+            duplicate: sent[at].duplicate,
+        });
+        for &index in &routed.duplicates {
+            results[index] = Some(result.clone().map(|sent| SentMessage {
+                duplicate: true,
+                ..sent
+            }));
+        }
+        results[routed.index] = Some(result);
+    }
+}
+
+fn sha256_hex(body: &[u8]) -> String {
+    let hash = digest(&SHA256, body);
+    let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    nibbles
+        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
+        .collect()
+}

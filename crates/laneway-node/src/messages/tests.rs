@@ -1,0 +1,199 @@
+//! Retention and dedup windows, on a node whose clock the test advances.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use laneway_replica::clock::Clock;
+use laneway_replica::seams::Seams;
+
+use super::*;
+use crate::{Node, NodeOptions};
+
+#[derive(Debug)]
+struct SkippingClock {
+    real: Arc<dyn Clock>,
+    skipped_us: AtomicU64,
+}
+
+impl Clock for SkippingClock {
+    fn monotonic_us(&self) -> u64 {
+        self.real.monotonic_us() + self.skipped_us.load(Ordering::Relaxed)
+    }
+
+    fn wall_us(&self) -> u64 {
+        self.real.wall_us() + self.skipped_us.load(Ordering::Relaxed)
+    }
+}
+
+struct Fixture {
+    node: Node,
+    clock: Arc<SkippingClock>,
+    _dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    /// Queue `q` dead-letters to `dlq` after one receive. Both have one lane and keep messages for 1,000 s.
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut options = NodeOptions::new(dir.path().to_owned());
+        options.partitions = 1;
+        options.storage.wal_segment_bytes = 1 << 20;
+        options.storage.checkpoint_ms_max = 100;
+        options.limits.disk_free_bytes_min = 0;
+        let mut seams = Seams::machine();
+        let clock = Arc::new(SkippingClock {
+            real: Arc::clone(&seams.clock),
+            skipped_us: AtomicU64::new(0),
+        });
+        seams.clock = clock.clone();
+        let (node, _) = Node::start_on(options, seams).await.unwrap();
+        for (name, dead_letter) in [("dlq", None), ("q", Some((QueueKey::parse("dlq"), 1)))] {
+            let settings = QueuePatch {
+                retention_seconds: Some(1_000),
+                visibility_seconds: Some(9_000),
+                dead_letter: Some(dead_letter),
+                ..QueuePatch::default()
+            };
+            let new = NewQueue {
+                name: name.into(),
+                settings,
+                single_lane: true,
+                ..NewQueue::default()
+            };
+            node.message_queues().create_queue(new, None).await.unwrap();
+        }
+        Self {
+            node,
+            clock,
+            _dir: dir,
+        }
+    }
+
+    fn skip(&self, seconds: u64) {
+        self.clock
+            .skipped_us
+            .fetch_add(seconds * 1_000_000, Ordering::Relaxed);
+    }
+
+    async fn send(&self, message: NewMessage, key: Option<&str>) -> SentMessage {
+        self.node
+            .message_queues()
+            .send(&QueueRef::new("", "q"), vec![message], key)
+            .await
+            .unwrap()
+            .remove(0)
+            .unwrap()
+    }
+
+    async fn receive(&self, name: &str, messages_max: u32) -> Vec<ReceivedMessage> {
+        let request = ReceiveRequest {
+            messages_max,
+            ..ReceiveRequest::default()
+        };
+        self.node
+            .message_queues()
+            .receive(&QueueRef::new("", name), request, None)
+            .await
+            .unwrap()
+    }
+
+    /// Waits for these numbers of messages in `dlq` and `q`.
+    async fn await_totals(&self, totals: [u64; 2]) {
+        let matches = async || {
+            self.node
+                .message_queues()
+                .local_counts()
+                .await
+                .iter()
+                .map(|(_, counts)| counts.visible + counts.in_flight)
+                .eq(totals)
+        };
+        until(matches).await;
+    }
+
+    /// Dedup rows are dropped at checkpoints.
+    async fn checkpoint(&self) {
+        self.send(NewMessage::default(), None).await;
+        let partition = &self.node.inner.replicas.partitions[0];
+        let applied = partition.look(|running| running.position().index).await.unwrap();
+        until(async || partition.checkpoint_index.load(Ordering::Acquire) >= applied).await;
+    }
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let poll = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), poll)
+        .await
+        .expect("the condition holds");
+}
+
+#[tokio::test]
+async fn retention_counts_from_the_send_in_every_state() {
+    let fixture = Fixture::start().await;
+    for _ in 0..3 {
+        fixture.send(NewMessage::default(), None).await;
+    }
+    let leased = fixture.receive("q", 2).await;
+    fixture.skip(600);
+    let nack = SettleAction::Nack {
+        delay_seconds: None,
+        error: None,
+    };
+    let request = SettleRequest {
+        receipts: vec![(leased[1].receipt.to_string(), nack)],
+        lenient: false,
+    };
+    fixture
+        .node
+        .message_queues()
+        .settle(&QueueRef::new("", "q"), request, None)
+        .await
+        .unwrap();
+    fixture
+        .send(
+            NewMessage {
+                ttl_ms: Some(1_000),
+                ..NewMessage::default()
+            },
+            None,
+        )
+        .await;
+    let young = fixture.send(NewMessage::default(), None).await;
+    fixture.await_totals([1, 4]).await;
+    fixture.skip(400);
+    fixture.await_totals([0, 2]).await;
+    assert_eq!(fixture.receive("q", 1).await[0].message.id, young.id);
+    fixture.send(NewMessage::default(), None).await;
+    fixture.skip(1_000);
+    assert_eq!(fixture.receive("q", 9).await, []);
+    fixture.await_totals([0, 0]).await;
+    fixture.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn dedup_ids_last_five_minutes_and_idempotency_keys_ten() {
+    let fixture = Fixture::start().await;
+    let with_id = || NewMessage {
+        dedup_id: Some("d".into()),
+        ..NewMessage::default()
+    };
+    let duplicate = SentMessage {
+        duplicate: true,
+        ..fixture.send(with_id(), None).await
+    };
+    fixture.skip(250);
+    fixture.checkpoint().await;
+    assert_eq!(fixture.send(with_id(), Some("k")).await, duplicate);
+    fixture.skip(50);
+    assert!(!fixture.send(with_id(), None).await.duplicate);
+    fixture.skip(500);
+    fixture.checkpoint().await;
+    assert_eq!(fixture.send(with_id(), Some("k")).await, duplicate);
+    fixture.skip(50);
+    assert!(!fixture.send(NewMessage::default(), Some("k")).await.duplicate);
+    fixture.node.shutdown().await;
+}

@@ -1,0 +1,173 @@
+//! Requests and responses of [`super::Messages`].
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Attribute, DeadLetterInfo, MessageId, MessageState, Queue, QueueKey, Receipt, SettleAction, WallTime,
+};
+
+/// The project of every request when authentication is off.
+pub const DEFAULT_PROJECT: &str = "default";
+
+/// Names a queue. A queue of another project is not found, even by its id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueRef {
+    pub project: String,
+    pub key: QueueKey,
+}
+
+impl QueueRef {
+    /// `text` is an id, `name:<name>` or a bare name.
+    pub fn new(project: impl Into<String>, text: &str) -> Self {
+        Self {
+            project: project.into(),
+            key: QueueKey::parse(text),
+        }
+    }
+}
+
+impl From<&Queue> for QueueRef {
+    fn from(queue: &Queue) -> Self {
+        Self {
+            project: queue.project.clone(),
+            key: QueueKey::Id(queue.id),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueCounts {
+    pub visible: u64,
+    /// Includes messages that are being moved to another queue.
+    pub in_flight: u64,
+    pub delayed: u64,
+    /// Messages of this queue that are now in its dead-letter queue.
+    pub dead_lettered: u64,
+    /// Messages that this queue ever dead-lettered.
+    pub dead_lettered_total: u64,
+    /// Estimated time since the oldest deliverable message was sent.
+    pub oldest_visible_age_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PageRequest {
+    pub limit: u32,
+    /// The previous page's `next_cursor`.
+    pub cursor: Option<String>,
+}
+
+impl Default for PageRequest {
+    fn default() -> Self {
+        Self {
+            limit: 20,
+            cursor: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// `None` on the last page.
+    pub next_cursor: Option<String>,
+}
+
+impl<T> Page<T> {
+    pub(super) fn take(
+        mut all: impl Iterator<Item = T>,
+        limit: u32,
+        cursor_of: impl FnOnce(&T) -> String,
+    ) -> Self {
+        let items: Vec<T> = all.by_ref().take(limit as usize).collect();
+        let next_cursor = all.next().and_then(|_| items.last()).map(cursor_of);
+        Self { items, next_cursor }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct NewMessage {
+    pub body: Bytes,
+    pub attributes: Vec<Attribute>,
+    /// Overrides the delay of a standard queue.
+    pub delay_seconds: Option<u32>,
+    /// Required in a FIFO queue, rejected in a standard queue.
+    pub group_id: Option<String>,
+    pub dedup_id: Option<String>,
+    pub sender: Option<String>,
+    /// In a standard queue, confines the message to its tenant's few lanes, so a busy tenant cannot starve the others.
+    pub tenant: Option<String>,
+    pub trace_header: Option<String>,
+    /// The message is not delivered later than this after its send.
+    pub ttl_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SentMessage {
+    pub id: MessageId,
+    /// Rises within a FIFO group, with gaps.
+    pub seq: u64,
+    /// Nothing was stored. `id` and `seq` are those of the first message with this dedup id.
+    pub duplicate: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    pub id: MessageId,
+    pub body: Bytes,
+    pub attributes: Vec<Attribute>,
+    pub sent: WallTime,
+    pub seq: u64,
+    /// The FIFO group, or the tenant in a standard queue.
+    pub group_id: Option<String>,
+    pub dedup_id: Option<String>,
+    pub sender: Option<String>,
+    pub trace_header: Option<String>,
+    /// Receives in the current queue.
+    pub receive_count: u32,
+    pub dead_letter: Option<DeadLetterInfo>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReceiveRequest {
+    pub messages_max: u32,
+    /// `None` uses the queue's setting.
+    pub wait_seconds: Option<u32>,
+    /// `None` uses the queue's setting.
+    pub visibility_seconds: Option<u32>,
+    /// The response ends with the message that reaches this size. At most, and by default, 16 MiB.
+    pub bytes_max: Option<u64>,
+}
+
+impl Default for ReceiveRequest {
+    fn default() -> Self {
+        Self {
+            messages_max: 1,
+            wait_seconds: None,
+            visibility_seconds: None,
+            bytes_max: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceivedMessage {
+    pub message: Message,
+    pub receipt: Receipt,
+    pub first_received: WallTime,
+    pub visible_at: WallTime,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct SettleRequest {
+    pub receipts: Vec<(String, SettleAction)>,
+    /// Accepts a receipt past its deadline, if the message was not received since.
+    pub lenient: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeekedMessage {
+    pub message: Message,
+    pub state: MessageState,
+    pub last_error: Option<String>,
+}

@@ -1,0 +1,133 @@
+//! The background work of a partition's leader: dead-lettering, retention and trimming.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::ids::{Offset, QueueId};
+use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
+use laneway_core::partition::MessageTables;
+use laneway_core::time::{Stamps, WallTime};
+use laneway_replica::Replicas;
+use laneway_replica::partition::PartitionHandle;
+
+use super::leader::Leader;
+use super::payloads::{first_in, skip_older};
+use crate::api::RequestError;
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// A pass visits every queue, so the pause grows with their number.
+const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
+
+/// Dead-letter batches per queue and pass.
+const MOVES_PER_PASS_MAX: usize = 16;
+
+/// Lanes checked for retention per queue and pass.
+const EXPIRY_LANES_MAX: usize = 2_048;
+
+#[derive(Default)]
+struct Work {
+    queues: u32,
+    dead_letters: Vec<QueueId>,
+    /// With the retention cutoff.
+    expiries: Vec<(QueueId, WallTime)>,
+    trim: bool,
+}
+
+impl Work {
+    fn find(tables: &MessageTables, now: Stamps) -> Self {
+        let mut work = Self {
+            trim: tables.needs_trim(),
+            ..Self::default()
+        };
+        for queue in tables.queues() {
+            let (id, cutoff) = (queue.queue_id(), queue.settings.retention_cutoff(now.wall));
+            work.queues += 1;
+            work.dead_letters
+                .extend(tables.has_dead_letters_due(id).then_some(id));
+            work.expiries
+                .extend(tables.needs_expiry(id, cutoff).then_some((id, cutoff)));
+        }
+        work
+    }
+}
+
+/// Runs until the task is aborted.
+pub(super) async fn run(replicas: Arc<Replicas>, partition: Arc<PartitionHandle>) {
+    let mut leadership = partition.leadership.subscribe();
+    let mut catalog_version = partition.catalog_version.subscribe();
+    while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
+        catalog_version.mark_unchanged();
+        match pass(&replicas, &partition).await {
+            Ok(work) if work.queues == 0 && !work.trim => drop(catalog_version.changed().await),
+            work => tokio::time::sleep(PAUSE + PAUSE_PER_QUEUE * work.map_or(0, |work| work.queues)).await,
+        }
+    }
+}
+
+async fn pass(replicas: &Replicas, partition: &PartitionHandle) -> Result<Work, RequestError> {
+    partition.until_serving().await?;
+    let leader = Leader::new(replicas, partition)?;
+    let work = leader.query(Work::find).await?;
+    // One queue's failure must not hold up the others. The next pass retries it.
+    let log = |error: &RequestError| tracing::debug!(partition = %partition.id, %error, "message queue upkeep failed");
+    for &(queue, cutoff) in &work.expiries {
+        drop(leader.expire(queue, cutoff).await.inspect_err(log));
+    }
+    for &queue in &work.dead_letters {
+        for _ in 0..MOVES_PER_PASS_MAX {
+            if leader.move_dead_letters(queue).await.inspect_err(log) != Ok(true) {
+                break;
+            }
+        }
+    }
+    if work.trim {
+        leader.propose(MessageCommand::Trim, Bytes::new()).await?;
+    }
+    Ok(work)
+}
+
+impl Leader<'_> {
+    async fn expire(&self, queue: QueueId, cutoff: WallTime) -> Result<(), RequestError> {
+        let lanes = self.query(move |tables, _| {
+            let old = tables
+                .lanes_by_age(queue, None)
+                .take_while(|(_, lane)| lane.oldest < cutoff);
+            let spans = old.take(EXPIRY_LANES_MAX).map(|(id, lane)| {
+                let first = tables.messages_from(Position::start_of(id)).next();
+                (
+                    id,
+                    first.map_or(lane.tail, |message| message.position.offset),
+                    lane.tail,
+                )
+            });
+            spans.collect::<Vec<_>>()
+        });
+        let lanes = lanes.await?;
+        let prefixes = self.on_disk(move |store| {
+            let prefixes = lanes.into_iter().map(|(lane, first, tail)| {
+                let end = skip_older(
+                    store,
+                    lane,
+                    first..tail,
+                    Age {
+                        since: cutoff,
+                        rank: Offset(0),
+                    },
+                )?;
+                let oldest = first_in(store, lane, end..tail)?.map_or(cutoff, |age| age.since);
+                Ok(ExpiredPrefix {
+                    lane,
+                    end,
+                    cutoff,
+                    oldest,
+                })
+            });
+            prefixes.collect()
+        });
+        self.run(queue, Operation::Expire(prefixes.await?))
+            .await
+            .map(drop)
+    }
+}

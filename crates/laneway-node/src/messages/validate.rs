@@ -1,0 +1,197 @@
+//! The limits on requests. Errors name fields as the `/v1` API does.
+
+use std::ops::RangeInclusive;
+
+use laneway_core::messages::VISIBILITY_SECONDS_MAX;
+
+use super::{
+    Attribute, BATCH_MESSAGES_MAX, Error, ErrorCode, NewMessage, PageRequest, Queue, QueueKey, QueuePatch,
+    ReceiveRequest, SettleAction,
+};
+
+/// Bodies and attributes of one send or receive.
+pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
+
+const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
+const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
+const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
+const QUEUE_NAME_BYTES_MAX: usize = 80;
+const ID_CHARS_MAX: usize = 128;
+const ATTRIBUTES_MAX: usize = 10;
+const RESERVED_PREFIX: &str = "laneway.";
+
+pub(super) fn range(
+    field: &str,
+    value: impl Into<Option<u32>>,
+    range: RangeInclusive<u32>,
+) -> Result<(), Error> {
+    match value.into() {
+        Some(value) if !range.contains(&value) => Err(Error::invalid(format!(
+            "{field} must be between {} and {}, not {value}",
+            range.start(),
+            range.end()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn text(field: &str, text: Option<&str>, chars_max: usize) -> Result<(), Error> {
+    if text.is_some_and(|text| text.is_empty() || text.chars().nth(chars_max).is_some()) {
+        return Err(Error::invalid(format!(
+            "{field} must have 1 to {chars_max} characters"
+        )));
+    }
+    Ok(())
+}
+
+fn name(field: &str, name: &str, bytes_max: usize) -> Result<(), Error> {
+    text(field, Some(name), bytes_max)?;
+    match name
+        .chars()
+        .find(|c| !c.is_ascii_alphanumeric() && !"_-.".contains(*c))
+    {
+        Some(c) => Err(Error::invalid(format!(
+            "{field} may contain only A-Z, a-z, 0-9, '_', '-' and '.', not {c:?}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn queue_name(text: &str) -> Result<(), Error> {
+    name("name", text, QUEUE_NAME_BYTES_MAX)
+}
+
+/// Keeps an oversized name out of the catalog's log.
+pub(super) fn queue_key(field: &str, key: Option<&QueueKey>) -> Result<(), Error> {
+    match key {
+        Some(QueueKey::Name(name)) => text(field, Some(name), QUEUE_NAME_BYTES_MAX),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn batch(field: &str, count: usize) -> Result<(), Error> {
+    if count == 0 || count > BATCH_MESSAGES_MAX as usize {
+        return Err(Error::invalid(format!(
+            "{field} must have 1 to {BATCH_MESSAGES_MAX} items, not {count}"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks a listing's limit and parses its cursor.
+pub(super) fn page<T: std::str::FromStr>(page: &PageRequest) -> Result<Option<T>, Error> {
+    range("limit", page.limit, 1..=1_000)?;
+    page.cursor
+        .as_deref()
+        .map(str::parse)
+        .transpose()
+        .map_err(|_| Error::invalid_cursor())
+}
+
+pub(super) fn patch(patch: &QueuePatch) -> Result<(), Error> {
+    range("visibilityTimeout", patch.visibility_seconds, VISIBILITY_SECONDS)?;
+    range("retention", patch.retention_seconds, 60..=1_209_600)?;
+    range("delay", patch.delay_seconds, DELAY_SECONDS)?;
+    range("maxMessageBytes", patch.message_bytes_max, 1_024..=4_194_304)?;
+    range("waitTime", patch.wait_seconds, WAIT_SECONDS)?;
+    if let Some(Some((target, receives_max))) = &patch.dead_letter {
+        queue_key("redrive.deadLetterQueue", Some(target))?;
+        range("redrive.maxReceiveCount", *receives_max, 1..=1_000)?;
+    }
+    if let Some(Some(retry)) = patch.retry {
+        range("retry.delay", retry.delay_seconds, VISIBILITY_SECONDS)?;
+        range(
+            "retry.maxDelay",
+            retry.delay_seconds_max,
+            retry.delay_seconds..=VISIBILITY_SECONDS_MAX,
+        )?;
+    }
+    Ok(())
+}
+
+pub(super) fn receive(request: &ReceiveRequest) -> Result<(), Error> {
+    range("maxMessages", request.messages_max, 1..=BATCH_MESSAGES_MAX)?;
+    range("waitTime", request.wait_seconds, WAIT_SECONDS)?;
+    range(
+        "visibilityTimeout",
+        request.visibility_seconds,
+        VISIBILITY_SECONDS,
+    )
+}
+
+pub(super) fn settle_action(action: &SettleAction) -> Result<(), Error> {
+    match action {
+        SettleAction::Ack | SettleAction::Release => Ok(()),
+        SettleAction::Nack { delay_seconds, .. } => range("delay", *delay_seconds, VISIBILITY_SECONDS),
+        SettleAction::Visibility { seconds } => range("visibilityTimeout", *seconds, VISIBILITY_SECONDS),
+    }
+}
+
+pub(super) fn message_bytes(body: &[u8], attributes: &[Attribute]) -> usize {
+    let bytes = |attribute: &Attribute| {
+        attribute.name.len() + attribute.data_type.as_ref().map_or(0, String::len) + attribute.value.len()
+    };
+    body.len() + attributes.iter().map(bytes).sum::<usize>()
+}
+
+pub(super) fn message(queue: &Queue, message: &NewMessage) -> Result<(), Error> {
+    let (bytes, bytes_max) = (
+        message_bytes(&message.body, &message.attributes),
+        queue.settings.message_bytes_max,
+    );
+    if bytes > bytes_max as usize {
+        let text = format!("the message has {bytes} bytes, and the queue's maxMessageBytes is {bytes_max}");
+        return Err(Error::new(ErrorCode::MessageTooLarge, text));
+    }
+    match (queue.is_fifo(), &message.group_id) {
+        (true, None) => return Err(Error::invalid("groupId is required in a fifo queue")),
+        (false, Some(_)) => return Err(Error::invalid("groupId applies only to fifo queues")),
+        (true, _) if message.delay_seconds.is_some_and(|seconds| seconds > 0) => {
+            return Err(Error::invalid(
+                "a message in a fifo queue cannot have its own delay",
+            ));
+        }
+        _ => {}
+    }
+    range("delay", message.delay_seconds, DELAY_SECONDS)?;
+    text("groupId", message.group_id.as_deref(), ID_CHARS_MAX)?;
+    text("dedupId", message.dedup_id.as_deref(), ID_CHARS_MAX)?;
+    text("tenant", message.tenant.as_deref(), ID_CHARS_MAX)?;
+    text("sender", message.sender.as_deref(), 1_024)?;
+    text("trace header", message.trace_header.as_deref(), 1_024)?;
+    attributes(&message.attributes)
+}
+
+fn attributes(attributes: &[Attribute]) -> Result<(), Error> {
+    if attributes.len() > ATTRIBUTES_MAX {
+        return Err(Error::invalid(format!(
+            "a message can have at most {ATTRIBUTES_MAX} attributes"
+        )));
+    }
+    for (at, attribute) in attributes.iter().enumerate() {
+        // Typed attributes come from protocols with their own rules for names.
+        match attribute.data_type {
+            Some(_) => text("an attribute name", Some(&attribute.name), 256)?,
+            None => name("an attribute name", &attribute.name, ID_CHARS_MAX)?,
+        }
+        if attribute
+            .name
+            .get(..RESERVED_PREFIX.len())
+            .is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX))
+        {
+            return Err(Error::invalid(format!(
+                "attribute names that begin with {RESERVED_PREFIX:?} are reserved"
+            )));
+        }
+        if attributes[..at]
+            .iter()
+            .any(|earlier| earlier.name == attribute.name)
+        {
+            return Err(Error::invalid(format!(
+                "attribute {:?} is given twice",
+                attribute.name
+            )));
+        }
+    }
+    Ok(())
+}

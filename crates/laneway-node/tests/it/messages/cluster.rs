@@ -1,0 +1,182 @@
+//! Three nodes that take frequent checkpoints and drop out without handing over leadership.
+
+use std::cell::RefCell;
+
+use futures_util::future::join_all;
+
+use super::*;
+use crate::three::Cluster;
+
+async fn crash_and_restart(cluster: &mut Cluster, at: usize) {
+    cluster.node(at).sever();
+    cluster.stop_node(at).await;
+    cluster.start_node(at).await;
+    eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
+}
+
+/// Runs 16 consumers until the queue has nothing to deliver, while each node crashes once. Returns all deliveries in order.
+async fn consume_with_crashes(
+    cluster: &mut Cluster,
+    queue: &Client,
+    action: fn(u32) -> SettleAction,
+) -> Vec<Message> {
+    let deliveries = RefCell::new(Vec::new());
+    for at in 0..3 {
+        let client = queue.via(cluster.node((at + 1) % 3));
+        let before = deliveries.borrow().len();
+        let consumers = (0..16).map(|_| async {
+            for _ in 0..4 {
+                let batch = client.receive(5).await;
+                deliveries
+                    .borrow_mut()
+                    .extend(batch.iter().map(|received| received.message.clone()));
+                if !batch.is_empty() {
+                    client.settle(&batch, action).await;
+                }
+            }
+        });
+        let crash = async {
+            eventually(async || (deliveries.borrow().len() > before).then_some(())).await;
+            crash_and_restart(cluster, at).await;
+        };
+        tokio::join!(join_all(consumers), crash);
+    }
+    [
+        deliveries.into_inner(),
+        queue.via(cluster.node(2)).drain(action).await,
+    ]
+    .concat()
+}
+
+fn assert_group_order(messages: &[Message]) {
+    let mut last = std::collections::BTreeMap::new();
+    for message in messages {
+        if let Some(earlier) = last.insert(&message.group_id, message) {
+            assert!(
+                number(earlier) < number(message) && earlier.seq < message.seq,
+                "{earlier:?} came before {message:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poison_messages_reach_the_dead_letter_queue_once_each() {
+    let mut cluster = Cluster::start().await;
+    let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Standard, 3).await;
+    for batch in 0..40 {
+        q.send((batch * 25..batch * 25 + 25).map(numbered)).await;
+    }
+    let deliveries =
+        consume_with_crashes(&mut cluster, &q, |n| if n % 10 == 0 { nack(n) } else { ack(n) }).await;
+    let expected = (0..1_000).flat_map(|n| vec![n; if n % 10 == 0 { 3 } else { 1 }]);
+    assert_eq!(sorted(&deliveries), Vec::from_iter(expected));
+    let counts = QueueCounts {
+        dead_lettered: 100,
+        dead_lettered_total: 100,
+        ..QueueCounts::default()
+    };
+    assert_eq!(q.via(cluster.node(1)).counts().await, counts);
+    assert_eq!(
+        sorted(&dlq.via(cluster.node(0)).drain(ack).await),
+        Vec::from_iter((0..1_000).step_by(10))
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fifo_order_holds_and_a_stuck_group_blocks_no_other() {
+    let mut cluster = Cluster::start().await;
+    let q = Client::create(cluster.node(0), "q", QueueType::Fifo, QueuePatch::default()).await;
+    for batch in 0..12 {
+        q.send((batch * 100..batch * 100 + 100).map(|n| grouped(n, 100)))
+            .await;
+    }
+    let stuck = number(&q.receive(1).await[0].message);
+    let deliveries = consume_with_crashes(&mut cluster, &q, ack).await;
+    assert_group_order(&deliveries);
+    assert_eq!(
+        sorted(&deliveries),
+        Vec::from_iter((0..1_200).filter(|n| n % 100 != stuck))
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_across_partitions_moves_each_message_once_over_failovers() {
+    let mut cluster = Cluster::start().await;
+    let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
+    let other = Client::create(cluster.node(1), "other", QueueType::Fifo, QueuePatch::default()).await;
+    for batch in 0..6 {
+        q.send((batch * 100..batch * 100 + 100).map(|n| grouped(n, 20)))
+            .await;
+    }
+    q.drain(nack).await;
+    let new = NewRedrive {
+        destination: Some(other.queue.key.clone()),
+        rate: Some(100),
+        ..NewRedrive::default()
+    };
+    let id = dlq.start_redrive(new).await.id;
+    for at in 0..3 {
+        dlq.via(cluster.node(at))
+            .await_redrive(id, |redrive| redrive.counts.moved > 100 * at as u64)
+            .await;
+        crash_and_restart(&mut cluster, at).await;
+    }
+    let (dlq, other) = (dlq.via(cluster.node(0)), other.via(cluster.node(2)));
+    let done = dlq.await_redrive(id, finished).await;
+    assert_eq!(
+        done.counts,
+        RedriveCounts {
+            total: 600,
+            moved: 600,
+            ..RedriveCounts::default()
+        }
+    );
+    assert_eq!(dlq.counts().await, QueueCounts::default());
+    other.send((600..620).map(|n| grouped(n, 20))).await;
+    let deliveries = other.drain(ack).await;
+    assert_group_order(&deliveries);
+    assert_eq!(sorted(&deliveries), Vec::from_iter(0..620));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_sees_every_acknowledged_request() {
+    let cluster = Cluster::start().await;
+    for round in 0..6 {
+        let node = |ahead: usize| cluster.node((round + ahead) % 3);
+        let q = Client::create(node(0), "q", QueueType::Standard, QueuePatch::default()).await;
+        let (sender, receiver) = (q.via(node(1)), q.via(node(2)));
+        sender.send([numbered(0)]).await;
+        assert_eq!(receiver.receive(1).await.len(), 1);
+        let poll = retry(async || {
+            receiver
+                .api
+                .receive(
+                    &q.queue,
+                    ReceiveRequest {
+                        wait_seconds: Some(60),
+                        ..up_to(1)
+                    },
+                    Some("k"),
+                )
+                .await
+        });
+        let (received, sent) = tokio::join!(tokio::time::timeout(SOON, poll), sender.send([numbered(1)]));
+        assert_eq!(received.unwrap()[0].message.id, sent[0].id);
+        let smaller = QueuePatch {
+            message_bytes_max: Some(1_024),
+            ..QueuePatch::default()
+        };
+        retry(async || q.api.update_queue(&q.queue, smaller.clone()).await).await;
+        let mut sent = retry(async || sender.api.send(&q.queue, vec![padded(2, 2_000)], None).await).await;
+        assert_eq!(code(sent.remove(0)), Some(ErrorCode::MessageTooLarge));
+        eventually(async || {
+            code(q.api.delete_queue(&q.queue, false).await).filter(|code| *code == ErrorCode::QueueNotFound)
+        })
+        .await;
+    }
+    cluster.stop().await;
+}
