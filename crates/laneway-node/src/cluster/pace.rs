@@ -25,7 +25,7 @@ const QUICK_WAIT: Duration = Duration::from_millis(250);
 const QUICK_AFTER: Duration = Duration::from_secs(10);
 
 /// A healthy disk writes at least this fast, so a burst of large pushes does not move leaders.
-const BYTES_PER_MS_MIN: u64 = 10_000;
+const BYTES_PER_MS_MIN: u64 = 5_000;
 
 /// What is known of the disk.
 #[derive(Debug, Default)]
@@ -56,14 +56,18 @@ impl DiskPace {
         loop {
             tokio::time::sleep(PROBE_EVERY).await;
             let before = std::mem::replace(&mut queued, wal.bytes_queued());
-            let overdue = Instant::now() + Duration::from_millis((queued - before) / BYTES_PER_MS_MIN);
+            let began = Instant::now();
+            let mut counted = began;
             let (done, mut told) = oneshot::channel();
             wal.barrier(Box::new(move |result| _ = done.send(result)));
             loop {
                 let answer = tokio::time::timeout(PROBE_EVERY, &mut told).await;
                 // Also while a sync hangs.
                 let now = Instant::now();
-                self.set(waits.note(overdue.min(now), now));
+                // Entries queued after the probe may share its write.
+                let allowance = Duration::from_millis((wal.bytes_queued() - before) / BYTES_PER_MS_MIN);
+                self.set(waits.note((began + allowance).clamp(counted, now), now));
+                counted = now;
                 match answer {
                     Ok(Ok(Ok(()))) => break,
                     Ok(_) => return,
@@ -136,7 +140,7 @@ mod tests {
     async fn large_write_gets_time_for_its_size() {
         use laneway_storage::wal::{WalEntry, WalOptions};
 
-        for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 4, true)] {
+        for (megabytes, seconds, slow) in [(0, 2, true), (20, 2, false), (20, 6, true)] {
             let vfs = std::sync::Arc::new(laneway_storage::vfs::SimVfs::new());
             let options = WalOptions {
                 segment_bytes: 1 << 20,
@@ -151,7 +155,10 @@ mod tests {
                 body: vec![0; megabytes << 20].into(),
             };
             let pace = DiskPace::default();
-            let write = async { wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop)) };
+            let write = async {
+                tokio::time::sleep(PROBE_EVERY * 2).await;
+                wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop))
+            };
             let both = futures_util::future::join(pace.watch(&wal), write);
             tokio::time::timeout(Duration::from_secs(seconds), both)
                 .await
