@@ -21,6 +21,17 @@ impl Client {
         self.get("/admin/v1/cluster").await
     }
 
+    /// Confirms a large jump of the system clock of `node`, which must be the node that this client calls. Retention then
+    /// deletes what is too old by that clock.
+    pub async fn confirm_clock(&self, node: u16) -> Result<ClusterChangeResponse, ClientError> {
+        let body = ClusterChangeRequest {
+            change: Text::from("confirm_clock"),
+            node: Int(node.into()),
+            partition: None,
+        };
+        self.post("/admin/v1/cluster/changes", &body).await
+    }
+
     /// Carries out a change. It may take as long as copying the data does: see [`Client::with_answer_wait`].
     pub async fn change_cluster(&self, change: &ClusterChange) -> Result<ClusterChangeResponse, ClientError> {
         let (change, node, partition) = match change {

@@ -69,7 +69,7 @@ pub struct ClusterMember {
 /// Body of a change of the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterChangeRequest<'a> {
-    /// `add_node`, `remove_node` or `transfer_leader`.
+    /// `add_node`, `remove_node`, `transfer_leader`, or `confirm_clock` (sent to the node that it names).
     #[serde(borrow)]
     pub change: Text<'a>,
     /// Number of the node that it is about.
@@ -83,9 +83,9 @@ pub struct ClusterChangeRequest<'a> {
 /// Response to a change that is done, or was done before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterChangeResponse {
-    /// Groups that were changed; the others needed no change.
+    /// Groups that were changed, or `clock`; the others needed no change.
     pub changed: Vec<String>,
-    /// Why nothing was changed (human-readable).
+    /// Why nothing was changed, or the size of a confirmed clock jump (human-readable).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

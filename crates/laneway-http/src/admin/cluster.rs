@@ -38,6 +38,10 @@ pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Respons
     let (parts, received) = gateway.receive(request).await?;
     // A change is idempotent: the id is checked like on every write, but needs no kept answer.
     request_id(&parts.headers)?;
+    let body: ClusterChangeRequest<'_> = json::parse(&received.bytes)?;
+    if body.change.as_str() == "confirm_clock" {
+        return confirm_clock(&gateway, &body).await;
+    }
     let change = parse(&received.bytes)?;
     let done = gateway.node.change_cluster(change).await?;
     let note = if done.changed.is_empty() {
@@ -51,6 +55,28 @@ pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Respons
         changed: done.changed.iter().map(PartitionId::to_string).collect(),
     };
     Ok(json::response(StatusCode::OK, &answer))
+}
+
+/// The request must name this node, because confirming the wrong machine's clock deletes messages.
+async fn confirm_clock(gateway: &Gateway, body: &ClusterChangeRequest<'_>) -> Result<Response, ApiError> {
+    let node = gateway.node.status().await.node;
+    if body.node != Int(node.into()) || body.partition.is_some() {
+        return Err(ApiError::bad_request(format!(
+            "confirm_clock takes no partition, and the number of the node that it is sent to: {node}"
+        )));
+    }
+    let (changed, note) = match gateway.node.confirm_clock().await {
+        Some(jump) => (
+            vec!["clock".to_owned()],
+            format!("confirmed a clock jump of {} hours", jump.as_secs() / 3_600),
+        ),
+        None => (Vec::new(), format!("node {node} has no unconfirmed clock jump")),
+    };
+    let note = Some(note);
+    Ok(json::response(
+        StatusCode::OK,
+        &ClusterChangeResponse { note, changed },
+    ))
 }
 
 /// What was so before. `is_known`: the node is in the cluster file.
@@ -85,7 +111,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<ClusterChange, ApiError> {
         "transfer_leader" => return Ok(ClusterChange::TransferLeader(group(partition)?, node)),
         _ => {
             return Err(ApiError::bad_request(
-                "change must be add_node, remove_node or transfer_leader",
+                "change must be confirm_clock, add_node, remove_node or transfer_leader",
             ));
         }
     };

@@ -46,6 +46,10 @@ pub(super) enum ClusterCommand {
         #[arg(value_name = "NODE", value_parser = number())]
         node: u16,
     },
+    /// Confirm that this node's system clock is right after a long shutdown or a large jump.
+    ///
+    /// Cannot be undone: timestamps move forward on all nodes, and retention deletes what is too old by them.
+    ConfirmClock,
     /// Transfer leadership to a node.
     TransferLeader {
         /// Only this partition: a number or `catalog` [default: all, and the catalog].
@@ -72,6 +76,12 @@ pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool
                 }
                 None => Ok(report),
             };
+        }
+        ClusterCommand::ConfirmClock => {
+            let done = client.confirm_clock(client.status().await?.node).await?;
+            return shown(json, &done, |done| {
+                format!("{}\n", masked(done.note.as_deref().unwrap_or_default()))
+            });
         }
         ClusterCommand::AddNode { node } => ClusterChange::AddNode(*node),
         ClusterCommand::RemoveNode { node } => ClusterChange::RemoveNode(*node),

@@ -6,8 +6,9 @@ use laneway_client::wire::{
     AckStatus, ConfigureRequest, Given, Int, PopResponse, PushStatus, QueueOptionsPatch, Text,
 };
 use laneway_client::{Ack, Client, DeadLetterQuery, Pop, Push, Start};
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, output};
 
 /// A stop signal must have ended the process by then, also with requests that wait.
 const STOP_MAX: Duration = Duration::from_secs(8);
@@ -154,5 +155,33 @@ async fn start_says_once_what_it_is_and_found() {
         assert_eq!(recovered.len(), 1, "{recovered:?}");
         assert!(recovered[0]["found"].is_string(), "{recovered:?}");
         broker.stop();
+    }
+}
+
+#[tokio::test]
+async fn clock_jump_is_shown_until_ctl_confirms_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    Broker::start(&data).kill();
+    let in_2001: u64 = 1_000_000_000_000_000;
+    std::fs::write(
+        data.join("clock"),
+        format!("{in_2001} {:016x}\n", xxh3_64(&in_2001.to_le_bytes())),
+    )
+    .unwrap();
+
+    let broker = Broker::start(&data);
+    let client = Client::new(&broker.url).unwrap();
+    let is_shown = async || format!("{:?}", client.ready().await).contains("confirm-clock");
+    let other_node = client.confirm_clock(2).await.unwrap_err();
+    assert!(other_node.to_string().contains("sent to: 1"), "{other_node}");
+    assert!(is_shown().await);
+    for expected in [
+        "confirmed a clock jump of",
+        "node 1 has no unconfirmed clock jump",
+    ] {
+        let confirmed = output(&["ctl", "--url", &broker.url, "cluster", "confirm-clock"]);
+        assert!(confirmed.stdout.starts_with(expected.as_bytes()), "{confirmed:?}");
+        assert!(!is_shown().await);
     }
 }
