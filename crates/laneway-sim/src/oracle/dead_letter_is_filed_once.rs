@@ -170,24 +170,29 @@ fn unjustified(evidence: &Evidence<'_>, fact: &RowFact<'_>, violations: &mut Vec
         .iter()
         .filter(may_file)
         .filter(|ack| signals(ack, AckStatus::Failed, true) || signals(ack, AckStatus::Dlq, true));
-    let explains = |ack: &&AckFact<'_>| {
-        let mut errors = ack
-            .items
-            .iter()
-            .filter_map(|item| item.item.error.as_deref())
-            .peekable();
-        let none = errors.peek().is_none();
-        let is_fallback =
-            || fact.row.reason == "Retries exhausted" || request_has_error(evidence, ack, &fact.row.reason);
-        none && is_fallback() || errors.any(|error| error == fact.row.reason)
-    };
-    if !filing.into_iter().any(explains) {
+    if !filing
+        .into_iter()
+        .any(|ack| explains(evidence, ack, &fact.row.reason))
+    {
         let what = format!(
             "row {} has the reason {:?}, which no ack gave",
             fact.row.id, fact.row.reason
         );
         violations.push(violation(17, &[fact.op], what));
     }
+}
+
+/// Whether the ack can have given a dead letter this reason.
+fn explains(evidence: &Evidence<'_>, ack: &AckFact<'_>, reason: &str) -> bool {
+    let mut errors = ack
+        .items
+        .iter()
+        .filter_map(|fact| fact.item.error.as_deref())
+        .peekable();
+    if errors.peek().is_none() {
+        return reason == "Retries exhausted" || request_has_error(evidence, ack, reason);
+    }
+    errors.any(|error| error == reason)
 }
 
 /// Whether the ack may have moved the cursor past `offset` by failing a later message.

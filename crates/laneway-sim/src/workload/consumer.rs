@@ -179,6 +179,10 @@ impl<B: Broker> Handling<'_, B> {
                 lane.messages[at].delivery.transaction_id
             ));
         }
+        if self.client.chance(25) {
+            // Leaves the messages before the signal unacknowledged.
+            target.items.drain(..at);
+        }
         target
     }
 
