@@ -1,6 +1,6 @@
 //! Reading and deleting queues and messages.
 
-use laneway_wire::{DeleteQueueResponse, MessageDetail, QueueDetail, QueueList};
+use laneway_wire::{DeleteQueueResponse, MessageDetail, QueueDetail, QueueList, WithLaneCount};
 
 use crate::path::push_segment;
 use crate::redrive::message_path;
@@ -14,6 +14,14 @@ impl Client {
 
     /// One queue with its lanes; a refusal with status 404 when there is none.
     pub async fn queue(&self, name: &str) -> Result<QueueDetail<'static>, ClientError> {
+        self.get(&queue_path(name)).await
+    }
+
+    /// [`Self::queue`], and whether its list of lanes is truncated.
+    pub async fn queue_with_lane_count(
+        &self,
+        name: &str,
+    ) -> Result<WithLaneCount<QueueDetail<'static>>, ClientError> {
         self.get(&queue_path(name)).await
     }
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use laneway_client::wire::{
     DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, QueueDetail, QueueList,
-    ReplayDestination, ReplayResponse, Text,
+    ReplayDestination, ReplayResponse, Text, WithLaneCount,
 };
 use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery};
 use serde::Serialize;
@@ -241,7 +241,9 @@ async fn answer(args: &CtlArgs) -> Result<String> {
     match &args.command {
         CtlCommand::Status => status::run(&client, json).await,
         CtlCommand::Queue(QueueCommand::List) => shown(json, &client.queues().await?, queues),
-        CtlCommand::Queue(QueueCommand::Get { name }) => shown(json, &client.queue(name).await?, queue),
+        CtlCommand::Queue(QueueCommand::Get { name }) => {
+            shown(json, &client.queue_with_lane_count(name).await?, queue)
+        }
         CtlCommand::Queue(QueueCommand::Delete { name }) => {
             shown(json, &client.delete_queue(name).await?, |deleted| {
                 match deleted.existed {
@@ -365,7 +367,16 @@ fn queues(list: &QueueList<'_>) -> String {
     table.to_string()
 }
 
-fn queue(queue: &QueueDetail<'_>) -> String {
+fn queue(details: &WithLaneCount<QueueDetail<'_>>) -> String {
+    let queue = &details.response;
+    let note = match details.partitions_truncated {
+        true => format!(
+            "showing {} of {} lanes\n",
+            queue.partitions.len(),
+            details.partition_count
+        ),
+        false => String::new(),
+    };
     let options = serde_json::to_string(&queue.options).unwrap_or_default();
     let mut table = Table::new([
         "LANE",
@@ -389,7 +400,7 @@ fn queue(queue: &QueueDetail<'_>) -> String {
         ]);
     }
     format!(
-        "{} ({}), created {}\noptions {options}\n\n{table}",
+        "{} ({}), created {}\noptions {options}\n\n{table}{note}",
         queue.name, queue.id, queue.created_at
     )
 }

@@ -79,6 +79,22 @@ pub struct QueueDetail<'a> {
     pub retained_bytes: u64,
 }
 
+/// A response whose list of lanes may be truncated. Its totals cover all lanes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "{T}WithLaneCount")]
+pub struct WithLaneCount<T> {
+    /// The response.
+    #[serde(flatten)]
+    pub response: T,
+    /// Number of lanes, listed or not.
+    #[serde(default)]
+    pub partition_count: u64,
+    /// Whether `partitions` leaves out lanes. `POST /api/v1/partitions/changed` pages through all of them.
+    #[serde(default)]
+    pub partitions_truncated: bool,
+}
+
 /// Some queues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueStatusList<'a> {

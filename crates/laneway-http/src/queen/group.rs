@@ -16,7 +16,7 @@ use laneway_wire::{
     SubscriptionResponse,
 };
 
-use super::queue::STORAGE;
+use super::queue::{STORAGE, warn_if_truncated};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -39,7 +39,7 @@ pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiEr
 pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let name = Segments::of(request.uri().path()).get(3)?;
     check_group(&name)?;
-    let groups = gateway.node.groups(Some(&name), true).await?;
+    let groups = groups_with_lanes(&gateway, Some(&name)).await?;
     if groups.is_empty() {
         let message = format!(
             "Consumer group not found: no queue has been popped from by {}",
@@ -56,7 +56,7 @@ pub(crate) async fn lagging(gateway: Gateway, request: Request) -> Result<Respon
         .with_duration("minLagSeconds", Duration::from_secs(1))
         .integer("minLagSeconds", 0..=SECONDS_MAX)?
         .unwrap_or(LAG_SECONDS_DEFAULT);
-    let groups = gateway.node.groups(None, true).await?;
+    let groups = groups_with_lanes(&gateway, None).await?;
     let mut rows = Vec::new();
     for group in &groups {
         let behind = group.lanes.iter().filter(|lane| lane.lag > 0);
@@ -64,6 +64,13 @@ pub(crate) async fn lagging(gateway: Gateway, request: Request) -> Result<Respon
         rows.extend(rows_of_group.filter(|row| row.time_lag_seconds >= seconds_min));
     }
     Ok(json::response(StatusCode::OK, &rows))
+}
+
+async fn groups_with_lanes(gateway: &Gateway, name: Option<&str>) -> Result<Vec<GroupInfo>, ApiError> {
+    let groups = gateway.node.groups(name, true).await?;
+    let listed = groups.iter().map(|group| group.lanes.len()).sum();
+    warn_if_truncated(listed, groups.iter().map(|group| group.lane_count).sum());
+    Ok(groups)
 }
 
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -10,7 +10,7 @@ use laneway_node::{Counts, LaneInfo, QueueInfo};
 use laneway_wire::limits::QUEUES_LISTED_MAX;
 use laneway_wire::{
     DeleteQueueResponse, LaneCursor, LaneRow, LaneStats, MessageCounts, QueueDetail, QueueHead, QueueList,
-    QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse, SegmentCounts,
+    QueueRow, QueueStatus, QueueStatusList, QueueTotals, RefreshResponse, SegmentCounts, WithLaneCount,
 };
 
 use super::configure::options;
@@ -20,7 +20,7 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{Segments, check_names, quoted, request_id};
 use crate::query::Query;
-use crate::stamp;
+use crate::{stamp, warning};
 
 /// The contract's word for how messages are kept.
 pub(super) const STORAGE: &str = "segments";
@@ -41,7 +41,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
     match gateway.node.queue(&queue).await? {
-        Some(info) => Ok(json::response(StatusCode::OK, &detail(&info))),
+        Some(info) => Ok(lane_listing(detail(&info), info.lanes.len(), info.lane_count)),
         None => Err(no_such_queue(&queue)),
     }
 }
@@ -63,7 +63,7 @@ pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Re
 pub(crate) async fn status_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
     match gateway.node.queue(&queue).await? {
-        Some(info) => Ok(json::response(StatusCode::OK, &status(&info))),
+        Some(info) => Ok(lane_listing(status(&info), info.lanes.len(), info.lane_count)),
         None => Err(no_such_queue(&queue)),
     }
 }
@@ -77,6 +77,27 @@ pub(crate) async fn refresh(gateway: Gateway, request: Request) -> Result<Respon
         engine: Cow::Borrowed("laneway"),
     };
     Ok(json::response(StatusCode::OK, &answer))
+}
+
+/// A response that lists `listed` of a queue's `total` lanes.
+pub(super) fn lane_listing(response: impl serde::Serialize, listed: usize, total: u64) -> Response {
+    let body = WithLaneCount {
+        response,
+        partition_count: total,
+        partitions_truncated: warn_if_truncated(listed, total),
+    };
+    json::response(StatusCode::OK, &body)
+}
+
+/// Returns whether it added a warning.
+pub(super) fn warn_if_truncated(listed: usize, total: u64) -> bool {
+    let is_truncated = (listed as u64) < total;
+    if is_truncated {
+        warning::add(format!(
+            "the list is truncated: it covers {listed} of {total} lanes"
+        ));
+    }
+    is_truncated
 }
 
 pub(super) fn no_such_queue(queue: &str) -> ApiError {

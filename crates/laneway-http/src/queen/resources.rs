@@ -13,7 +13,7 @@ use laneway_wire::{
     Spread, TaskList, TaskRow,
 };
 
-use super::queue::{no_such_queue, queue_name};
+use super::queue::{lane_listing, no_such_queue, queue_name};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -87,7 +87,7 @@ pub(crate) async fn depth(gateway: Gateway, request: Request) -> Result<Response
     if let Some(info) = gateway.node.group_on(&queue, group).await? {
         let lanes = info.lanes.iter().map(lane_depth).collect();
         let depth = depth_of(&queue, group, lanes, info.depth, info.conflates);
-        return Ok(json::response(StatusCode::OK, &depth));
+        return Ok(lane_listing(depth, info.lanes.len(), info.lane_count));
     }
     let Some(info) = gateway.node.queue(&queue).await? else {
         return Err(no_such_queue(&queue));
@@ -120,10 +120,8 @@ pub(crate) async fn depth(gateway: Gateway, request: Request) -> Result<Response
         lanes_pending,
         lanes_ready: lanes_pending,
     };
-    Ok(json::response(
-        StatusCode::OK,
-        &depth_of(&queue, group, lanes.collect(), depth, false),
-    ))
+    let depth = depth_of(&queue, group, lanes.collect(), depth, false);
+    Ok(lane_listing(depth, info.lanes.len(), info.lane_count))
 }
 
 /// Queues by one of their words, the empty one left out.

@@ -476,3 +476,38 @@ async fn document_tells_every_route_that_is_served() {
     }
     assert!(compared > 40, "{compared}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_lane_lists_say_so() {
+    let broker = Broker::start_with_limits(|_| {}).await;
+    for (lanes, truncated) in [(0..1, false), (1..10_001, true)] {
+        let total = lanes.end;
+        let items: Vec<Value> = lanes
+            .map(|lane| json!({"queue": "q", "partition": lane.to_string(), "payload": 1}))
+            .collect();
+        for chunk in items.chunks(1_000) {
+            broker.push_items(&json!(chunk)).await;
+        }
+        for path in [
+            "resources/queues/q",
+            "status/queues/q",
+            "resources/queues/q/depth",
+        ] {
+            let body = broker.get(&format!("/api/v1/{path}")).await.json();
+            assert_eq!(body["partitionCount"], total, "{path}");
+            assert_eq!(body["partitionsTruncated"], truncated, "{path}");
+        }
+    }
+    broker
+        .get("/api/v1/pop/queue/q?consumerGroup=g&subscriptionMode=all")
+        .await;
+    for path in ["g", "lagging"] {
+        let response = broker.get(&format!("/api/v1/consumer-groups/{path}")).await;
+        assert!(
+            response
+                .header("laneway-warning")
+                .unwrap()
+                .contains("10000 of 10001")
+        );
+    }
+}

@@ -193,6 +193,7 @@ struct QueueDetails {
 
 impl LaneVisitor for QueueDetails {
     fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        self.sum.counts.lanes += 1;
         self.sum.retained_bytes += running.payloads().retained_bytes(lane);
         if self.lanes.len() < LANES_SHOWN_MAX {
             let info = LaneInfo {
@@ -208,7 +209,11 @@ impl LaneVisitor for QueueDetails {
     }
 
     fn finish(&mut self, running: &Running) {
-        self.sum.counts = running.machine.queue_counts(self.queue);
+        // The lanes visited, so that one created during the scan does not make the list look truncated.
+        self.sum.counts = QueueCounts {
+            lanes: self.sum.counts.lanes,
+            ..running.machine.queue_counts(self.queue)
+        };
     }
 }
 

@@ -10,7 +10,8 @@ use crate::{
     PopResponse, PurgeDeadLettersResponse, PushRequest, PushResult, QueueDetail, QueueList, QueueStatus,
     QueueStatusList, RefreshResponse, ReplayDestination, ReplayResponse, SeekRequest, SeekResponse,
     StatusFigures, SubscriptionRequest, SubscriptionResponse, SystemMetrics, TaskList, TraceList,
-    TraceNameList, TraceRequest, TraceResponse, TransactionRequest, TransactionResponse, WorkerMetrics,
+    TraceNameList, TraceRequest, TraceResponse, TransactionRequest, TransactionResponse, WithLaneCount,
+    WorkerMetrics,
 };
 
 const QUEUE: Parameter = ("queue", Text, "Filter by queue.");
@@ -118,12 +119,12 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
     get "/api/v1/resources/queues" => queen::queue::list, QueuesList, "queues",
         doc("List lane queues with their counters").json::<QueueList<'_>>();
     get "/api/v1/resources/queues/{queue}" => queen::queue::one, QueuesList, "queues",
-        doc("Get a queue and its lanes").query(&[LIMIT]).json::<QueueDetail<'_>>();
+        doc("Get a queue and its lanes").query(&[LIMIT]).json::<WithLaneCount<QueueDetail<'_>>>();
     delete "/api/v1/resources/queues/{queue}" => queen::queue::delete, QueuesDelete, "delete_queue",
         doc("Delete a queue and its messages").json::<DeleteQueueResponse<'_>>();
     get "/api/v1/resources/queues/{queue}/depth" => queen::resources::depth, QueuesList, "queues",
         doc("Get a consumer group's backlog on a queue")
-            .query(&[("group", Text, "Consumer group. Default: queue mode.")]).json::<Depth<'_>>();
+            .query(&[("group", Text, "Consumer group. Default: queue mode.")]).json::<WithLaneCount<Depth<'_>>>();
     get "/api/v1/status" => queen::figures::status, Monitor, "queues",
         doc("Get dashboard statistics").query(&[FROM, TO]).json::<StatusFigures<'_>>().alias("/status");
     get "/api/v1/status/analytics" => queen::figures::analytics, Monitor, "queues",
@@ -131,7 +132,7 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
     get "/api/v1/status/queues" => queen::queue::status_list, QueuesList, "queues",
         doc("List the status of queues").query(&[LIMIT]).json::<QueueStatusList<'_>>();
     get "/api/v1/status/queues/{queue}" => queen::queue::status_one, QueuesList, "queues",
-        doc("Get the status of a queue").json::<QueueStatus<'_>>();
+        doc("Get the status of a queue").json::<WithLaneCount<QueueStatus<'_>>>();
     get "/api/v1/analytics/system-metrics" => queen::figures::system, Monitor, "queues",
         doc("Get memory and CPU usage over time").query(&[FROM, TO]).json::<SystemMetrics>();
     get "/api/v1/analytics/worker-metrics" => queen::figures::workers, Monitor, "queues",
