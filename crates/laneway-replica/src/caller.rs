@@ -123,7 +123,7 @@ pub trait WhoseOutcome: fmt::Display + Sync {
 }
 
 /// What to do about an unknown outcome where request ids count.
-pub(crate) const REPEAT_ADVICE: &str = "repeat it: one that had an x-laneway-request-id header gets its outcome under the same one, and is not done twice";
+pub(crate) const REPEAT_ADVICE: &str = "retry it: a request with the same x-laneway-request-id header gets the original outcome and is not applied twice";
 
 impl RequestError {
     /// An unknown outcome of a request whose id, if it has one, is not kept: what to do about it instead.

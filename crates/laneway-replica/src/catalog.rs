@@ -138,11 +138,9 @@ impl CatalogHandle {
         match outcome.answer {
             CatalogReply::Refused(refusal) => {
                 let message = match refusal {
-                    CatalogRefusal::QueuesFull => {
-                        "there are as many queues as queues_max allows; delete some or raise it"
-                    }
+                    CatalogRefusal::QueuesFull => "queues_max is reached; delete some queues or raise it",
                     CatalogRefusal::GroupsFull => {
-                        "the queue has as many consumer groups as groups_max allows; use one of them or raise it"
+                        "the queue has reached groups_max; use an existing consumer group or raise it"
                     }
                 };
                 Err(RequestError::of(

@@ -53,7 +53,7 @@ impl Replicas {
     /// The partition on this node, whose leader it is asked to be.
     pub fn own_partition(&self, id: PartitionId) -> Result<&Arc<PartitionHandle>, RequestError> {
         self.partition(id).ok_or_else(|| {
-            let message = format!("there is no partition {id}, a fault of the broker that asked");
+            let message = format!("internal error: there is no partition {id}");
             RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)
         })
     }
@@ -89,7 +89,7 @@ impl Replicas {
             return Ok(());
         }
         let message = format!(
-            "the disk is low: {} bytes are free and {} are kept in reserve; free space on the file system, outside of Laneway or with a larger disk; pops, acks and deletions still work, and deleting queues frees some as long as the disk is not full to the last block",
+            "the disk is low: {} bytes are free and {} are reserved; free up space or use a larger disk; pops, acks and deletions still work, and deleting queues frees space unless the disk is completely full",
             self.disk.free_bytes(),
             self.limits.disk_free_bytes_min
         );

@@ -81,7 +81,7 @@ impl Lanes {
             return Ok(());
         }
         let message = format!(
-            "{items} acknowledgments are more than ack_items_max allows in one request, {items_max}; nothing was done: split them into several requests"
+            "{items} acknowledgments exceed ack_items_max ({items_max}); nothing was done: split them into several requests"
         );
         Err(RequestError::of(
             ErrorClass::Invalid,
@@ -369,15 +369,15 @@ fn put_together(
 /// What to do about one item of a call that was done in part.
 fn with_ack_remedy(mut error: RequestError) -> RequestError {
     error.message.push_str(match error.class {
-        ErrorClass::OutcomeUnknown => ", or repeat the ack: it may have been done",
-        ErrorClass::Conflict => "; this ack was not done: repeat it with a new request id",
-        ErrorClass::Internal => "; the ack may have been done, and may be repeated",
+        ErrorClass::OutcomeUnknown => ", or retry the ack: it may have been applied",
+        ErrorClass::Conflict => "; this ack was not applied: retry it with a new request id",
+        ErrorClass::Internal => "; the ack may have been applied and is safe to retry",
         ErrorClass::Invalid
         | ErrorClass::NotFound
         | ErrorClass::TooLarge
         | ErrorClass::StorageFull
         | ErrorClass::Overloaded
-        | ErrorClass::Unavailable => "; this ack was not done: repeat it",
+        | ErrorClass::Unavailable => "; this ack was not applied: retry it",
     });
     error
 }
@@ -457,8 +457,8 @@ mod tests {
             AckOutcome::Refused(error) => error.message.as_str(),
             outcome => panic!("{outcome:?}"),
         };
-        assert_eq!(message(3), "why; this ack was not done: repeat it");
-        assert!(message(4).contains("may have been done"), "{}", message(4));
+        assert_eq!(message(3), "why; this ack was not applied: retry it");
+        assert!(message(4).contains("may have been applied"), "{}", message(4));
         assert!(message(5).contains("new request id"), "{}", message(5));
         assert!(replies.iter().skip(3).all(|reply| !reply.lease_released));
     }

@@ -346,11 +346,11 @@ async fn store_and_delete(
         Some(PushReply::Queued(pushed)) => (pushed, false),
         Some(PushReply::Duplicate(pushed)) => (pushed, true),
         Some(PushReply::Refused(error)) => return Err(error),
-        None => return Err(unexpected(&"no answer for the message")),
+        None => return Err(unexpected(&"no response for the message")),
     };
     if duplicate && !is_stored(gateway, &item, &pushed).await? {
         let message = format!(
-            "partition {:?} of queue {:?} has another message with the transaction id {transaction_id:?}; the dead letter stays: name another partition, or delete it if that message takes its place",
+            "partition {:?} of queue {:?} has another message with the transaction id {transaction_id:?}; the dead letter is kept: choose another partition, or delete it if that message replaces it",
             item.lane, item.queue
         );
         return Err(RequestError::of(

@@ -126,7 +126,7 @@ impl Lanes {
             .iter()
             .any(|info| at.0 > info.now.0.saturating_add(AHEAD_MAX_US))
         {
-            let message = "a group cannot start at a time ahead once it has popped: name one that is past";
+            let message = "an existing group cannot start in the future: use a past time";
             return Err(RequestError::of(
                 ErrorClass::Invalid,
                 ErrorCode::BadRequest,

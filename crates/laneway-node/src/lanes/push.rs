@@ -78,7 +78,7 @@ pub(super) fn check_bytes(bytes: usize) -> Result<(), RequestError> {
         return Ok(());
     }
     let message = format!(
-        "with the ids and the producer of each message there are {bytes} bytes to store at once, the limit is {COMMAND_BYTES_MAX}; send fewer messages in a request"
+        "the messages take {bytes} bytes including ids and producers, the limit is {COMMAND_BYTES_MAX}; send fewer messages in a request"
     );
     Err(RequestError::of(
         ErrorClass::TooLarge,
@@ -197,7 +197,7 @@ impl Lanes {
             return None;
         }
         let message = format!(
-            "some of the messages are stored and others are not ({error}); push all of them again just so, those that are stored count as duplicates"
+            "some of the messages are stored and others are not ({error}); retry the same request: stored messages count as duplicates"
         );
         Some(RequestError::of(
             ErrorClass::OutcomeUnknown,

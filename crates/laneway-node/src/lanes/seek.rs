@@ -135,7 +135,7 @@ fn sum(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, 
     let mut lanes = Some(0);
     for outcome in outcomes {
         let part = outcome.map_err(|error| {
-            let message = format!("some lanes were sought, others were not: {error}; repeat the seek");
+            let message = format!("the seek was applied to only some lanes: {error}; retry it");
             RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, message)
         })?;
         lanes = lanes.zip(part).map(|(lanes, part)| lanes + part);

@@ -106,7 +106,10 @@ impl Router {
 }
 
 pub(crate) fn not_taken_everywhere(partition: &dyn std::fmt::Display) -> RequestError {
-    outcome_unknown("the change is committed but not taken everywhere yet", partition)
+    outcome_unknown(
+        "the change is committed but not yet applied in every partition",
+        partition,
+    )
 }
 
 /// A change.

@@ -9,7 +9,7 @@ pub(crate) fn unexpected(reply: &impl std::fmt::Debug) -> RequestError {
     RequestError::of(
         ErrorClass::Internal,
         ErrorCode::Internal,
-        "the partition gave an answer of another kind, a fault of the broker; the node's log has it",
+        "internal error: unexpected response from the partition; see the node's log",
     )
 }
 
@@ -19,12 +19,12 @@ pub(crate) fn refused(refusal: Refusal) -> RequestError {
         Refusal::QueueGone => (
             ErrorClass::NotFound,
             ErrorCode::QueueDeleted,
-            "the queue was deleted while the request was on its way; repeat it if it is meant for a new queue of that name",
+            "the queue was deleted during the request; retry if it is meant for a new queue of that name",
         ),
         Refusal::LanesFull => (
             ErrorClass::Overloaded,
             ErrorCode::LimitReached,
-            "the partition has no room for another lane; delete queues that are not needed or raise lanes_max",
+            "the partition has reached its lane limit; enable retention so that empty lanes are reclaimed, delete unused queues or raise lanes_max",
         ),
         Refusal::GroupUnknown => (
             ErrorClass::Unavailable,
@@ -34,7 +34,7 @@ pub(crate) fn refused(refusal: Refusal) -> RequestError {
         Refusal::PlanOutdated => (
             ErrorClass::Unavailable,
             ErrorCode::Retry,
-            "an earlier request that this one rests on was refused; retry",
+            "an earlier request that this one depends on was rejected; retry",
         ),
         Refusal::RequestIdReused => (
             ErrorClass::Conflict,
@@ -49,19 +49,19 @@ pub(crate) fn refused(refusal: Refusal) -> RequestError {
         Refusal::BundlePending => (
             ErrorClass::Unavailable,
             ErrorCode::Retry,
-            "a transaction that is not decided yet holds what the request needs; nothing was done: retry after a moment",
+            "the request conflicts with a pending transaction; nothing was done: retry after a moment",
         ),
         Refusal::BundlesFull => (
             ErrorClass::Overloaded,
             ErrorCode::Overloaded,
-            "transactions that are not decided yet fill their room in the partition; nothing was done: retry after a moment",
+            "the partition has too many pending transactions; nothing was done: retry after a moment",
         ),
         Refusal::BundleLeaseEnded { .. }
         | Refusal::BundleAckRefused { .. }
         | Refusal::BundleDuplicate { .. } => (
             ErrorClass::Conflict,
             ErrorCode::Conflict,
-            "the transaction was rolled back: a part of it cannot be done",
+            "the transaction was rolled back: one of its operations was rejected",
         ),
     };
     RequestError::of(class, code, message)
@@ -72,6 +72,6 @@ pub(crate) fn unreadable(error: &impl std::fmt::Display) -> RequestError {
     RequestError::of(
         ErrorClass::Internal,
         ErrorCode::Internal,
-        "stored messages cannot be read and stay where they are; the node's log names the damage",
+        "stored messages cannot be read and were not removed; see the node's log for the corruption",
     )
 }

@@ -119,7 +119,7 @@ impl Router {
                 format!("{name} has no leader{}", refused.unwrap_or_default())
             } else {
                 format!(
-                    "{name} has no member here yet: the others add this node by themselves when it was one of them, else laneway ctl cluster add-node {} does",
+                    "{name} has no replica here yet: a former member rejoins automatically; otherwise run laneway ctl cluster add-node {}",
                     us.node
                 )
             });
@@ -201,7 +201,7 @@ impl Router {
             return Err(RequestError::of(
                 ErrorClass::Internal,
                 ErrorCode::Internal,
-                format!("there is no partition {group}, a fault of the broker"),
+                format!("internal error: there is no partition {group}"),
             ));
         };
         loop {

@@ -13,7 +13,7 @@ use crate::api::RequestError;
 /// Bytes that are no message between nodes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("the message is shorter than it says")]
+    #[error("the message is truncated")]
     Short,
     #[error("the verb {0} is unknown: run the same release on all nodes")]
     Verb(u8),

@@ -417,6 +417,6 @@ impl RunningCatalog {
 
 /// Nothing was done.
 fn leader_changed() -> RequestError {
-    let message = "the catalog's leader changed before the request was taken; retry after a moment";
+    let message = "the catalog's leader changed before the request was accepted; retry after a moment";
     RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
 }

@@ -104,7 +104,7 @@ impl Running {
 
 /// Nothing was done.
 pub(super) fn leader_changed() -> RequestError {
-    let message = "the partition's leader changed before the request was taken; retry after a moment";
+    let message = "the partition's leader changed before the request was accepted; retry after a moment";
     RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
 }
 

@@ -112,7 +112,7 @@ impl Running {
             Ok(Known::Unsure) => Ok(None),
             Ok(Known::New) if self.may_be_forgotten(push.first_sent, draft) => {
                 return Plan::Answer(Err(outcome_unknown(
-                    "it was sent long before it came, and whether it is stored cannot be told any more",
+                    "the retry arrived too late to tell whether the push is already stored",
                     &*self.handle,
                 )));
             }
@@ -155,7 +155,7 @@ impl Running {
         let planned = self.plan_items(asked, window_seconds, draft)?;
         let is_new = |item: &PushItem| matches!(item, PushItem::Store);
         if planned.as_ref().is_some_and(|items| items.iter().any(is_new)) {
-            let why = "the push is stored, and what became of each of its messages is not known any more";
+            let why = "the push is stored, but its per-message results have expired";
             return Err(outcome_unknown(why, &*self.handle));
         }
         Ok(planned)
@@ -265,7 +265,7 @@ impl Running {
             RequestError::of(
                 ErrorClass::Internal,
                 ErrorCode::Internal,
-                "transaction ids on disk cannot be read, so nothing was pushed; the node's log names the damage",
+                "transaction ids on disk cannot be read, so nothing was pushed; see the node's log for the corruption",
             )
         })
     }
@@ -351,7 +351,7 @@ pub(super) fn dedup_full(bound: DedupBound) -> RequestError {
         }
     };
     let message = format!(
-        "the partition remembers as many transaction ids as it may, so it cannot tell duplicates of new messages; retry after a moment, and if it stays so {then}"
+        "the partition's deduplication store is full; retry after a moment, and if this persists, {then}"
     );
     RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message)
 }

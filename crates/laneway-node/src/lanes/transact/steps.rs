@@ -65,7 +65,7 @@ impl Lanes {
                 Ok(BundleEnd::Committed(Some(bundled))) => return Ok(bundled),
                 Ok(BundleEnd::Committed(None)) => return Err(answers_lost().into()),
                 Ok(BundleEnd::Unknown) if may_be_decided => {
-                    let why = "whether the transaction was carried out cannot be told any more";
+                    let why = "it is no longer known whether the transaction was committed";
                     return Err(unknown(why).into());
                 }
                 Ok(BundleEnd::Aborted | BundleEnd::Unknown) => return Err(Halt::Dropped),
@@ -76,7 +76,7 @@ impl Lanes {
                 return Err(not_committed(error).into());
             }
             if Instant::now() >= by {
-                let why = format!("whether the transaction was carried out is not known: {error}");
+                let why = format!("it is unknown whether the transaction was committed: {error}");
                 return Err(unknown(&why).into());
             }
             tokio::time::sleep(ASK_AGAIN).await;
@@ -94,7 +94,7 @@ impl Lanes {
                 }
                 Err(error) if Instant::now() >= by => {
                     return Err(unknown(&format!(
-                        "the transaction is committed, and partition {partition} will carry out its part as soon as it can; so far: {error}"
+                        "the transaction is committed, and partition {partition} will apply its part as soon as it can; last error: {error}"
                     )));
                 }
                 // It may stand behind another one for a moment.
@@ -166,12 +166,11 @@ fn not_committed(error: RequestError) -> RequestError {
     match error.class {
         // What it says of its own outcome does not count: nobody will commit it.
         ErrorClass::OutcomeUnknown => {
-            let message =
-                "nothing of the transaction was carried out: a partition gave no answer in time; repeat it";
+            let message = "the transaction was not committed: a partition did not respond in time; retry it";
             RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
         }
         ErrorClass::Unavailable => {
-            let message = format!("nothing of the transaction was carried out: {error}; repeat it");
+            let message = format!("the transaction was not committed: {error}; retry it");
             RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
         }
         _ => error,
@@ -183,5 +182,5 @@ fn unknown(why: &str) -> RequestError {
 }
 
 fn answers_lost() -> RequestError {
-    unknown("the transaction was carried out, but so long ago that its answers are not kept any more")
+    unknown("the transaction was committed, but its results have expired")
 }
