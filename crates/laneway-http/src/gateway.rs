@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use laneway_node::Node;
+use laneway_node::budget::ResponseBudget;
 use tokio::sync::watch;
 
 use self::body::{BodyReader, Received};
@@ -32,6 +33,7 @@ pub(crate) struct Shared {
     pub(crate) options: HttpOptions,
     pub(crate) settings: HttpSettings,
     pub(crate) bodies: BodyReader,
+    pub(crate) responses: ResponseBudget,
     pub(crate) counts: Counts,
     pub(crate) failures: FailureLog,
     closing: watch::Receiver<bool>,
@@ -57,6 +59,7 @@ impl Gateway {
         Self(Arc::new(Shared {
             node,
             bodies: BodyReader::new(&options),
+            responses: ResponseBudget::new(settings.responses_bytes_max as u64),
             options,
             settings,
             counts: Counts::new(labels),

@@ -1,6 +1,7 @@
 //! The HTTP server that all protocols share: connections, routing and access checks.
 
 mod audit;
+mod charged;
 mod dispatch;
 pub(crate) mod guard;
 pub(crate) mod listener;

@@ -16,6 +16,7 @@
 
 pub mod access;
 mod api;
+pub mod budget;
 mod cluster;
 mod encryption;
 mod hash;

@@ -97,12 +97,13 @@ pub(super) fn http(page: &mut Page, gateway: &Gateway) {
         }
     }
     let connections = gateway.counts.connections.load(Ordering::Relaxed);
-    let bodies = gateway.bodies.held_bytes();
+    let (bodies, responses) = (gateway.bodies.held_bytes(), gateway.responses.used_bytes());
     page.add_all(
         &[],
         &[
             ("http_connections", connections, "Open HTTP connections."),
             ("http_body_bytes", bodies, "Request bodies in memory."),
+            ("http_response_bytes", responses, "Responses in flight."),
         ],
     );
 }

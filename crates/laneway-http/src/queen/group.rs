@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::settings::{GroupStart, QUEUE_MODE_GROUP};
 use laneway_core::time::WallTime;
-use laneway_node::{GroupInfo, GroupLane};
+use laneway_node::{GroupInfo, GroupLane, budget};
 use laneway_wire::limits::SECONDS_MAX;
 use laneway_wire::{
     DeleteGroupResponse, GroupDetail, GroupOnLane, GroupOnQueue, GroupRow, LaggingRow, SubscriptionRequest,
@@ -31,6 +31,7 @@ const LAGGING_SECONDS: u64 = 300;
 const LAG_SECONDS_DEFAULT: u64 = 3600;
 
 pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    let _memory = budget::reserve_for_listing().await?;
     let groups = gateway.node.groups(None, false).await?;
     let rows: Vec<GroupRow<'_>> = groups.iter().map(row).collect();
     Ok(json::response(StatusCode::OK, &rows))
@@ -39,6 +40,7 @@ pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiEr
 pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let name = Segments::of(request.uri().path()).get(3)?;
     check_group(&name)?;
+    let _memory = budget::reserve_for_listing().await?;
     let groups = groups_with_lanes(&gateway, Some(&name)).await?;
     if groups.is_empty() {
         let message = format!(
@@ -56,6 +58,7 @@ pub(crate) async fn lagging(gateway: Gateway, request: Request) -> Result<Respon
         .with_duration("minLagSeconds", Duration::from_secs(1))
         .integer("minLagSeconds", 0..=SECONDS_MAX)?
         .unwrap_or(LAG_SECONDS_DEFAULT);
+    let _memory = budget::reserve_for_listing().await?;
     let groups = groups_with_lanes(&gateway, None).await?;
     let mut rows = Vec::new();
     for group in &groups {

@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::ids::LaneId;
-use laneway_node::{LaneListing, LanePage, WrittenLane};
+use laneway_node::{LaneListing, LanePage, WrittenLane, budget};
 use laneway_wire::limits::{CHANGED_LANES_MAX, ENTRIES_MAX};
 use laneway_wire::{ChangedEntry, ChangedLane, ChangedLanes, ChangedRequest, ChangedResponse};
 
@@ -30,6 +30,7 @@ pub(crate) async fn changed(gateway: Gateway, request: Request) -> Result<Respon
         caller(&parts.extensions).check_queue(queue)?;
     }
     let wanted = listings.iter().filter_map(|(_, listing)| listing.clone());
+    let _memory = budget::reserve_for_listing().await?;
     let written = gateway.node.written_lanes(wanted.collect()).await?;
     let mut pages = written.pages.iter();
     let entries = listings.iter().map(|(queue, listing)| match listing {

@@ -10,7 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, UuidText};
 use laneway_core::time::WallTime;
-use laneway_node::{MessageFilter, MessageGroup, MessageInfo, MessageStatus};
+use laneway_node::{MessageFilter, MessageGroup, MessageInfo, MessageStatus, budget};
 use laneway_wire::limits::{GROUP_DEFAULT, MESSAGES_DEFAULT, MESSAGES_MAX, MESSAGES_SKIP_MAX};
 use laneway_wire::{
     BusStatus, ConsumerGroup, DeliveryMode, MessageDetail, MessageList, MessageRow, Pagination, SegmentPlace,
@@ -31,6 +31,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         limit: filter.limit,
         offset: filter.skip,
     };
+    let _memory = budget::reserve_for_payloads().await?;
     let infos = gateway.node.messages(filter).await?;
     let messages = infos.iter().map(row).collect::<Result<Vec<_>, _>>()?;
     let list = MessageList {
@@ -44,6 +45,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn detail(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let address = Address::of(request.uri().path())?;
+    let _memory = budget::reserve_for_payloads().await?;
     let info = match address.lane {
         Some(lane) => gateway.node.message(lane, &address.transaction_id).await?,
         None => None,

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::{Counts, LaneInfo, QueueInfo};
+use laneway_node::{Counts, LaneInfo, QueueInfo, budget};
 use laneway_wire::limits::QUEUES_LISTED_MAX;
 use laneway_wire::{
     DeleteQueueResponse, LaneCursor, LaneRow, LaneStats, MessageCounts, QueueDetail, QueueHead, QueueList,
@@ -26,6 +26,7 @@ use crate::{stamp, warning};
 pub(super) const STORAGE: &str = "segments";
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let _memory = budget::reserve_for_listing().await?;
     let mut queues = gateway.node.queues().await?;
     queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
     let list = QueueList {
@@ -40,6 +41,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
+    let _memory = budget::reserve_for_listing().await?;
     match gateway.node.queue(&queue).await? {
         Some(info) => Ok(lane_listing(detail(&info), info.lanes.len(), info.lane_count)),
         None => Err(no_such_queue(&queue)),
@@ -52,6 +54,7 @@ pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Re
         .integer("limit", 1..=QUEUES_LISTED_MAX as u64)?
         .and_then(|limit| usize::try_from(limit).ok())
         .unwrap_or(QUEUES_LISTED_MAX);
+    let _memory = budget::reserve_for_listing().await?;
     let mut queues = gateway.node.queues().await?;
     queues.retain(|queue| caller(request.extensions()).can_access(&queue.row.name));
     let list = QueueStatusList {
@@ -62,6 +65,7 @@ pub(crate) async fn status_list(gateway: Gateway, request: Request) -> Result<Re
 
 pub(crate) async fn status_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_name(request.uri().path())?;
+    let _memory = budget::reserve_for_listing().await?;
     match gateway.node.queue(&queue).await? {
         Some(info) => Ok(lane_listing(status(&info), info.lanes.len(), info.lane_count)),
         None => Err(no_such_queue(&queue)),

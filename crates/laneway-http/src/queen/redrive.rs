@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
-use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply};
+use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply, budget};
 use laneway_wire::limits::{DEAD_LETTERS_DEFAULT, DEAD_LETTERS_MAX, SKIP_MAX};
 use laneway_wire::{
     DeadLetterList, DeadLetterRow, DeleteDeadLettersResponse, Pagination, PurgeDeadLettersResponse,
@@ -32,6 +32,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         limit: filter.limit,
         offset: filter.skip,
     };
+    let _memory = budget::reserve_for_payloads().await?;
     let letters = gateway.node.dead_letters(filter).await?;
     let messages = letters.iter().map(row).collect::<Result<Vec<_>, _>>()?;
     Ok(json::response(

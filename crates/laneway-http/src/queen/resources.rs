@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::{Counts, GroupDepth, GroupInfo, GroupLane, QueueInfo};
+use laneway_node::{Counts, GroupDepth, GroupInfo, GroupLane, QueueInfo, budget};
 use laneway_wire::limits::{GROUP_DEFAULT, LANES_LISTED_DEFAULT, LANES_LISTED_MAX};
 use laneway_wire::{
     BusyLaneRow, Depth, Lag, LaneDepth, LaneList, MessageCounts, NamespaceList, NamespaceRow, Overview,
@@ -63,6 +63,7 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
         .integer("limit", 1..=LANES_LISTED_MAX as u64)?
         .and_then(|limit| usize::try_from(limit).ok())
         .unwrap_or(LANES_LISTED_DEFAULT);
+    let _memory = budget::reserve_for_listing().await?;
     let lanes = gateway.node.busiest_lanes(queue, limit).await?;
     let rows = lanes.iter().map(|lane| BusyLaneRow {
         queue: Cow::Borrowed(&lane.queue),
@@ -84,6 +85,7 @@ pub(crate) async fn depth(gateway: Gateway, request: Request) -> Result<Response
     let named = query.text("group").or_else(|| query.text("consumerGroup"));
     let group = named.unwrap_or(GROUP_DEFAULT);
     check_group(group)?;
+    let _memory = budget::reserve_for_listing().await?;
     if let Some(info) = gateway.node.group_on(&queue, group).await? {
         let lanes = info.lanes.iter().map(lane_depth).collect();
         let depth = depth_of(&queue, group, lanes, info.depth, info.conflates);

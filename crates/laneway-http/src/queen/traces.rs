@@ -10,7 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::UuidText;
 use laneway_node::access::LaneObject;
-use laneway_node::{PoppedMessage, Trace, TraceFilter, TracePage};
+use laneway_node::{PoppedMessage, Trace, TraceFilter, TracePage, budget};
 use laneway_wire::limits::{
     NAMES_BYTES_MAX, TRACE_BYTES_MAX, TRACE_NAMES_MAX, TRACES_DEFAULT, TRACES_MAX, TRACES_SKIP_MAX,
 };
@@ -100,6 +100,7 @@ fn check_trace_name(name: &str) -> Result<(), ApiError> {
 pub(crate) async fn of_message(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let pagination = pagination(&request)?;
     let address = Address::of(request.uri().path())?;
+    let _memory = budget::reserve_for_payloads().await?;
     let page = match address.lane {
         Some(lane) => {
             let filter = TraceFilter::Message(lane, address.transaction_id.into());
@@ -118,6 +119,7 @@ pub(crate) async fn by_name(gateway: Gateway, request: Request) -> Result<Respon
     let name = Segments::of(request.uri().path()).get(4)?;
     check_trace_name(&name)?;
     let filter = TraceFilter::Name(name.into());
+    let _memory = budget::reserve_for_payloads().await?;
     let page = gateway
         .node
         .traces(filter, pagination.offset, pagination.limit)

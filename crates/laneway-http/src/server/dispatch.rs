@@ -13,8 +13,8 @@ use laneway_wire::limits::{
 use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
-use super::guard;
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
+use super::{charged, guard};
 use crate::access::caller;
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
@@ -82,7 +82,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     let mut handler = (route.handler)(gateway.clone(), request);
     let handled = offload_future(bytes, handler.as_mut()).instrument(span);
     let response = async {
-        let (result, warning) = warning::collect(handled).await;
+        let ((result, warning), charge) = gateway.responses.scope(warning::collect(handled)).await;
         let mut response = result.unwrap_or_else(|error| error_response(error, route.operation.path));
         if let Some(warning) = warning {
             gateway
@@ -90,7 +90,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
                 .note_warning(route.label, warning.to_str().unwrap_or_default());
             response.headers_mut().insert(WARNING_HEADER, warning);
         }
-        response
+        response.map(|body| charged::body(body, charge))
     };
     if wants_position {
         positioned(response).await

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use laneway_http::HttpOptions;
+use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::{
     ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, PeerNetOptions, StorageOptions,
 };
@@ -97,10 +97,27 @@ impl Broker {
 
     async fn start_node(dir: TempDir, node_options: NodeOptions, options: HttpOptions) -> Self {
         let (node, _) = Node::start(node_options).await.unwrap();
+        Self::serve(dir, node, options, HttpSettings::default()).await
+    }
+
+    pub(crate) async fn start_with_budget(responses_bytes_max: usize) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, _) = Node::start(node_options(&dir)).await.unwrap();
+        let mut settings = HttpSettings::default();
+        settings.responses_bytes_max = responses_bytes_max;
+        Self::serve(dir, node, HttpOptions::default(), settings).await
+    }
+
+    pub(crate) async fn serve(
+        dir: TempDir,
+        node: Node,
+        options: HttpOptions,
+        settings: HttpSettings,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let serving = laneway_http::serve(listener, node.clone(), options, async {
+        let serving = laneway_http::serve_with(listener, node.clone(), options, settings, async {
             let _ = stopped.await;
         });
         let served = tokio::spawn(serving);
@@ -244,7 +261,7 @@ impl Broker {
     }
 }
 
-fn node_options(dir: &TempDir) -> NodeOptions {
+pub(crate) fn node_options(dir: &TempDir) -> NodeOptions {
     let mut options = NodeOptions::new(dir.path().join("data"));
     options.partitions = 3;
     options.storage.wal_segment_bytes = 8 * 1024 * 1024;

@@ -180,3 +180,20 @@ async fn doubtful_input_gets_a_warning() {
         "stored but not enforced: ttl, maxSize",
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn turning_encryption_off_by_omission_gets_a_warning() {
+    let keys = [laneway_node::EncryptionKey([7; 32])];
+    let broker = Broker::start_with_keys(tempfile::tempdir().unwrap(), &keys).await;
+    for (body, warns) in [
+        (json!({"queue": "q", "encryptionEnabled": true}), false),
+        (json!({"queue": "q", "encryptionEnabled": false}), false),
+        (json!({"queue": "q", "encryptionEnabled": true}), false),
+        (json!({"queue": "q", "mode": "merge"}), false),
+        (json!({"queue": "q"}), true),
+        (json!({"queue": "q"}), false),
+    ] {
+        let response = broker.post("/api/v1/configure", &body).await.expect(200);
+        assert_eq!(response.header("laneway-warning").is_some(), warns, "{body}");
+    }
+}

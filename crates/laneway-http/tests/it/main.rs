@@ -7,6 +7,7 @@ mod admin;
 mod auth;
 mod bad_input;
 mod broker;
+mod budget;
 mod client;
 mod configure;
 mod connections;

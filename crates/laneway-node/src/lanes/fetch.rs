@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::pop::to_message;
 use super::{Lanes, payloads};
 use crate::api::{FetchRead, FetchRefusal, FetchRequest, Fetched, RequestError};
+use crate::budget::{self, Grant};
 use crate::routing::{AtLeader, unreadable};
 
 /// Messages that one answer holds.
@@ -50,7 +51,7 @@ impl Lanes {
         loop {
             let parts = self.parts(&reads);
             let mut fetched = vec![Fetched::unknown_queue(); reads.len()];
-            self.fetch_now(&parts, &mut fetched).await?;
+            let grant = self.fetch_now(&parts, &mut fetched).await?;
             self.open_fetched(&mut fetched)?;
             // What is refused, or has more than fits, gains nothing by waiting.
             let is_done = fetched
@@ -61,8 +62,10 @@ impl Lanes {
                 || payload_bytes(&fetched) >= bytes_min
                 || Instant::now() >= deadline
             {
+                grant.keep(payload_bytes(&fetched));
                 return Ok(fetched);
             }
+            drop(grant);
             if slot.is_none() {
                 slot = Some(self.waiters.parking_slot()?);
             }
@@ -115,22 +118,26 @@ impl Lanes {
         &self,
         parts: &BTreeMap<PartitionId, Vec<Part>>,
         fetched: &mut [Fetched],
-    ) -> Result<(), RequestError> {
+    ) -> Result<Grant, RequestError> {
         let share = parts.len().max(1);
-        let asked = parts.iter().map(|(partition, parts)| {
-            let fetch = Fetch {
-                reads: parts.iter().map(|part| part.read.clone()).collect(),
-                bytes_max: self.replicas.limits.pop_bytes_max / share as u64,
-                messages_max: (MESSAGES_MAX / share).max(1),
-            };
-            self.router.at_leader(*partition, fetch)
-        });
-        for (parts, found) in parts.values().zip(try_join_all(asked).await?) {
+        let ask = |bytes: u64, strict| {
+            try_join_all(parts.iter().map(move |(partition, parts)| {
+                let fetch = Fetch {
+                    reads: parts.iter().map(|part| part.read.clone()).collect(),
+                    bytes_max: bytes / share as u64,
+                    strict,
+                    messages_max: (MESSAGES_MAX / share).max(1),
+                };
+                self.router.at_leader(*partition, fetch)
+            }))
+        };
+        let (responses, grant) = budget::read(self.replicas.limits.pop_bytes_max, ask).await?;
+        for (parts, found) in parts.values().zip(responses) {
             for (part, found) in parts.iter().zip(found.found.noted()) {
                 fetched[part.place] = found;
             }
         }
-        Ok(())
+        Ok(grant)
     }
 
     /// Resolves when the replicas here have more of a lane than was found.
@@ -218,6 +225,8 @@ fn payload_bytes(fetched: &[Fetched]) -> u64 {
 pub(crate) struct Fetch {
     reads: Vec<LaneRead>,
     bytes_max: u64,
+    /// Even the first message of each lane must fit into `bytes_max`.
+    strict: bool,
     messages_max: usize,
 }
 
@@ -246,6 +255,7 @@ impl AtLeader for Fetch {
         let Self {
             reads,
             bytes_max,
+            strict,
             messages_max,
         } = self;
         let bounds = move |running: &Running| {
@@ -261,6 +271,13 @@ impl AtLeader for Fetch {
         };
         let At { position, answer } = partition.look_linear_at(bounds).await?;
         let stores = partition.stores()?;
+        let mut first_bytes = answer.iter().filter_map(|(read, bounds)| {
+            let (lane, ..) = bounds.filter(|(_, head, tail)| (*head..*tail).contains(&read.from))?;
+            Some(stores.payloads.bytes(lane, read.from, read.from.plus(1)))
+        });
+        if strict && first_bytes.any(|bytes| bytes > bytes_max) {
+            return Err(budget::message_over_grant());
+        }
         let vfs = Arc::clone(&stores.vfs);
         let read = move || {
             let mut room = Room {

@@ -112,6 +112,11 @@ impl Node {
         Box::pin(self.inner.lanes.seek(request))
     }
 
+    /// A lane queue as this node's catalog replica has it, which may lag.
+    pub fn known_queue(&self, name: &str) -> Option<QueueRow> {
+        self.inner.lanes.known_queue(name)
+    }
+
     /// Creates or changes a queue. At the answer every partition has applied it.
     ///
     /// Errors: `OutcomeUnknown` when it is committed but some partition has not taken it in time; that is caught up

@@ -82,6 +82,9 @@ impl Node {
                 .iter()
                 .map(|partition| partition_status(partition)),
         );
+        for group in &mut groups {
+            group.leads &= inner.router.lack_of(group.partition).is_none();
+        }
         let identity = inner.router.standing.identity();
         NodeStatus {
             version: env!("CARGO_PKG_VERSION"),

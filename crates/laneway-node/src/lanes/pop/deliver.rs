@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::super::payloads;
 use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
+use crate::budget;
 use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{AtLeader, refused, unexpected, unreadable};
@@ -28,6 +29,8 @@ pub(crate) struct Claim {
     pub(super) queue_name: Arc<str>,
     /// Bytes of messages in the answer; what has no room is given back.
     pub(super) bytes_max: u64,
+    /// Even the first message must fit into `bytes_max`.
+    pub(super) strict: bool,
     /// By the client, who names transaction ids.
     pub(super) will_be_acked: bool,
     /// Only the last message of each lane is answered, and the lease covers those before it as well: so the group wants it by the
@@ -114,6 +117,7 @@ impl Claim {
             ask,
             queue_name: "q".into(),
             bytes_max: u64::MAX,
+            strict: false,
             will_be_acked: true,
             newest_only: known,
             confirmed: false,
@@ -140,6 +144,32 @@ impl Lanes {
     /// Claims at the leader, which is looked for until `leader_by`. The claim of a pop that nobody waits for any more by the time of the answer is given
     /// back, and so is one that the leader may have made and nobody heard of.
     pub(in crate::lanes) async fn claim_at_leader(
+        &self,
+        partition: PartitionId,
+        claim: Claim,
+        leader_by: Instant,
+    ) -> Result<Option<PopReply>, RequestError> {
+        let attempt = |bytes_max, strict| {
+            self.claim_once(
+                partition,
+                Claim {
+                    bytes_max,
+                    strict,
+                    ..claim.clone()
+                },
+                leader_by,
+            )
+        };
+        let (reply, grant) = budget::read(claim.bytes_max, attempt).await?;
+        let messages = reply
+            .iter()
+            .flat_map(|reply| &reply.lanes)
+            .flat_map(|lane| &lane.messages);
+        grant.keep(messages.map(|message| message.payload.len() as u64).sum());
+        Ok(reply)
+    }
+
+    async fn claim_once(
         &self,
         partition: PartitionId,
         claim: Claim,
@@ -208,6 +238,11 @@ impl Claim {
         let lease_id = claimed.lease_id;
         let stores = partition.stores()?;
         self.cut_to_fit(partition, &stores, &mut claimed).await?;
+        if claimed.lanes.is_empty() {
+            // Everything is released already, and the retry uses the same lease id.
+            guard.keep();
+            return Err(budget::message_over_grant());
+        }
         let mut lanes = Vec::with_capacity(claimed.lanes.len());
         let mut damage = None;
         for lane in claimed.lanes {
@@ -256,7 +291,7 @@ impl Claim {
         }
     }
 
-    /// Shortens or drops lanes so that what is left fits, but for a first message that is larger by itself.
+    /// Shortens or drops lanes so that what is left fits, except for a larger first message if the claim is not strict.
     async fn cut_to_fit(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -267,11 +302,14 @@ impl Claim {
         let mut cuts: Vec<(_, Option<Offset>)> = Vec::new();
         let mut kept = Vec::with_capacity(claimed.lanes.len());
         for mut lane in std::mem::take(&mut claimed.lanes) {
-            if room == 0 && !kept.is_empty() {
+            let from = self.first_answered(&lane);
+            let too_large = stores.payloads.bytes(lane.lane, from, from.plus(1)) > room;
+            if too_large && (self.strict || !kept.is_empty()) {
+                // Later lanes go back too, or small messages could starve a large one.
+                room = 0;
                 cuts.push((lane.lane, None));
                 continue;
             }
-            let from = self.first_answered(&lane);
             let end = stores.payloads.fits(lane.lane, from, lane.batch_end, room);
             if end < lane.batch_end {
                 cuts.push((lane.lane, Some(end)));

@@ -111,6 +111,7 @@ impl Room {
             ask,
             queue_name: Arc::clone(name),
             bytes_max: replicas.limits.pop_bytes_max.saturating_sub(self.bytes),
+            strict: false,
             will_be_acked: !request.auto_ack,
             newest_only: *conflates,
             confirmed: false,
