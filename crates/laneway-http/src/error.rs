@@ -226,7 +226,7 @@ impl ApiError {
         let code = match (self.status, self.code) {
             (_, "bad_body" | "bad_request") => "invalid_request",
             (StatusCode::PAYLOAD_TOO_LARGE, _) => "message_too_large",
-            (StatusCode::TOO_MANY_REQUESTS, _) => "rate_limited",
+            (_, "overloaded") => "rate_limited",
             (StatusCode::SERVICE_UNAVAILABLE, code) if code != "outcome_unknown" => "no_leader",
             (_, code) => code,
         };

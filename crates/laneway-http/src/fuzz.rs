@@ -5,6 +5,7 @@ use bytes::Bytes;
 use laneway_core::settings::GroupStart;
 use laneway_node::PopSource;
 use laneway_wire::limits::REQUEST_ID_HEADER;
+use laneway_wire::queues as v1;
 
 use crate::admin::cluster;
 use crate::names::{Segments, request_id};
@@ -12,6 +13,7 @@ use crate::queen::{
     ack, configure, extend, fetch, lanes, message, pop, push, redrive, seek, traces, transaction,
 };
 use crate::query::Query;
+use crate::queues::call;
 use crate::{json, stamp};
 
 /// What [`fuzz_body`] can be pointed at, by number.
@@ -37,9 +39,12 @@ pub const FUZZ_ROUTES: [&str; 18] = [
 ];
 
 /// Runs one of the readers of [`FUZZ_ROUTES`] (`route` modulo their number) on `bytes`. It never panics, whatever they are.
+///
+/// `route` also selects one of the `/v1/queues` parsers, which gets the same bytes.
 pub fn fuzz_body(route: u8, bytes: &[u8]) {
     let body = json::or_empty_object(Bytes::copy_from_slice(bytes));
     let text = String::from_utf8_lossy(bytes);
+    fuzz_queues_body(route, &body);
     // Only panics matter here: results are dropped.
     match usize::from(route) % FUZZ_ROUTES.len() {
         0 => drop(push::parse(None, None, &body, 100)),
@@ -80,6 +85,18 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
     }
 }
 
+fn fuzz_queues_body(route: u8, body: &[u8]) {
+    match route % 7 {
+        0 => drop(call::parse::<v1::QueueRequest>(body)),
+        1 => drop(call::parse::<v1::SendRequest>(body)),
+        2 => drop(call::parse::<v1::ReceiveRequest>(body)),
+        3 => drop(call::parse::<v1::ReceiptsRequest>(body)),
+        4 => drop(call::parse::<v1::NackRequest>(body)),
+        5 => drop(call::parse::<v1::VisibilityRequest>(body)),
+        _ => drop(call::parse::<v1::RedriveRequest>(body)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,7 +113,10 @@ mod tests {
         }
     }
 
-    const SEEDS: [&str; 12] = [
+    const SEEDS: [&str; 15] = [
+        r#"{"name":"q","type":"FIFO","visibility_timeout":"1h 30s","retry":{"max_delay":9},"paused":"yes"}"#,
+        r#"{"messages":[{"body":"a","attributes":{"k":"v"},"delay":"5s","group_id":7}]}"#,
+        r#"{"receipts":["r",{"receipt":"r","delay":1,"error":"e"}]}"#,
         r#"{"items":[{"queue":"q","partition":"é\u0000","payload":{"a":[1,{"b":null}]},"transactionId":"t"}]}"#,
         r#"{"acknowledgments":[{"transactionId":"t","partitionId":"17","status":"dlq","leaseId":""}],"consumerGroup":null}"#,
         r#"{"transactionId":"t","partitionId":"17","leaseId":"019fb305-4c95-7000-8400-000000000007","error":"x"}"#,

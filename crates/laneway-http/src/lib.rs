@@ -23,6 +23,7 @@ mod names;
 mod options;
 mod queen;
 mod query;
+mod queues;
 mod server;
 mod stamp;
 mod warning;

@@ -55,6 +55,10 @@ impl Query {
         self
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
     /// The value of `name`, or else of an alias of it.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let exact = self.0.iter().rfind(|(key, _)| key == name);

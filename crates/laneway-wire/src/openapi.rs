@@ -6,6 +6,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::ErrorBody;
+use crate::queues::ErrorResponse;
 use crate::routes::{Kind, Operation, Success, operations};
 
 /// The document for one `version` of the broker, in the form of OpenAPI 3.1.
@@ -17,10 +18,9 @@ pub fn openapi(version: &str) -> Value {
         settings.transforms.push(Box::new(ReplaceBoolSchemas::default()));
     });
     let mut generator = settings.into_generator();
-    let failure = generator.subschema_for::<ErrorBody>();
     let mut paths: Map<String, Value> = Map::new();
     for operation in operations() {
-        let described = operation.described(&mut generator, &failure);
+        let described = operation.described(&mut generator);
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method] = described;
     }
@@ -29,7 +29,7 @@ pub fn openapi(version: &str) -> Value {
         "info": {
             "title": "Laneway",
             "version": version,
-            "description": "A message broker that speaks the HTTP API of Queen MQ. What the wire calls a partition is a lane.",
+            "description": "Message queues are below /v1. Lane queues use the Queen MQ API below /api/v1, which calls a lane a partition.",
         },
         "paths": paths,
         "components": {
@@ -42,7 +42,13 @@ pub fn openapi(version: &str) -> Value {
 }
 
 impl Operation {
-    fn described(&self, generator: &mut SchemaGenerator, failure: &Schema) -> Value {
+    fn described(&self, generator: &mut SchemaGenerator) -> Value {
+        let is_v1 = self.path.starts_with("/v1/");
+        let failure = if is_v1 {
+            generator.subschema_for::<ErrorResponse>()
+        } else {
+            generator.subschema_for::<ErrorBody>()
+        };
         let json_of = |schema: &Schema| json!({ "application/json": { "schema": schema } });
         let in_path = self
             .path
@@ -59,18 +65,29 @@ impl Operation {
             };
             json!({ "name": name, "in": "query", "description": about, "schema": { "type": kind } })
         }));
+        if is_v1 && self.method == "post" {
+            let about = "Up to 128 bytes. For 10 minutes, a retry with the same key gets the first response.";
+            parameters.push(json!({
+                "name": "Idempotency-Key", "in": "header", "description": about, "schema": { "type": "string" },
+            }));
+        }
         let (status, content) = match self.success {
             Success::Json(shape) | Success::JsonOrEmpty(shape) => ("200", json_of(&shape(generator))),
-            Success::Created(shape) => ("201", json_of(&shape(generator))),
+            Success::Created(shape) | Success::CreatedOrExisting(shape) => {
+                ("201", json_of(&shape(generator)))
+            }
             Success::Empty => ("204", json!({})),
             Success::Text => ("200", json!({ "text/plain": { "schema": { "type": "string" } } })),
         };
         let mut responses = json!({
             status: { "description": "Success", "content": content },
-            "default": { "description": "Error", "content": json_of(failure) },
+            "default": { "description": "Error", "content": json_of(&failure) },
         });
         if matches!(self.success, Success::JsonOrEmpty(_)) {
             responses["204"] = json!({ "description": "No messages" });
+        }
+        if matches!(self.success, Success::CreatedOrExisting(_)) {
+            responses["200"] = json!({ "description": "Already exists", "content": content });
         }
         let mut described =
             json!({ "summary": self.summary, "parameters": parameters, "responses": responses });
@@ -115,6 +132,9 @@ mod tests {
             let pointer = reference.strip_prefix('#').unwrap();
             assert!(document.pointer(pointer).is_some(), "{reference}");
         }
+        let send = &document["paths"]["/v1/queues/{id}/messages"]["post"];
+        assert_eq!(send["parameters"][1]["name"], "Idempotency-Key");
+        assert!(send["responses"]["default"].to_string().contains("ErrorResponse"));
         let push = &document["components"]["schemas"]["PushItem"];
         assert_eq!(push["required"], json!(["queue", "payload"]), "{push}");
         let configure = &document["components"]["schemas"]["ConfigureRequest"];

@@ -14,8 +14,14 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 mod access;
 mod admin;
 mod queen;
+mod queues;
 
-const TABLES: &[&[Operation]] = &[queen::OPERATIONS, admin::OPERATIONS, access::OPERATIONS];
+const TABLES: &[&[Operation]] = &[
+    queen::OPERATIONS,
+    queues::OPERATIONS,
+    admin::OPERATIONS,
+    access::OPERATIONS,
+];
 
 /// Every operation that a node serves.
 pub fn operations() -> &'static [Operation] {
@@ -53,6 +59,7 @@ type Shape = fn(&mut SchemaGenerator) -> Schema;
 pub(crate) enum Success {
     Json(Shape),
     Created(Shape),
+    CreatedOrExisting(Shape),
     JsonOrEmpty(Shape),
     Text,
     Empty,
@@ -104,6 +111,11 @@ impl Operation {
 
     const fn created<T: JsonSchema>(mut self) -> Self {
         self.success = Success::Created(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    const fn created_or_existing<T: JsonSchema>(mut self) -> Self {
+        self.success = Success::CreatedOrExisting(SchemaGenerator::subschema_for::<T>);
         self
     }
 

@@ -86,6 +86,9 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
     let groups = gateway.node.groups(None, false).await?;
     let mut page = Page::default();
     series::lane_queues(&mut page, &queues, &groups);
+    for (queue, counts) in gateway.node.message_queues().all_counts().await? {
+        series::message_queue(&mut page, &queue, &counts);
+    }
     Ok(page.into_response())
 }
 

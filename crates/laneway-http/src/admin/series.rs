@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use laneway_node::messages::{Queue, QueueCounts};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
 use crate::exposition::{Page, Value};
@@ -137,4 +138,17 @@ pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], groups: &[Gr
             ("group_oldest_ready_seconds", oldest, "Longest wait of a message in an unleased lane; 0 if none."),
         ]);
     }
+}
+
+#[rustfmt::skip]
+pub(super) fn message_queue(page: &mut Page, queue: &Queue, counts: &QueueCounts) {
+    let oldest = counts.oldest_visible_age_ms.unwrap_or(0) / 1000;
+    page.add_all(&[("project", &queue.project), ("queue", &queue.name)], &[
+        ("message_queue_visible", counts.visible, "Messages that can be received."),
+        ("message_queue_in_flight", counts.in_flight, "Messages that are received and not settled."),
+        ("message_queue_delayed", counts.delayed, "Messages that wait for their delay to end."),
+        ("message_queue_oldest_visible_seconds", oldest, "Age of the oldest visible message; 0 if none."),
+        ("message_queue_dead_letters", counts.dead_lettered, "Its messages now in its dead-letter queue."),
+        ("message_queue_dead_lettered_total", counts.dead_lettered_total, "Messages dead-lettered."),
+    ]);
 }

@@ -3,12 +3,14 @@
 use axum::http::Uri;
 use axum::response::Response;
 use laneway_node::access::{AuditAction, Permission, Principal};
+use laneway_node::messages::QueueRef;
 
 use super::guard::requires_credentials;
 use super::router::Route;
 use super::scope::Target;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
+use crate::names::Segments;
 
 /// The action under which a route is audited, if it is.
 pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
@@ -75,6 +77,14 @@ impl Audited {
     }
 
     async fn queue_name(&self) -> Option<String> {
+        if self.route.operation.path.starts_with("/v1/queues/") {
+            let queue = QueueRef::new(
+                self.caller.project(),
+                Segments::of(self.uri.path()).get(2).ok()?.trim(),
+            );
+            let queue = self.gateway.node.message_queues().resolve(&queue).await.ok()?;
+            return Some(queue.name.clone());
+        }
         match Target::of(self.route, &self.uri).ok()?? {
             Target::Queue(name) => Some(name),
             Target::Object(object) => self

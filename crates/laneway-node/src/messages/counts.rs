@@ -27,6 +27,13 @@ impl Messages {
         Ok(sum(queues.len(), shares))
     }
 
+    /// The cluster-wide counts of the queues of every project.
+    pub async fn all_counts(&self) -> Result<Vec<(Arc<Queue>, QueueCounts)>, Error> {
+        let queues: Vec<_> = self.catalog(|catalog| catalog.queues().cloned().collect());
+        let counts = self.counts(&queues).await?;
+        Ok(queues.into_iter().zip(counts).collect())
+    }
+
     /// The counts of all queues, over the partitions that this node leads.
     pub async fn local_counts(&self) -> Vec<(Arc<Queue>, QueueCounts)> {
         let queues: Vec<_> = self.catalog(|catalog| catalog.queues().cloned().collect());

@@ -16,6 +16,7 @@ use super::leader::Apply;
 use super::lease::{Found, Lease, Probe};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
+use crate::budget;
 use crate::routing::{Patience, unexpected};
 use crate::waiting::Interest;
 
@@ -240,13 +241,29 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
+    /// Reserves room for at least one message. A receive with a key reserves all, so that a retry gets the same batch.
+    async fn reserve_memory(&self) -> Result<budget::Grant, Error> {
+        let one = u64::from(self.queue.settings.message_bytes_max);
+        let all = (one * u64::from(self.lease.receive.messages_max)).min(self.lease.bytes_max);
+        let least = if self.lease.replay_key.is_some() {
+            all
+        } else {
+            one.min(all)
+        };
+        Ok(budget::reserve(least..=all).await?)
+    }
+
     async fn take(&mut self, partition: PartitionId) -> Result<(), Error> {
         self.lease.receive.nonce = rand::random();
+        let grant = self.reserve_memory().await?;
         let batch = Batch {
             owner: self.owner.clone(),
             queue: Arc::clone(&self.queue),
             partition,
-            lease: self.lease,
+            lease: Lease {
+                bytes_max: grant.bytes(),
+                ..self.lease
+            },
             messages: Vec::new(),
         };
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
@@ -256,6 +273,13 @@ impl<'a> Receiver<'a> {
         else {
             return Ok(());
         };
+        grant.keep(
+            batch
+                .messages
+                .iter()
+                .map(|received| received.message.body.len() as u64)
+                .sum(),
+        );
         for ReceivedMessage { message, .. } in &batch.messages {
             let bytes = validate::message_bytes(&message.body, &message.attributes);
             self.lease.bytes_max = self.lease.bytes_max.saturating_sub(bytes as u64);

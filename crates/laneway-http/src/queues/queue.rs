@@ -1,0 +1,207 @@
+//! Creating, reading, updating, purging and deleting queues.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use laneway_node::messages::{
+    Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
+};
+use laneway_wire::Given;
+use laneway_wire::queues as wire;
+
+use super::call::{Call, NoFields, PAGING};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::{json, stamp};
+
+pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let mut body: wire::QueueRequest = call.body()?;
+    let name = body
+        .name
+        .take()
+        .ok_or_else(|| ApiError::bad_request("name is required"))?;
+    let name = name.trim().to_owned();
+    call.caller().check_queue(&name)?;
+    let new = NewQueue {
+        project: call.caller().project().to_owned(),
+        name,
+        queue_type: body.kind.map(queue_type).unwrap_or_default(),
+        settings: patch(&call, body).await?,
+        ..NewQueue::default()
+    };
+    let (queue, created) = call.messages().create_queue(new, call.idempotency_key()?).await?;
+    let status = if created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    Ok(respond(&call, status, queue).await)
+}
+
+pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, PAGING).await?;
+    let caller = call.caller();
+    let allowed = |queue: &Queue| caller.can_access(&queue.name);
+    let page = call
+        .messages()
+        .list_queues(caller.project(), &call.page()?, allowed)
+        .await?;
+    let page = wire::QueuePage {
+        queues: with_counts(&call, &page.items).await,
+        next_cursor: page.next_cursor,
+    };
+    Ok(json::response(StatusCode::OK, &page))
+}
+
+pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let queue = call.queue().await?;
+    let queue = call.messages().queue(&queue).await?;
+    Ok(respond(&call, StatusCode::OK, queue).await)
+}
+
+pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let body: wire::QueueRequest = call.body()?;
+    let queue = call.queue().await?;
+    let current = call.messages().queue(&queue).await?;
+    if body.name.as_ref().is_some_and(|name| *name != current.name) {
+        return Err(ApiError::bad_request("name cannot be changed"));
+    }
+    if body
+        .kind
+        .is_some_and(|kind| queue_type(kind) != current.queue_type)
+    {
+        return Err(ApiError::bad_request("type cannot be changed"));
+    }
+    let patch = patch(&call, body).await?;
+    let updated = call.messages().update_queue(&queue, patch).await?;
+    Ok(respond(&call, StatusCode::OK, updated).await)
+}
+
+pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let queue = call.queue().await?;
+    call.messages().delete_queue(&queue, false).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let queue = call.queue().await?;
+    let purged = call.messages().purge(&queue, call.idempotency_key()?).await?;
+    Ok(json::response(StatusCode::OK, &wire::PurgeResponse { purged }))
+}
+
+async fn patch(call: &Call, body: wire::QueueRequest) -> Result<QueuePatch, ApiError> {
+    let dead_letter = match body.redrive {
+        Given::Absent => None,
+        Given::Null => Some(None),
+        Given::Value(policy) => {
+            let target = call
+                .authorize(&policy.dead_letter_queue, ErrorCode::DeadLetterQueueNotFound)
+                .await?;
+            Some(Some((target.key, policy.max_receive_count)))
+        }
+    };
+    Ok(QueuePatch {
+        visibility_seconds: body.visibility_timeout,
+        retention_seconds: body.retention,
+        delay_seconds: body.delay,
+        message_bytes_max: body.max_message_bytes,
+        content_based_dedup: body.content_based_deduplication,
+        dedup_scope: body.dedup_scope.map(|scope| match scope {
+            wire::DedupScope::Group => DedupScope::Group,
+            wire::DedupScope::Queue => DedupScope::Queue,
+        }),
+        paused: body.paused,
+        dead_letter,
+        retry: (!body.retry.is_absent()).then(|| body.retry.value().map(retry_policy)),
+        ..QueuePatch::default()
+    })
+}
+
+fn queue_type(kind: wire::QueueType) -> QueueType {
+    match kind {
+        wire::QueueType::Standard => QueueType::Standard,
+        wire::QueueType::Fifo => QueueType::Fifo,
+    }
+}
+
+fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
+    let default = RetryPolicy::default();
+    let delay_seconds = given.delay.unwrap_or(default.delay_seconds);
+    RetryPolicy {
+        delay_seconds,
+        backoff: match given.backoff {
+            Some(wire::Backoff::Exponential) => Backoff::Exponential,
+            Some(wire::Backoff::Fixed) | None => Backoff::Fixed,
+        },
+        delay_seconds_max: given
+            .max_delay
+            .unwrap_or_else(|| default.delay_seconds_max.max(delay_seconds)),
+    }
+}
+
+async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response {
+    json::response(status, &with_counts(call, &[queue]).await[0])
+}
+
+/// Counts that cannot be read are null: a change that is committed must not look like a failure.
+async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::Queue> {
+    let mut counts = call
+        .messages()
+        .counts(queues)
+        .await
+        .unwrap_or_default()
+        .into_iter();
+    queues.iter().map(|queue| to_wire(queue, counts.next())).collect()
+}
+
+fn to_wire(queue: &Queue, counts: Option<QueueCounts>) -> wire::Queue {
+    let settings = &queue.settings;
+    wire::Queue {
+        id: queue.id.to_string(),
+        name: queue.name.clone(),
+        kind: match queue.queue_type {
+            QueueType::Standard => wire::QueueType::Standard,
+            QueueType::Fifo => wire::QueueType::Fifo,
+        },
+        visibility_timeout: settings.visibility_seconds,
+        retention: settings.retention_seconds,
+        delay: settings.delay_seconds,
+        max_message_bytes: settings.message_bytes_max,
+        content_based_deduplication: settings.content_based_dedup,
+        dedup_scope: match settings.dedup_scope {
+            DedupScope::Group => wire::DedupScope::Group,
+            DedupScope::Queue => wire::DedupScope::Queue,
+        },
+        paused: settings.paused,
+        redrive: settings.dead_letter.as_ref().map(|policy| wire::RedrivePolicy {
+            dead_letter_queue: policy.queue.to_string(),
+            max_receive_count: policy.receives_max,
+        }),
+        retry: settings.retry.as_ref().map(|policy| wire::RetryPolicy {
+            delay: Some(policy.delay_seconds),
+            backoff: Some(match policy.backoff {
+                Backoff::Fixed => wire::Backoff::Fixed,
+                Backoff::Exponential => wire::Backoff::Exponential,
+            }),
+            max_delay: Some(policy.delay_seconds_max),
+        }),
+        created_at: stamp::millis(queue.created),
+        updated_at: stamp::millis(queue.updated),
+        approximate: counts.map(|counts| wire::QueueCounts {
+            visible: counts.visible,
+            in_flight: counts.in_flight,
+            delayed: counts.delayed,
+            dead_lettered: counts.dead_lettered,
+            oldest_visible_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
+        }),
+    }
+}

@@ -1,0 +1,84 @@
+//! Starting, reading and cancelling redrives.
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_node::messages::{ErrorCode, NewRedrive, REDRIVE_RATE_DEFAULT, Redrive, RedriveStatus};
+use laneway_wire::queues as wire;
+
+use super::call::{Call, NoFields, PAGING};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::{json, stamp};
+
+pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let body: wire::RedriveRequest = call.body()?;
+    let queue = call.queue().await?;
+    let destination = match &body.destination_queue_id {
+        Some(text) => Some(call.authorize(text, ErrorCode::QueueNotFound).await?.key),
+        None => None,
+    };
+    let new = NewRedrive {
+        destination,
+        rate: body.max_messages_per_second,
+        dry_run: body.dry_run.unwrap_or(false),
+        ..NewRedrive::default()
+    };
+    let redrive = call
+        .messages()
+        .start_redrive(&queue, new, call.idempotency_key()?)
+        .await?;
+    Ok(json::response(StatusCode::CREATED, &to_wire(redrive)))
+}
+
+pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, PAGING).await?;
+    let queue = call.queue().await?;
+    let page = call.messages().list_redrives(&queue, &call.page()?).await?;
+    let page = wire::RedrivePage {
+        redrives: page.items.into_iter().map(to_wire).collect(),
+        next_cursor: page.next_cursor,
+    };
+    Ok(json::response(StatusCode::OK, &page))
+}
+
+pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let (queue, id) = (call.queue().await?, call.item_id(ErrorCode::RedriveNotFound)?);
+    let redrive = call.messages().redrive(&queue, id).await?;
+    Ok(json::response(StatusCode::OK, &to_wire(redrive)))
+}
+
+/// Cancelling is idempotent, so it needs no key.
+pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let (queue, id) = (call.queue().await?, call.item_id(ErrorCode::RedriveNotFound)?);
+    let redrive = call.messages().cancel_redrive(&queue, id).await?;
+    Ok(json::response(StatusCode::OK, &to_wire(redrive)))
+}
+
+fn to_wire(redrive: Redrive) -> wire::Redrive {
+    wire::Redrive {
+        id: redrive.id.to_string(),
+        queue_id: redrive.queue.to_string(),
+        destination_queue_id: redrive.destination.map(|id| id.to_string()),
+        status: match redrive.status {
+            RedriveStatus::Running => wire::RedriveStatus::Running,
+            RedriveStatus::Done => wire::RedriveStatus::Done,
+            RedriveStatus::Cancelling => wire::RedriveStatus::Cancelling,
+            RedriveStatus::Cancelled => wire::RedriveStatus::Cancelled,
+            RedriveStatus::Failed => wire::RedriveStatus::Failed,
+        },
+        dry_run: redrive.dry_run,
+        max_messages_per_second: redrive.rate.unwrap_or(REDRIVE_RATE_DEFAULT),
+        moved: redrive.counts.moved,
+        skipped: redrive.counts.skipped,
+        expired: redrive.counts.expired,
+        remaining: redrive.counts.remaining,
+        started_at: stamp::millis(redrive.started),
+        finished_at: redrive.finished.map(stamp::millis),
+        failure: redrive.failure,
+    }
+}

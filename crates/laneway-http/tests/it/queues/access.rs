@@ -1,0 +1,111 @@
+//! Roles, projects, queue patterns and the audit trail on the queue routes.
+
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::access::{KeySpec, MasterKey, Principal};
+use laneway_node::{Node, NodeSettings};
+
+use super::*;
+use crate::broker::node_options;
+
+async fn start() -> (Broker, Node) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = NodeSettings::default();
+    settings.master_key = Some(MasterKey::new([7; 32]));
+    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
+    let mut settings = HttpSettings::default();
+    settings.api_keys = true;
+    (
+        Broker::serve(dir, node.clone(), HttpOptions::default(), settings).await,
+        node,
+    )
+}
+
+/// Creates a key and returns its header line.
+async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> String {
+    let spec = KeySpec {
+        name: role.into(),
+        project: project.into(),
+        roles: vec![role.into()],
+        queues: pattern.map(|pattern| vec![pattern.into()]),
+    };
+    let (_, token) = node
+        .access()
+        .create_key(&Principal::anonymous(), spec, None)
+        .await
+        .unwrap();
+    format!("authorization: Bearer {token}\r\n")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_holds_a_key_to_its_project_and_patterns() {
+    let (broker, node) = &start().await;
+    let owner = &key(node, "a", "operator", None).await;
+    let limited = &key(node, "a", "operator", Some("own*")).await;
+    let foreign = &key(node, "b", "operator", None).await;
+    let producer = &key(node, "a", "producer", None).await;
+    let queue = call_with(broker, owner, "POST", json!({"name": "q"}))
+        .await
+        .expect(201)
+        .json();
+    let id = queue["id"].as_str().unwrap();
+    let batch = json!({"messages": [{"body": "a"}]});
+    let on_queue = |path: &str| path.starts_with("/v1/queues/") && !path.contains("subscriptions");
+    for operation in laneway_wire::operations()
+        .iter()
+        .filter(|operation| on_queue(operation.path))
+    {
+        let path = operation.path["/v1/queues".len()..]
+            .replace("{id}", id)
+            .replace("{redrive}", id);
+        let line = &format!("{} {path}", operation.method.to_uppercase());
+        let body = match path.rsplit('/').next().unwrap() {
+            "messages" if operation.method == "post" => batch.clone(),
+            "ack" | "nack" | "release" => json!({"receipts": ["r"]}),
+            "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
+            _ => json!({}),
+        };
+        let call = |key| call_with(broker, key, line, body.clone());
+        assert_error(&call("").await, 401, "unauthorized");
+        assert_error(&call(limited).await, 403, "forbidden");
+        assert_error(&call(foreign).await, 404, "queue_not_found");
+        call(producer).await.expect(if body == batch { 201 } else { 403 });
+    }
+
+    let policy = json!({"redrive": {"deadLetterQueue": id, "maxReceiveCount": 1}});
+    for (key, status) in [(limited, 403), (foreign, 404)] {
+        call_with(broker, key, "POST", json!({"name": "own"}))
+            .await
+            .expect(201);
+        let listed = call_with(broker, key, "GET", json!({})).await.json();
+        assert_eq!(column(&listed["queues"], "/name"), json!(["own"]));
+        call_with(broker, key, "PATCH /own", policy.clone())
+            .await
+            .expect(status);
+    }
+    call_with(broker, limited, "POST", json!({"name": "r"}))
+        .await
+        .expect(403);
+    call_with(
+        broker,
+        limited,
+        "POST /own/redrives",
+        json!({"destinationQueueId": "q"}),
+    )
+    .await
+    .expect(403);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn peek_purge_and_deletion_are_audited_by_queue_name() {
+    let broker = &Broker::start().await;
+    let queue = create(broker, json!({"name": "q"})).await;
+    let id = queue["id"].as_str().unwrap();
+    for line in ["GET /@/messages", "POST /@/purge", "DELETE /@"] {
+        call(broker, &line.replace('@', id), json!({})).await;
+    }
+    let trail = broker.get("/v1/audit?target=q").await.expect(200).json();
+    assert_eq!(
+        column(&trail["events"], "/action"),
+        json!(["delete", "purge", "peek"])
+    );
+}

@@ -1,0 +1,58 @@
+//! Routes of message queues. `{id}` is a queue's id, or `name:<name>`.
+
+use super::Kind::{Number, Text};
+use super::{Operation, Parameter, describe, doc};
+use crate::queues::{
+    NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
+    ReceiveResponse, Redrive, RedrivePage, RedriveRequest, SendRequest, SendResponse, SettleResponse,
+    VisibilityRequest,
+};
+
+pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
+pub(super) const CURSOR: Parameter = ("cursor", Text, "nextCursor of the previous page.");
+const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or delayed.");
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! queues_routes { ($expand:ident) => { $expand! {
+    post "/v1/queues" => queues::queue::create, QueuesCreate, "message_queues",
+        doc("Create a message queue; 200 if it exists with the same settings")
+            .body::<QueueRequest>().created_or_existing::<Queue>();
+    get "/v1/queues" => queues::queue::list, QueuesList, "message_queues",
+        doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueuePage>();
+    get "/v1/queues/{id}" => queues::queue::get, QueuesList, "message_queues",
+        doc("Get a queue by id or by name:<name>").json::<Queue>();
+    patch "/v1/queues/{id}" => queues::queue::update, QueuesUpdate, "message_queues",
+        doc("Update the given settings of a queue").body::<QueueRequest>().json::<Queue>();
+    delete "/v1/queues/{id}" => queues::queue::delete, QueuesDelete, "message_queues",
+        doc("Delete a queue and its messages");
+    post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",
+        doc("Delete all messages of a queue").json::<PurgeResponse>();
+
+    post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
+        doc("Send messages").body::<SendRequest>().created::<SendResponse>();
+    get "/v1/queues/{id}/messages" => queues::message::peek, Peek, "peek",
+        doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekPage>();
+    post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
+        doc("Receive messages").body::<ReceiveRequest>().json::<ReceiveResponse>();
+
+    post "/v1/queues/{id}/ack" => queues::settle::ack, Settle, "settle",
+        doc("Acknowledge and delete messages").body::<ReceiptsRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/nack" => queues::settle::nack, Settle, "settle",
+        doc("Report failed deliveries").body::<NackRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/release" => queues::settle::release, Settle, "settle",
+        doc("Return messages without counting the receive").body::<ReceiptsRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",
+        doc("Change visibility timeouts").body::<VisibilityRequest>().json::<SettleResponse>();
+
+    post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
+        doc("Start moving messages out of a dead-letter queue").body::<RedriveRequest>().created::<Redrive>();
+    get "/v1/queues/{id}/redrives" => queues::redrive::list, RedrivesList, "redrive",
+        doc("List redrives, newest first").query(&[LIMIT, CURSOR]).json::<RedrivePage>();
+    get "/v1/queues/{id}/redrives/{redrive}" => queues::redrive::get, RedrivesList, "redrive",
+        doc("Get the progress of a redrive").json::<Redrive>();
+    post "/v1/queues/{id}/redrives/{redrive}/cancel" => queues::redrive::cancel, RedrivesCancel, "redrive",
+        doc("Cancel a redrive").json::<Redrive>();
+} } }
+
+pub(super) const OPERATIONS: &[Operation] = queues_routes!(describe);
