@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use laneway_core::access::ApiKey;
 
-/// The project of lane queues, JWTs and unauthenticated callers.
-const DEFAULT_PROJECT: &str = "default";
+use crate::messages::DEFAULT_PROJECT;
 
 /// The built-in roles. The last two come from Queen.
 pub(super) const ROLES: [&str; 8] = [

@@ -4,6 +4,7 @@
 
 mod codec;
 mod golden;
+mod golden_access;
 mod golden_groups;
 mod golden_messages;
 mod store;

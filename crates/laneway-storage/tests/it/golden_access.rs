@@ -1,0 +1,59 @@
+//! The stored form of API keys and audit events.
+
+use laneway_core::access::{AccessCommand, ApiKeyId, AuditAction, AuditRecord, KeySpec};
+use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogLimits, CatalogMachine};
+use laneway_core::time::Stamps;
+use laneway_storage::codec::{decode, decode_catalog_entry, encode, encode_catalog_entry};
+
+use crate::golden::{golden, origin};
+
+#[test]
+fn access_commands_and_rows_are_golden() {
+    let text = str::to_owned;
+    let spec = KeySpec {
+        name: text("worker"),
+        project: text("shop"),
+        roles: vec![text("consumer")],
+        queues: Some(vec![text("orders.*")]),
+    };
+    let mut commands = vec![
+        AccessCommand::CreateKey {
+            id: ApiKeyId(7),
+            spec,
+            request: Some(9),
+            actor: text("master-key"),
+        },
+        AccessCommand::RevokeKey {
+            id: ApiKeyId(8),
+            project: Some(text("shop")),
+            actor: text("jwt:ops"),
+        },
+    ];
+    commands.extend(AuditAction::ALL[..8].iter().map(|&action| {
+        AccessCommand::Record(AuditRecord {
+            actor: text("anonymous"),
+            project: text("default"),
+            action,
+            target: text("orders"),
+            detail: text(action.as_str()),
+        })
+    }));
+    let entry = CatalogEntry {
+        stamps: Stamps::default(),
+        commands: commands.into_iter().map(CatalogCommand::Access).collect(),
+    };
+    let stored = golden(
+        "catalog-access-entry-1.bin",
+        &encode_catalog_entry(origin(), &entry),
+    );
+    assert_eq!(decode_catalog_entry(&stored.into()).unwrap().1, entry);
+
+    let mut machine = CatalogMachine::new(CatalogLimits::default());
+    for command in entry.commands {
+        machine.apply(command);
+    }
+    machine.begin_checkpoint(true);
+    let rows = machine.checkpoint_step(100).rows;
+    let stored = golden("catalog-access-rows-1.bin", &encode(&rows));
+    assert_eq!(decode(&stored).ok(), Some(rows));
+}
