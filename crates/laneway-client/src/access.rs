@@ -29,15 +29,17 @@ impl Client {
 
     /// Lists all API keys that the caller manages.
     pub async fn keys(&self) -> Result<Vec<ApiKey>, ClientError> {
-        let (mut keys, mut next) = (Vec::new(), Some(String::new()));
-        while let Some(cursor) = next {
-            let mut path = format!("/v1/keys?limit={PAGE_MAX}");
-            push_query(&mut path, "cursor", &cursor);
+        let first_page = format!("/v1/keys?limit={PAGE_MAX}");
+        let (mut keys, mut path) = (Vec::new(), first_page.clone());
+        loop {
             let page: KeyList = self.get(&path).await?;
             keys.extend(page.keys);
-            next = page.next_cursor;
+            let Some(cursor) = page.next_cursor else {
+                return Ok(keys);
+            };
+            path.clone_from(&first_page);
+            push_query(&mut path, "cursor", &cursor);
         }
-        Ok(keys)
     }
 
     /// Revokes an API key. After `Ok`, no node accepts a new request with it.

@@ -22,7 +22,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Cluster file: `[raft]`", &["RawRaft"]),
     ("Cluster file: `[[nodes]]`", &["RawClusterNode"]),
     ("Node file", &["RawNode", "RawSettings"]),
-    ("Node file: `[limits]`", &["RawNodeLimits"]),
+    ("Node file: `[limits]`", &["RawNodeLimits", "RawLimitSettings"]),
     ("Node file: `[storage]`", &["RawStorage"]),
     ("Node file: `[http]`", &["RawHttp", "RawHttpSettings"]),
 ];

@@ -39,7 +39,11 @@ pub(super) fn load(node_file: &Path, key_file: &str) -> Result<Vec<EncryptionKey
 fn read_keys(path: &Path, remedy: &str) -> Result<Vec<EncryptionKey>, ConfigError> {
     let keys = parse(&read(path, remedy)?).map_err(|place| refused(path, place, "key"))?;
     if keys.is_empty() {
-        return Err(refused(path, 1, "key"));
+        return Err(Checker { path }.refusal(
+            "keys",
+            0,
+            "at least one key, as printed by `openssl rand -hex 32`",
+        ));
     }
     Ok(keys)
 }

@@ -174,6 +174,14 @@ fn parse_error(
             None => format!("unknown field `{key}`"),
         };
     }
+    // Text pasted from a web page often has one, and it is invisible.
+    if text
+        .lines()
+        .nth(before.matches('\n').count())
+        .is_some_and(|line| line.contains('\u{a0}'))
+    {
+        message.push_str(" (the line contains a no-break space)");
+    }
     error_after(path, before, message)
 }
 

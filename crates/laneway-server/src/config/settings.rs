@@ -25,7 +25,18 @@ pub(super) struct RawSettings {
     ///
     /// Unit: ms, from 0. Default: `259200000`.
     pub clock_jump_ms_max: u64,
+    pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
+}
+
+/// Keys of `[limits]`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct RawLimitSettings {
+    /// Messages in flight per message queue, divided evenly among its partitions.
+    ///
+    /// Unit: messages, from 1. Default: `1000000`.
+    pub messages_in_flight_max: u64,
 }
 
 /// Keys of `[http]`.
@@ -65,7 +76,16 @@ impl Default for RawSettings {
             log_level: String::new(),
             master_key_file: String::new(),
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
+            limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
+        }
+    }
+}
+
+impl Default for RawLimitSettings {
+    fn default() -> Self {
+        Self {
+            messages_in_flight_max: NodeSettings::default().messages_in_flight_max,
         }
     }
 }

@@ -85,6 +85,12 @@ fn node_settings(
 ) -> Result<NodeSettings, ConfigError> {
     let mut settings = NodeSettings::default();
     settings.clock_jump_ms_max = raw.clock_jump_ms_max;
+    checker.at_least(
+        "limits.messages_in_flight_max",
+        raw.limits.messages_in_flight_max,
+        1,
+    )?;
+    settings.messages_in_flight_max = raw.limits.messages_in_flight_max;
     let (key, file) = ("master_key_file", &raw.master_key_file);
     if !file.is_empty() {
         let path = checker.resolve(key, file)?;

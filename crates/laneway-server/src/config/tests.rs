@@ -374,6 +374,8 @@ fn unclear_settings_name_the_cause() {
         ("[limits]\nleader_wait_ms = 30s", "need quotes"),
         ("master_key_file = 'laneway-data/master.key'", "outside data_dir"),
         ("http.api_keys = true", "master_key_file"),
+        ("node\u{a0}= 1", "no-break space"),
+        ("limits.messages_in_flight_max = 0", "at least 1"),
         ("log_level = 'verbose'", "error, warn, info"),
         ("[http]\nlog_level = 'info'", "log_level belongs above"),
         ("http.allowed_origins = '*'", "no path or wildcard"),
@@ -422,6 +424,7 @@ fn documented_defaults_are_the_defaults() {
     let settings = toml::Value::try_from(settings::RawSettings::default()).unwrap();
     let structs = [
         ("RawSettings", &settings),
+        ("RawLimitSettings", &settings["limits"]),
         ("RawHttpSettings", &settings["http"]),
         ("RawCluster", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
