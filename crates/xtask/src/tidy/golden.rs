@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 18] = [
+const FILES: [&str; 30] = [
     "backlog-v1.bin",
     "catalog-entry-delete-group-v1.bin",
     "catalog-entry-conflating-group-v1.bin",
@@ -30,6 +30,18 @@ const FILES: [&str; 18] = [
     "wal-segment-v1-2.bin",
     "wal-segment-v2-1.bin",
     "wal-segment-v2-2.bin",
+    "catalog-access-entry-1.bin",
+    "catalog-access-rows-1.bin",
+    "catalog-entry-group-commands-v1.bin",
+    "catalog-entry-messages-v1.bin",
+    "catalog-rows-group-records-v1.bin",
+    "catalog-rows-messages-v1.bin",
+    "dedup-v2.bin",
+    "entry-messages-v1.bin",
+    "entry-nack-reclaim-v1.bin",
+    "envelope-v1.bin",
+    "rows-messages-v1.bin",
+    "rows-nack-reclaim-v1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {
