@@ -7,7 +7,7 @@ use laneway_storage::codec::{self, DecodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{AtLeader, Verb};
+use super::AtLeader;
 use crate::api::RequestError;
 
 /// Bytes that are no message between nodes.

@@ -84,6 +84,8 @@ impl<'a> Round<'a> {
                     ready_by = ready_by.min(ticket.version);
                     ticket.finish(true);
                 }
+                // Other consumers are taking the rest, so respond with what is claimed.
+                Some(false) if self.batch.is_some() => return ticket.finish(false),
                 Some(false) => ticket.finish(false),
                 None => ticket.fail(),
             }
