@@ -1,7 +1,6 @@
 //! API keys and the audit trail.
 
 use laneway_wire::access::{ApiKey, AuditList, CreateKey, CreatedKey, KeyList};
-use laneway_wire::queues::PAGE_MAX;
 
 use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError};
@@ -29,17 +28,8 @@ impl Client {
 
     /// Lists all API keys that the caller manages.
     pub async fn keys(&self) -> Result<Vec<ApiKey>, ClientError> {
-        let first_page = format!("/v1/keys?limit={PAGE_MAX}");
-        let (mut keys, mut path) = (Vec::new(), first_page.clone());
-        loop {
-            let page: KeyList = self.get(&path).await?;
-            keys.extend(page.keys);
-            let Some(cursor) = page.next_cursor else {
-                return Ok(keys);
-            };
-            path.clone_from(&first_page);
-            push_query(&mut path, "cursor", &cursor);
-        }
+        self.all_pages("/v1/keys", |page: KeyList| (page.keys, page.next_cursor))
+            .await
     }
 
     /// Revokes an API key. After `Ok`, no node accepts a new request with it.

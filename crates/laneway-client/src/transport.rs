@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use laneway_wire::ErrorBody;
 use laneway_wire::limits::REQUEST_ID_HEADER;
-use laneway_wire::queues::ErrorResponse;
+use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -113,7 +113,25 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
-        decode(self.send(Method::POST, path, Some(body), Duration::ZERO).await?)
+        self.post_waiting(path, body, Duration::ZERO).await
+    }
+
+    /// A long poll, whose response may take `extra` longer.
+    pub(crate) async fn post_waiting<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        extra: Duration,
+    ) -> Result<T, ClientError> {
+        decode(self.send(Method::POST, path, Some(body), extra).await?)
+    }
+
+    pub(crate) async fn patch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        decode(self.send(Method::PATCH, path, Some(body), Duration::ZERO).await?)
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
@@ -157,7 +175,12 @@ impl Client {
         let mut request = self.with_credentials(self.http.request(method, format!("{}{path}", self.base)));
         request = request.timeout(self.answer_wait + extra);
         if let Some(id) = &self.request_id {
-            request = request.header(REQUEST_ID_HEADER, &**id);
+            let name = if path.starts_with("/v1/") {
+                IDEMPOTENCY_KEY_HEADER
+            } else {
+                REQUEST_ID_HEADER
+            };
+            request = request.header(name, &**id);
         }
         if let Some(body) = body {
             request = request.json(body);

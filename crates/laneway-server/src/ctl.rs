@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use laneway_client::wire::{
-    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, QueueDetail, QueueList,
-    ReplayDestination, ReplayResponse, Text, WithLaneCount,
+    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
+    Text,
 };
 use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery};
 use serde::Serialize;
@@ -21,6 +21,7 @@ use table::{Table, masked};
 mod access;
 mod cluster;
 mod debug;
+mod queues;
 mod status;
 mod table;
 
@@ -65,9 +66,9 @@ pub struct CtlArgs {
 enum CtlCommand {
     /// Show the node, its partitions and storage. Exits 1 if the node is not ready or has no quorum.
     Status,
-    /// Manage queues.
-    #[command(subcommand)]
-    Queue(QueueCommand),
+    /// Manage queues, and send and receive messages.
+    #[command(subcommand, visible_alias = "queue")]
+    Queues(queues::QueueCommand),
     /// Manage the dead letters of lane queues.
     #[command(subcommand)]
     Dlq(DlqCommand),
@@ -87,30 +88,14 @@ enum CtlCommand {
 impl CtlCommand {
     fn changes(&self) -> bool {
         match self {
-            Self::Queue(QueueCommand::Delete { .. }) => true,
-            Self::Status | Self::Queue(_) | Self::Debug(_) | Self::Dlq(DlqCommand::List(_)) => false,
+            Self::Queues(command) => command.changes(),
+            Self::Status | Self::Debug(_) | Self::Dlq(DlqCommand::List(_)) => false,
             Self::Dlq(DlqCommand::Retry(_) | DlqCommand::Delete { .. } | DlqCommand::Purge { .. }) => true,
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Audit(_) => false,
             Self::Cluster(command) => !matches!(command, ClusterCommand::Status),
         }
     }
-}
-
-#[derive(Debug, Subcommand)]
-enum QueueCommand {
-    /// List queues with their counters.
-    List,
-    /// Show a queue and its lanes.
-    Get {
-        /// Queue name.
-        name: String,
-    },
-    /// Delete a queue with its messages, consumer groups and dead letters.
-    Delete {
-        /// Queue name.
-        name: String,
-    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -240,18 +225,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
     let json = args.json;
     match &args.command {
         CtlCommand::Status => status::run(&client, json).await,
-        CtlCommand::Queue(QueueCommand::List) => shown(json, &client.queues().await?, queues),
-        CtlCommand::Queue(QueueCommand::Get { name }) => {
-            shown(json, &client.queue_with_lane_count(name).await?, queue)
-        }
-        CtlCommand::Queue(QueueCommand::Delete { name }) => {
-            shown(json, &client.delete_queue(name).await?, |deleted| {
-                match deleted.existed {
-                    true => format!("{name} is deleted\n"),
-                    false => format!("nothing to do: there is no queue {name}\n"),
-                }
-            })
-        }
+        CtlCommand::Queues(command) => command.run(&client, json).await,
         CtlCommand::Dlq(DlqCommand::List(which)) => list_dead_letters(&client, which, json).await,
         CtlCommand::Dlq(DlqCommand::Retry(which)) => {
             let payload = which.payload.as_deref().map(serde_json::from_str);
@@ -338,71 +312,6 @@ fn known_id(cluster_id: &str) -> &str {
     } else {
         cluster_id
     }
-}
-
-fn queues(list: &QueueList<'_>) -> String {
-    let mut table = Table::new([
-        "QUEUE",
-        "LANES",
-        "MESSAGES",
-        "PENDING",
-        "PROCESSING",
-        "COMPLETED",
-        "DEAD",
-        "KIB",
-    ]);
-    for queue in &list.queues {
-        let counts = &queue.messages;
-        table.row([
-            queue.name.to_string(),
-            queue.partitions.to_string(),
-            counts.total.to_string(),
-            counts.pending.to_string(),
-            counts.processing.to_string(),
-            counts.completed.to_string(),
-            counts.dead_letter.to_string(),
-            (queue.retained_bytes / 1024).to_string(),
-        ]);
-    }
-    table.to_string()
-}
-
-fn queue(details: &WithLaneCount<QueueDetail<'_>>) -> String {
-    let queue = &details.response;
-    let note = match details.partitions_truncated {
-        true => format!(
-            "showing {} of {} lanes\n",
-            queue.partitions.len(),
-            details.partition_count
-        ),
-        false => String::new(),
-    };
-    let options = serde_json::to_string(&queue.options).unwrap_or_default();
-    let mut table = Table::new([
-        "LANE",
-        "ID",
-        "MESSAGES",
-        "PENDING",
-        "PROCESSING",
-        "COMPLETED",
-        "DEAD",
-    ]);
-    for lane in &queue.partitions {
-        let stats = &lane.stats;
-        table.row([
-            lane.name.to_string(),
-            lane.id.clone(),
-            stats.total.to_string(),
-            stats.pending.to_string(),
-            stats.processing.to_string(),
-            stats.completed.to_string(),
-            stats.dead_letter.to_string(),
-        ]);
-    }
-    format!(
-        "{} ({}), created {}\noptions {options}\n\n{table}{note}",
-        queue.name, queue.id, queue.created_at
-    )
 }
 
 fn dead_letters(list: &DeadLetterList<'_>) -> String {

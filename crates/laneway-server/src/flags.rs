@@ -27,6 +27,16 @@ pub(crate) fn timeout_seconds(text: &str) -> Result<u64, String> {
     }
 }
 
+/// A duration in seconds, written as `90`, `90s` or `4d`.
+pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    u32::try_from(Unit::Seconds.parse(text)?).map_err(|_| "too long".to_owned())
+}
+
+/// A size in bytes, written as `2048` or `2KiB`.
+pub(crate) fn bytes(text: &str) -> Result<u32, String> {
+    u32::try_from(Unit::Bytes.parse(text)?).map_err(|_| "too large".to_owned())
+}
+
 /// A token as pasted or read from a file, without its byte order mark, line ending or `Bearer` prefix.
 pub(crate) fn token(text: &str) -> &str {
     let text = text.trim_start_matches('\u{feff}').trim();

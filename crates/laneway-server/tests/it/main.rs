@@ -6,6 +6,7 @@ mod access;
 mod broker;
 mod clients_page;
 mod ctl;
+mod ctl_queues;
 mod dev_nodes;
 mod encryption;
 #[cfg(feature = "failpoints")]

@@ -1,0 +1,31 @@
+//! Moving messages out of a dead-letter queue.
+
+use laneway_wire::queues::{Redrive, RedrivePage, RedriveRequest};
+
+use super::MessageQueue;
+use crate::ClientError;
+
+impl MessageQueue {
+    /// Starts moving this dead-letter queue's messages in the background.
+    pub async fn start_redrive(&self, request: &RedriveRequest) -> Result<Redrive, ClientError> {
+        self.client.post(&self.path(&["redrives"]), request).await
+    }
+
+    /// Reads a redrive's progress.
+    pub async fn redrive(&self, id: &str) -> Result<Redrive, ClientError> {
+        self.client.get(&self.path(&["redrives", id])).await
+    }
+
+    /// Lists redrives, newest first.
+    pub async fn redrives(&self) -> Result<Vec<Redrive>, ClientError> {
+        let split = |page: RedrivePage| (page.redrives, page.next_cursor);
+        self.client.all_pages(&self.path(&["redrives"]), split).await
+    }
+
+    /// Stops a redrive. Messages that it has moved stay moved.
+    pub async fn cancel_redrive(&self, id: &str) -> Result<Redrive, ClientError> {
+        self.client
+            .post(&self.path(&["redrives", id, "cancel"]), &serde_json::Map::new())
+            .await
+    }
+}

@@ -1,0 +1,37 @@
+//! Webhook subscriptions.
+
+use laneway_wire::queues::{Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest};
+
+use super::MessageQueue;
+use crate::ClientError;
+
+impl MessageQueue {
+    /// Makes the broker POST this queue's messages to a URL.
+    pub async fn subscribe(&self, request: &SubscriptionRequest) -> Result<Subscription, ClientError> {
+        self.client.post(&self.path(&["subscriptions"]), request).await
+    }
+
+    /// Reads one subscription.
+    pub async fn subscription(&self, id: &str) -> Result<Subscription, ClientError> {
+        self.client.get(&self.path(&["subscriptions", id])).await
+    }
+
+    /// Lists subscriptions, oldest first.
+    pub async fn subscriptions(&self) -> Result<Vec<Subscription>, ClientError> {
+        let split = |page: SubscriptionPage| (page.subscriptions, page.next_cursor);
+        self.client.all_pages(&self.path(&["subscriptions"]), split).await
+    }
+
+    /// Pauses or resumes a subscription.
+    pub async fn pause_subscription(&self, id: &str, paused: bool) -> Result<Subscription, ClientError> {
+        let patch = SubscriptionPatch { paused: Some(paused) };
+        self.client
+            .patch(&self.path(&["subscriptions", id]), &patch)
+            .await
+    }
+
+    /// Deletes a subscription. The queue keeps its messages.
+    pub async fn unsubscribe(&self, id: &str) -> Result<(), ClientError> {
+        self.client.delete(&self.path(&["subscriptions", id])).await
+    }
+}

@@ -1,0 +1,195 @@
+//! Starting, following and cancelling redrives.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use laneway_client::wire::queues::{Redrive, RedriveRequest, RedriveStatus};
+use laneway_client::{Client, ClientError, MessageQueue};
+
+use crate::ctl::table::Table;
+use crate::ctl::{fail_after_printing, shown};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long progress polls may fail: enough for a failover or a restart.
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RedriveCommand {
+    /// Move messages back to their source queues and show progress. Ctrl-C leaves the redrive running.
+    #[command(after_help = "Example:\n  laneway ctl queues redrive start jobs-dead --rate 100")]
+    Start {
+        /// Name or id of the dead-letter queue.
+        queue: String,
+        /// Move all messages to this queue instead.
+        #[arg(long, value_name = "QUEUE")]
+        to: Option<String>,
+        /// Messages per second; 500 by default.
+        #[arg(long)]
+        rate: Option<u32>,
+        /// Only count the messages.
+        #[arg(long)]
+        dry_run: bool,
+        /// Return as soon as it has started.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show a redrive.
+    Get {
+        #[command(flatten)]
+        which: RedriveRef,
+        /// Show progress until it ends.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List redrives, newest first.
+    List {
+        /// Name or id of the dead-letter queue.
+        queue: String,
+    },
+    /// Stop a redrive. Moved messages stay moved.
+    Cancel(RedriveRef),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RedriveRef {
+    /// Name or id of the dead-letter queue.
+    queue: String,
+    /// Redrive id; by default the newest that is not a dry run.
+    id: Option<String>,
+}
+
+impl RedriveRef {
+    async fn find(&self, client: &Client) -> Result<Redrive> {
+        let queue = client.message_queue(&self.queue);
+        if let Some(id) = &self.id {
+            return Ok(queue.redrive(id).await?);
+        }
+        let newest = queue
+            .redrives()
+            .await?
+            .into_iter()
+            .find(|redrive| !redrive.dry_run);
+        newest.with_context(|| format!("{:?} has no redrive", self.queue))
+    }
+}
+
+impl RedriveCommand {
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let (mut redrive, wait) = match self {
+            Self::List { queue } => {
+                return shown(json, &client.message_queue(queue).redrives().await?, |all| {
+                    table(all)
+                });
+            }
+            Self::Start {
+                queue,
+                to,
+                rate,
+                dry_run,
+                no_wait,
+            } => {
+                let request = RedriveRequest {
+                    destination_queue_id: to.clone(),
+                    max_messages_per_second: *rate,
+                    dry_run: Some(*dry_run),
+                };
+                (
+                    client.message_queue(queue).start_redrive(&request).await?,
+                    !no_wait,
+                )
+            }
+            Self::Get { which, wait } => (which.find(client).await?, *wait),
+            Self::Cancel(which) => {
+                let id = which.find(client).await?.id;
+                (
+                    client.message_queue(&which.queue).cancel_redrive(&id).await?,
+                    true,
+                )
+            }
+        };
+        if wait {
+            redrive = follow(&client.message_queue(&redrive.queue_id), redrive).await?;
+        }
+        let report = shown(json, &redrive, summary)?;
+        match &redrive.failure {
+            Some(reason) => fail_after_printing(&report, &format!("the redrive failed: {reason}")),
+            None => Ok(report),
+        }
+    }
+}
+
+/// Polls until the redrive ends. The bar is drawn only if standard error is a terminal.
+async fn follow(queue: &MessageQueue, mut redrive: Redrive) -> Result<Redrive> {
+    let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} messages, {eta} left")?;
+    let bar = ProgressBar::no_length().with_style(style);
+    let mut last_success = Instant::now();
+    while matches!(redrive.status, RedriveStatus::Running | RedriveStatus::Cancelling) {
+        let done = redrive.moved + redrive.skipped + redrive.expired;
+        bar.set_length(done + redrive.remaining);
+        bar.set_position(done);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match queue.redrive(&redrive.id).await {
+            Ok(progress) => (redrive, last_success) = (progress, Instant::now()),
+            Err(error) => {
+                let is_final = matches!(&error, ClientError::Refused(refusal) if refusal.status < 429);
+                if is_final || last_success.elapsed() > OUTAGE_MAX {
+                    bail!(
+                        "cannot follow redrive {}, which may still be running: {error}",
+                        redrive.id
+                    );
+                }
+            }
+        }
+    }
+    Ok(redrive)
+}
+
+fn summary(redrive: &Redrive) -> String {
+    let Redrive {
+        id,
+        moved,
+        skipped,
+        expired,
+        remaining,
+        ..
+    } = redrive;
+    if redrive.dry_run {
+        return format!("dry run: would move {remaining} message(s) and skip {skipped}\n");
+    }
+    let status = redrive.status.as_str();
+    format!(
+        "redrive {id} {status}: {moved} moved, {skipped} skipped, {expired} expired, {remaining} remaining\n"
+    )
+}
+
+fn table(redrives: &[Redrive]) -> String {
+    let mut table = Table::new([
+        "ID",
+        "STARTED AT",
+        "STATUS",
+        "MOVED",
+        "SKIPPED",
+        "EXPIRED",
+        "REMAINING",
+    ]);
+    for redrive in redrives {
+        let status = if redrive.dry_run {
+            "dry run"
+        } else {
+            redrive.status.as_str()
+        };
+        table.row([
+            redrive.id.clone(),
+            redrive.started_at.clone(),
+            status.to_owned(),
+            redrive.moved.to_string(),
+            redrive.skipped.to_string(),
+            redrive.expired.to_string(),
+            redrive.remaining.to_string(),
+        ]);
+    }
+    table.to_string()
+}
