@@ -13,7 +13,7 @@ use crate::broker::scratch;
 use crate::repo::{self, say};
 
 /// The pages.
-const PAGES: [&str; 1] = ["README.md"];
+const PAGES: [&str; 2] = ["README.md", "docs/message-queues.md"];
 
 /// Ports that their commands need: of one node, of three, and of three for each other.
 const PORTS: [u16; 6] = [6632, 6633, 6634, 7632, 7633, 7634];
@@ -40,8 +40,6 @@ pub(crate) fn run_all(show: bool) -> Result<()> {
             bail!("port {port} is needed: {error}");
         }
     }
-    // Built before, so that the page's waiting time need not cover a build.
-    repo::release_binary()?;
     PAGES.into_iter().try_for_each(|page| run_page(page, show))
 }
 
@@ -85,7 +83,7 @@ fn run_blocks(blocks: &[Block], folder: &Path) -> Result<Vec<Output>> {
     fs::write(&script, script_text(blocks))?;
     let errors = fs::File::create(folder.join("stderr.log"))?;
     let output_path: PathBuf = folder.join("stdout.log");
-    let mut path = write_cargo(folder)?.into_os_string();
+    let mut path = write_programs(folder)?.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let mut shell = Command::new("bash")
@@ -112,9 +110,9 @@ fn script_text(blocks: &[Block]) -> String {
     text
 }
 
-/// A `cargo` for the blocks: they run outside of the repository, so it is told where the manifest is. A program, not a shell
+/// `laneway` and `cargo` for the blocks. They run outside of the repository, so cargo is told where the manifest is. A program, not a shell
 /// function, so that `$!` is the broker.
-fn write_cargo(folder: &Path) -> Result<PathBuf> {
+fn write_programs(folder: &Path) -> Result<PathBuf> {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin)?;
     let cargo = repo::cargo().get_program().to_string_lossy().into_owned();
@@ -123,6 +121,7 @@ fn write_cargo(folder: &Path) -> Result<PathBuf> {
         "#!/bin/sh\ntask=$1\nshift\nexec '{cargo}' \"$task\" --manifest-path '{}' \"$@\"\n",
         manifest.display()
     );
+    std::os::unix::fs::symlink(repo::release_binary()?, bin.join("laneway"))?;
     let path = bin.join("cargo");
     fs::write(&path, text)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
