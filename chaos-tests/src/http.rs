@@ -39,7 +39,7 @@ pub struct Call<'a> {
     pub path: &'a str,
     /// JSON, or empty.
     pub body: Bytes,
-    /// Sent as [`REQUEST_ID_HEADER`].
+    /// Sent as [`REQUEST_ID_HEADER`], or as `Idempotency-Key` on `/v1` routes.
     pub request_id: Option<&'a str>,
     /// For connecting, sending and the whole answer.
     pub deadline: Duration,
@@ -180,7 +180,11 @@ impl Connection {
             .header(header::HOST, &*self.authority)
             .header(header::CONTENT_TYPE, "application/json");
         if let Some(id) = call.request_id {
-            request = request.header(REQUEST_ID_HEADER, id);
+            let name = match call.path.starts_with("/v1/") {
+                true => "idempotency-key",
+                false => REQUEST_ID_HEADER,
+            };
+            request = request.header(name, id);
         }
         if self.wants_positions {
             request = request.header(WANT_POSITION_HEADER, "1");

@@ -10,7 +10,7 @@ use chaos_tests::matrix::args::MatrixArgs;
 use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
-use chaos_tests::{backlog, clock, cluster, crowd, kill9, leases, load, matrix, soak};
+use chaos_tests::{backlog, clock, cluster, crowd, kill9, leases, load, matrix, messages, soak};
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -33,6 +33,8 @@ enum Command {
     Cluster(ClusterArgs),
     /// Runs faults against workloads, on hosts made for the nodes or on loopback, and prints a table.
     Matrix(MatrixCommand),
+    /// Checks dead-letter queues, redrives and FIFO order of message queues while leaders are killed.
+    Messages(MessagesArgs),
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs libfaketime.
@@ -128,6 +130,16 @@ struct MatrixCommand {
     common: Common,
     #[command(flatten)]
     matrix: MatrixArgs,
+}
+
+#[derive(Debug, Args)]
+struct MessagesArgs {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    options: messages::Options,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
 #[derive(Debug, Args)]
@@ -294,6 +306,7 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Kill9(args) => run_kill9(args),
         Command::Cluster(args) => run_cluster(&args),
         Command::Matrix(args) => run_matrix(&args),
+        Command::Messages(args) => run_messages(&args.common, &args.options, args.run),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
@@ -375,12 +388,25 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
     let Some(plan) = args.matrix.plan()? else {
         return Ok(true);
     };
-    let all_there = plan.all_there;
+    let (all_there, mut seed) = (plan.all_there, 0);
     let passed = in_folder(&args.common, |dir, binary| {
         let options = plan.options(binary, dir, args.common.keep);
+        seed = options.seed;
         until_stopped(THREADS, matrix::run(&options))
     })?;
+    if args.matrix.is_smoke() {
+        let storage = StorageArgs { tight_storage: true };
+        run_messages(&args.common, &messages::Options::SMOKE, RunArgs { seed, storage })?;
+    }
     Ok(passed && all_there)
+}
+
+fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> anyhow::Result<bool> {
+    say(format_args!("messages {run} with {options:?}"));
+    in_folder(common, |dir, binary| {
+        let work = messages::run(options, &binary, run.storage.settings(), run.seed, dir);
+        until_stopped(THREADS, work).map(|()| true)
+    })
 }
 
 fn run_leases(args: &LeaseArgs) -> anyhow::Result<bool> {

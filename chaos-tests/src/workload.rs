@@ -3,6 +3,7 @@
 mod broker;
 pub(crate) mod client;
 mod leftovers;
+mod messages;
 pub mod named;
 pub(crate) mod plan;
 pub(crate) mod setup;

@@ -62,7 +62,7 @@ pub struct MatrixArgs {
     /// Run the nodes with default storage settings, instead of tiny WAL segments and frequent checkpoints.
     #[arg(long)]
     roomy_storage: bool,
-    /// A few faults in less than five minutes; without root or what else hosts need, those that loopback can.
+    /// A few faults and a small run of `messages`; without root or what else hosts need, those that loopback can.
     #[arg(long, conflicts_with_all = ["faults", "workloads", "every_pair", "minutes", "hosts"])]
     smoke: bool,
     /// Say what there is and what it needs, and run nothing.
@@ -84,6 +84,11 @@ pub struct Plan {
 }
 
 impl MatrixArgs {
+    /// Whether `--smoke` was given.
+    pub fn is_smoke(&self) -> bool {
+        self.smoke
+    }
+
     /// Says what is left out for want of something; `None` when there is nothing more to do than to list.
     pub fn plan(&self) -> anyhow::Result<Option<Plan>> {
         ensure!(

@@ -14,6 +14,7 @@ mod claim;
 mod dead_letter;
 mod kept;
 mod lease;
+pub mod messages;
 mod push;
 mod query;
 mod ready;

@@ -8,6 +8,7 @@ mod courier;
 mod drain;
 mod holder;
 mod janitor;
+pub mod messages;
 pub mod payload;
 mod plan;
 mod producer;

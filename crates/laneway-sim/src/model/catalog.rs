@@ -48,7 +48,7 @@ impl Model {
     }
 
     /// Whether a catalog change is new here.
-    fn take_version(&mut self, version: CatalogVersion) -> bool {
+    pub(crate) fn take_version(&mut self, version: CatalogVersion) -> bool {
         let is_new = version > self.catalog_version;
         self.catalog_version = self.catalog_version.max(version);
         is_new

@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use laneway_core::command::{Command, Nack};
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::journal::{Applied, Record};
+use laneway_core::messages::MessageCommand;
 use laneway_core::reply::{Reply, StoreChange};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use self::listings::{Listing, listings};
 use super::history::History;
 use super::journal::{Journal, Journals};
+use crate::model::messages::Lockstep;
 use crate::model::{Model, ModelLimits};
 
 /// The bounds that nodes run with.
@@ -138,6 +140,7 @@ fn last_asked(history: &History) -> BTreeMap<u16, u64> {
 struct Replay<'a> {
     partition: u16,
     model: Model,
+    messages: Lockstep,
     mismatches: usize,
     /// Nothing is missing so far, and the model gave every answer.
     follows: bool,
@@ -153,6 +156,7 @@ impl<'a> Replay<'a> {
         Self {
             partition,
             model: Model::new(PartitionId(partition), LIMITS),
+            messages: Lockstep::new(PartitionId(partition)),
             mismatches: 0,
             follows: true,
             next: 0,
@@ -201,6 +205,7 @@ impl<'a> Replay<'a> {
                 lease: LeaseTime(record.lease_us),
                 wall: WallTime(record.wall_us),
             });
+            self.messages.begin_entry(self.model.stamps());
         }
         for (at, applied) in record.commands.iter().enumerate() {
             note_names(&applied.command, witness);
@@ -215,6 +220,13 @@ impl<'a> Replay<'a> {
     }
 
     fn command(&mut self, record: &'a Record, applied: &'a Applied, witness: &mut Witness<'a>) {
+        match &applied.command {
+            Command::Messages(command) => {
+                return self.message_command(record, command, &applied.reply, witness);
+            }
+            Command::DeleteQueue(delete) => self.messages.delete_queue(delete.clone()),
+            _ => {}
+        }
         let outcome = self.model.apply(applied.command.clone());
         if outcome.reply == applied.reply {
             witness.replayed += 1;
@@ -253,6 +265,31 @@ impl<'a> Replay<'a> {
                 self.partition, record.index, applied.command
             );
             self.mismatch(what, witness);
+        }
+    }
+
+    fn message_command(
+        &mut self,
+        record: &Record,
+        command: &MessageCommand,
+        reply: &Reply,
+        witness: &mut Witness<'a>,
+    ) {
+        // Both kinds of queue share the partition's catalog version.
+        if let MessageCommand::PutQueue(queue) = command
+            && !self.model.take_version(queue.version)
+        {
+            return;
+        }
+        match self.messages.apply(command).map(Reply::Messages) {
+            Ok(expected) if expected == *reply => witness.replayed += 1,
+            expected => {
+                let (partition, index) = (self.partition, record.index);
+                let what = format!(
+                    "partition {partition} index {index}: {command:?} got {reply:?}; the model says {expected:?}"
+                );
+                self.mismatch(what, witness);
+            }
         }
     }
 

@@ -4,6 +4,7 @@ mod broker;
 mod client;
 mod convert;
 mod lifecycle;
+mod messages;
 mod plan;
 mod quiet;
 
@@ -87,7 +88,10 @@ impl Shared {
 
     pub(super) fn note_odd(&self, what: String) {
         tracing::warn!(what, "a client met something odd");
-        self.odd.borrow_mut().push(what);
+        let mut odd = self.odd.borrow_mut();
+        if !odd.contains(&what) {
+            odd.push(what);
+        }
     }
 }
 
@@ -98,12 +102,7 @@ pub(super) fn now_us() -> u64 {
 
 /// Everything that the clients do, from the setup to the last digest. `loaded` is told once the faults may begin.
 pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -> Result<(), String> {
-    let mut numbers = 0..;
-    let mut client = || {
-        let number = numbers.next().expect("client numbers do not run out");
-        let shared = Rc::clone(&shared);
-        Client::new(shared.seed, number, |rng| SimBroker { shared, rng })
-    };
+    let client = connector(Rc::clone(&shared));
     shared.record(Record::Promises(PROMISES));
     let mut first = client();
     for plan in QUEUES {
@@ -124,6 +123,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     for _ in 0..lifecycle::CLIENTS {
         clients.spawn_local(lifecycle::under_faults(client()));
     }
+    let message_queues = tokio::task::spawn_local(messages::run(client.clone()));
     loaded.set(true);
     let mut phase = shared.phase.clone();
     phase
@@ -148,6 +148,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     while let Some(drained) = drains.join_next().await {
         drained.map_err(|error| error.to_string())??;
     }
+    message_queues.await.map_err(|error| error.to_string())?;
     let mut last = client();
     for plan in QUEUES {
         workload::check_drained(&mut last, plan, FAILURES_MAX).await?;
@@ -155,6 +156,15 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
     quiet::note_leftovers(&mut last.broker).await?;
     compare_digests(&mut last.broker).await
+}
+
+/// Makes clients, each with a new number.
+fn connector(shared: Rc<Shared>) -> impl Fn() -> Client + Clone {
+    let next = Rc::new(std::cell::Cell::new(0));
+    move || {
+        let (shared, number) = (Rc::clone(&shared), next.replace(next.get() + 1));
+        Client::new(shared.seed, number, |rng| SimBroker { shared, rng })
+    }
 }
 
 /// Makes a node a member of every group again. It is refused while the node is not there yet.

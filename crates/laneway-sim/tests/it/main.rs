@@ -5,5 +5,6 @@ mod commands;
 mod coverage;
 mod faithful;
 mod machine;
+mod messages;
 mod shrink;
 mod world;

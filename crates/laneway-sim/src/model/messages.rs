@@ -1,0 +1,262 @@
+//! A naive model of one partition's message queues: a single list of messages, scanned for every command.
+//!
+//! It has no lanes, pages or indexes. The contract leaves two things to the engine: where a message is stored, and which
+//! of the deliverable messages a receive takes. The model is told these choices, checks that they are allowed, and
+//! computes everything else. Capacity limits other than the in-flight limit are not modelled.
+
+mod delivery;
+mod lockstep;
+mod moves;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use laneway_core::ids::{CatalogVersion, QueueId};
+use laneway_core::messages::{
+    Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
+    Receipt, Rejection, SendBatch, Sent,
+};
+use laneway_core::time::{LeaseTime, Stamps, WallTime};
+
+pub use self::lockstep::Lockstep;
+use self::moves::Redrive;
+
+/// How long keyed replies and successful acks are remembered.
+const REMEMBER_SECONDS: u32 = 600;
+
+#[derive(Debug, Default)]
+struct MessageModel {
+    now: Stamps,
+    version: CatalogVersion,
+    queues: BTreeMap<QueueId, Arc<Queue>>,
+    /// Unsettled messages of all queues, in order of arrival.
+    messages: Vec<Message>,
+    redrives: BTreeMap<QueueId, Redrive>,
+    /// Successful acks, until they are forgotten.
+    acks: Vec<(QueueId, Receipt, LeaseTime)>,
+    replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
+    choices: Choices,
+    /// Choices that the contract forbids.
+    objections: Vec<String>,
+}
+
+/// What the engine chose in the current command.
+#[derive(Debug, Default)]
+struct Choices {
+    stored: VecDeque<Position>,
+    received: Vec<Position>,
+    /// Visible messages that a receive set aside for the dead-letter queue.
+    exhausted: Vec<Position>,
+}
+
+#[derive(Debug)]
+struct Message {
+    queue: QueueId,
+    /// In a FIFO queue, messages with the same value are ordered.
+    group: LaneName,
+    position: Position,
+    state: DeliveryState,
+    nonce: Option<u64>,
+    receives: u32,
+    first_received: WallTime,
+    last_received: LeaseTime,
+    last_error: Option<String>,
+    age: Option<Age>,
+}
+
+impl MessageModel {
+    fn apply(&mut self, command: MessageCommand) -> MessageReply {
+        match command {
+            MessageCommand::PutQueue(queue) => self.put_queue(queue),
+            MessageCommand::Trim => {}
+            MessageCommand::Queue {
+                queue,
+                replay_key,
+                operation,
+            } => {
+                return self
+                    .run_once(queue, replay_key, operation)
+                    .unwrap_or_else(MessageReply::Rejected);
+            }
+        }
+        MessageReply::Done
+    }
+
+    fn run_once(
+        &mut self,
+        id: QueueId,
+        key: Option<u128>,
+        operation: Operation,
+    ) -> Result<MessageReply, Rejection> {
+        let queue = Arc::clone(self.queues.get(&id).ok_or(Rejection::QueueGone)?);
+        if let Some((_, reply)) = key.and_then(|key| self.replies.get(&key)) {
+            return Ok(reply.clone());
+        }
+        let reply = self.run(&queue, operation)?;
+        let is_empty = matches!(&reply, MessageReply::Received(received) if received.messages.is_empty());
+        if let Some(key) = key.filter(|_| !is_empty) {
+            self.replies
+                .insert(key, (after(self.now.lease, REMEMBER_SECONDS), reply.clone()));
+        }
+        Ok(reply)
+    }
+
+    fn run(&mut self, queue: &Queue, operation: Operation) -> Result<MessageReply, Rejection> {
+        match operation {
+            Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
+            Operation::Receive(receive) => return self.receive(queue, receive).map(MessageReply::Received),
+            Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
+            Operation::Purge => return Ok(MessageReply::Purged(self.remove(queue.queue_id(), |_| true))),
+            Operation::Import(import) => return self.import(queue, import).map(MessageReply::Imported),
+            Operation::Expire(prefixes) => self.expire(queue, &prefixes),
+            Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
+            Operation::Hold { redrive, through } => self.hold(queue, redrive, through)?,
+            Operation::FinishBatch(finish) => self.finish_batch(queue, &finish)?,
+        }
+        Ok(MessageReply::Done)
+    }
+
+    fn put_queue(&mut self, queue: Arc<Queue>) {
+        if queue.version <= self.version {
+            return;
+        }
+        self.version = queue.version;
+        for message in &mut self.messages {
+            if message.queue == queue.queue_id()
+                && message.state == DeliveryState::Exhausted
+                && !message.is_spent(&queue)
+            {
+                message.state = DeliveryState::Visible;
+            }
+        }
+        self.track_redrive(&queue);
+        self.queues.insert(queue.queue_id(), queue);
+    }
+
+    fn delete_queue(&mut self, id: QueueId, version: CatalogVersion) {
+        if version > self.version {
+            self.version = version;
+            self.queues.remove(&id);
+            self.redrives.remove(&id);
+            self.remove(id, |_| true);
+        }
+    }
+
+    fn send(&mut self, queue: &Queue, send: SendBatch) -> Result<Vec<Sent>, Rejection> {
+        if send.version < queue.version && !send.lanes.is_empty() {
+            return Err(Rejection::Outdated);
+        }
+        let mut results = Vec::new();
+        for lane in send.lanes {
+            let group = LaneName {
+                slot: lane.slot,
+                source: None,
+                group: lane.group,
+            };
+            for item in lane.items {
+                let state = hidden_for(
+                    self.now.lease,
+                    item.delay_seconds.unwrap_or(queue.settings.delay_seconds),
+                );
+                results.push(item.known.unwrap_or_else(|| Sent {
+                    offset: self.append(queue.queue_id(), group.clone(), state, None).offset,
+                    wall: self.now.wall,
+                    duplicate: false,
+                }));
+            }
+        }
+        Ok(results)
+    }
+
+    fn expire(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
+        let cutoff = self.retention_cutoff(queue);
+        self.remove(queue.queue_id(), |message| {
+            let Position { lane, offset } = message.position;
+            let covers = |prefix: &ExpiredPrefix| {
+                prefix.lane == lane && offset < prefix.end && prefix.cutoff <= cutoff
+            };
+            prefixes.iter().any(covers) || message.age.is_some_and(|age| age.since < cutoff)
+        });
+    }
+
+    fn retention_cutoff(&self, queue: &Queue) -> WallTime {
+        let retention_us = u64::from(queue.settings.retention_seconds) * 1_000_000;
+        WallTime(self.now.wall.0.saturating_sub(retention_us))
+    }
+
+    fn append(
+        &mut self,
+        queue: QueueId,
+        group: LaneName,
+        state: DeliveryState,
+        age: Option<Age>,
+    ) -> Position {
+        let Some(position) = self.choices.stored.pop_front() else {
+            self.objections
+                .push(format!("a message of {group:?} was not stored"));
+            return Position::MIN;
+        };
+        let conflicts = |other: &Message| {
+            other.position == position
+                || other.queue == queue && other.group == group && other.position.offset >= position.offset
+        };
+        if position.lane.slot() != group.slot || self.messages.iter().any(conflicts) {
+            self.objections
+                .push(format!("{position:?} is not the end of {group:?}"));
+        }
+        self.messages.push(Message {
+            queue,
+            group,
+            position,
+            state,
+            nonce: None,
+            receives: 0,
+            first_received: WallTime(0),
+            last_received: LeaseTime(0),
+            last_error: None,
+            age,
+        });
+        position
+    }
+
+    /// Returns the number of messages removed.
+    fn remove(&mut self, queue: QueueId, wanted: impl Fn(&Message) -> bool) -> u64 {
+        self.messages
+            .extract_if(.., |message| message.queue == queue && wanted(message))
+            .count() as u64
+    }
+
+    fn of(&self, queue: &Queue) -> impl Iterator<Item = &Message> {
+        let id = queue.queue_id();
+        self.messages.iter().filter(move |message| message.queue == id)
+    }
+
+    fn find(&self, queue: &Queue, position: Position) -> Option<usize> {
+        self.messages
+            .iter()
+            .position(|message| message.position == position && message.queue == queue.queue_id())
+    }
+
+    /// The messages that block this one: in a FIFO queue, the earlier ones of its group.
+    fn ahead_of(&self, queue: &Queue, message: &Message) -> impl Iterator<Item = &Message> {
+        self.of(queue)
+            .take_while(|other| queue.is_fifo() && other.position != message.position)
+            .filter(|other| other.group == message.group)
+    }
+
+    fn has_unblocked(&self, queue: &Queue, state: DeliveryState) -> bool {
+        self.of(queue)
+            .any(|message| message.state == state && self.ahead_of(queue, message).next().is_none())
+    }
+}
+
+fn after(time: LeaseTime, seconds: u32) -> LeaseTime {
+    LeaseTime(time.0 + u64::from(seconds) * 1_000_000)
+}
+
+fn hidden_for(from: LeaseTime, seconds: u32) -> DeliveryState {
+    match seconds {
+        0 => DeliveryState::Visible,
+        _ => DeliveryState::Delayed(after(from, seconds)),
+    }
+}

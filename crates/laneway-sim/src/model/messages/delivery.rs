@@ -1,0 +1,190 @@
+//! Receives, and the ways in which a delivery ends.
+
+use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
+use laneway_core::messages::{
+    Backoff, Leased, MessageReply, Queue, Receipt, ReceiptError, Receive, Received, Rejection, Settle,
+    SettleAction,
+};
+use laneway_core::time::{LeaseTime, Stamps};
+
+use super::{Message, MessageModel, REMEMBER_SECONDS, after, hidden_for};
+
+/// The receipts of one receive count up from a multiple of this.
+const NONCE_STEP: u64 = 128;
+
+impl Message {
+    /// Whether it has had all the receives that the queue allows.
+    pub(super) fn is_spent(&self, queue: &Queue) -> bool {
+        matches!(&queue.settings.dead_letter, Some(policy) if self.receives >= policy.receives_max)
+    }
+
+    fn fail(&mut self, queue: &Queue, at: LeaseTime, delay_seconds: Option<u32>) {
+        let backoff = queue.settings.retry.map_or(0, |retry| {
+            let mut seconds = retry.delay_seconds;
+            if retry.backoff == Backoff::Exponential {
+                for _ in 1..self.receives {
+                    seconds = seconds.saturating_mul(2);
+                }
+            }
+            seconds.min(retry.delay_seconds_max)
+        });
+        self.state = match self.is_spent(queue) {
+            true => Exhausted,
+            false => hidden_for(at, delay_seconds.unwrap_or(backoff)),
+        };
+    }
+}
+
+impl MessageModel {
+    pub(super) fn pass_time(&mut self, now: Stamps) {
+        self.now = now;
+        self.acks.retain(|(_, _, until)| now.lease < *until);
+        self.replies.retain(|_, (until, _)| now.lease < *until);
+        for message in &mut self.messages {
+            if let InFlight(deadline) = message.state
+                && deadline <= now.lease
+            {
+                message.fail(&self.queues[&message.queue], deadline, None);
+            }
+            if matches!(message.state, Delayed(until) if until <= now.lease) {
+                message.state = Visible;
+            }
+        }
+    }
+
+    pub(super) fn is_receivable(&self, queue: &Queue) -> bool {
+        !queue.settings.paused && self.has_unblocked(queue, Visible)
+    }
+
+    pub(super) fn receive(&mut self, queue: &Queue, receive: Receive) -> Result<Received, Rejection> {
+        let in_flight = self
+            .of(queue)
+            .filter(|message| matches!(message.state, InFlight(_)));
+        let room = receive.in_flight_max.saturating_sub(in_flight.count() as u64);
+        if room == 0 && self.is_receivable(queue) {
+            return Err(Rejection::InFlightFull);
+        }
+        let seconds = receive
+            .visibility_seconds
+            .unwrap_or(queue.settings.visibility_seconds);
+        let mut messages: Vec<Leased> = Vec::new();
+        for position in std::mem::take(&mut self.choices.received) {
+            let Some(at) = self
+                .find(queue, position)
+                .filter(|at| self.may_deliver(queue, &self.messages[*at], &messages))
+            else {
+                self.objections.push(format!("{position:?} is not deliverable"));
+                continue;
+            };
+            let message = &mut self.messages[at];
+            let nonce = receive.nonce / NONCE_STEP * NONCE_STEP + messages.len() as u64;
+            message.receives += 1;
+            if message.receives == 1 {
+                message.first_received = self.now.wall;
+            }
+            message.last_received = self.now.lease;
+            message.nonce = Some(nonce);
+            message.state = InFlight(after(self.now.lease, seconds));
+            messages.push(Leased {
+                receipt: Receipt { position, nonce },
+                receive_count: message.receives,
+                first_received: message.first_received,
+            });
+        }
+        for message in &mut self.messages {
+            if self.choices.exhausted.contains(&message.position) && message.is_spent(queue) {
+                message.state = Exhausted;
+            }
+        }
+        let (count, wanted) = (messages.len() as u64, room.min(receive.messages_max.into()));
+        if count > wanted
+            || count < wanted
+                && self
+                    .of(queue)
+                    .any(|message| self.may_deliver(queue, message, &messages))
+        {
+            self.objections
+                .push(format!("a receive for {wanted} messages took {count}"));
+        }
+        Ok(Received {
+            messages,
+            visible_at: self.now.wall.plus_seconds(seconds.into()),
+            retention_cutoff: self.retention_cutoff(queue),
+            dead_letters_due: self.has_dead_letters_due(queue),
+            at: self.now.wall,
+        })
+    }
+
+    /// Whether the message may be the next one in this batch.
+    fn may_deliver(&self, queue: &Queue, message: &Message, batch: &[Leased]) -> bool {
+        let in_batch = |other: &Message| {
+            batch
+                .iter()
+                .any(|leased| leased.receipt.position == other.position)
+        };
+        !queue.settings.paused
+            && message.state == Visible
+            && !message.is_spent(queue)
+            && self.ahead_of(queue, message).all(in_batch)
+    }
+
+    pub(super) fn settle(&mut self, queue: &Queue, settle: &Settle) -> MessageReply {
+        let receipts = settle.receipts.iter();
+        let results =
+            receipts.map(|(receipt, action)| self.settle_one(queue, *receipt, action, settle.lenient));
+        MessageReply::Settled {
+            results: results.collect(),
+            dead_letters_due: self.has_dead_letters_due(queue),
+        }
+    }
+
+    fn settle_one(
+        &mut self,
+        queue: &Queue,
+        receipt: Receipt,
+        action: &SettleAction,
+        lenient: bool,
+    ) -> Result<(), ReceiptError> {
+        let (id, now) = (queue.queue_id(), self.now.lease);
+        if *action == SettleAction::Ack && self.acks.iter().any(|ack| ack.0 == id && ack.1 == receipt) {
+            return Ok(());
+        }
+        let at = self.find(queue, receipt.position).ok_or(ReceiptError::Gone)?;
+        let message = &mut self.messages[at];
+        match message.state {
+            Held => return Err(ReceiptError::Gone),
+            _ if message.nonce != Some(receipt.nonce) => return Err(ReceiptError::Superseded),
+            InFlight(deadline) if now < deadline => {}
+            _ if lenient && message.receives > 0 => {}
+            _ => return Err(ReceiptError::Expired),
+        }
+        match action {
+            SettleAction::Ack => {
+                self.messages.remove(at);
+                self.acks.push((id, receipt, now));
+                // The acks of one receive are forgotten together.
+                for (queue, acked, until) in &mut self.acks {
+                    if *queue == id && acked.nonce / NONCE_STEP == receipt.nonce / NONCE_STEP {
+                        *until = after(now, REMEMBER_SECONDS);
+                    }
+                }
+            }
+            SettleAction::Nack { delay_seconds, error } => {
+                message.last_error = error.clone().or_else(|| message.last_error.take());
+                message.fail(queue, now, *delay_seconds);
+            }
+            SettleAction::Release => {
+                message.receives -= 1;
+                message.state = Visible;
+            }
+            SettleAction::Visibility { seconds: 0 } => message.fail(queue, now, Some(0)),
+            SettleAction::Visibility { seconds } => {
+                if after(now, *seconds) > after(message.last_received, 12 * 3600) {
+                    return Err(ReceiptError::PastVisibilityLimit);
+                }
+                message.state = InFlight(after(now, *seconds));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,181 @@
+//! Moves into a dead-letter queue, and redrives out of it.
+
+use std::collections::BTreeMap;
+
+use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, Visible};
+use laneway_core::messages::{
+    ActiveRedrive, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, Position, Queue, RedriveCounts,
+    Rejection, ResourceId,
+};
+
+use super::MessageModel;
+
+#[derive(Debug)]
+pub(super) struct Redrive {
+    pub(super) task: ActiveRedrive,
+    pub(super) counts: RedriveCounts,
+    /// Messages that were there at the start and that no batch has covered yet.
+    pending: Vec<Position>,
+    /// The end of each batch so far.
+    batches: Vec<Position>,
+    held: Vec<Position>,
+    imports: BTreeMap<(PartitionId, u64), Imported>,
+}
+
+impl Redrive {
+    fn count(&mut self, moved: u64, skipped: u64, expired: u64) {
+        self.counts.moved += moved;
+        self.counts.skipped += skipped;
+        self.counts.expired += expired;
+        self.counts.remaining -= moved + skipped + expired;
+    }
+}
+
+fn running<'a>(
+    redrives: &'a mut BTreeMap<QueueId, Redrive>,
+    queue: &Queue,
+    id: ResourceId,
+) -> Result<&'a mut Redrive, Rejection> {
+    let redrive = redrives.get_mut(&queue.queue_id());
+    redrive
+        .filter(|redrive| redrive.task.id == id)
+        .ok_or(Rejection::Outdated)
+}
+
+impl MessageModel {
+    fn dead_letter_queue(&self, queue: &Queue) -> Option<QueueId> {
+        let id = queue.settings.dead_letter.as_ref()?.queue.queue_id();
+        self.queues.contains_key(&id).then_some(id)
+    }
+
+    pub(super) fn has_dead_letters_due(&self, queue: &Queue) -> bool {
+        self.dead_letter_queue(queue).is_some() && self.has_unblocked(queue, Exhausted)
+    }
+
+    pub(super) fn dead_letter(
+        &mut self,
+        queue: &Queue,
+        target: QueueId,
+        copies: &[DeadLetterCopy],
+    ) -> Result<(), Rejection> {
+        if self.dead_letter_queue(queue) != Some(target) {
+            return Err(Rejection::Outdated);
+        }
+        for copy in copies {
+            if let Some(at) = self.find(queue, copy.from)
+                && self.messages[at].state == Exhausted
+            {
+                if self.ahead_of(queue, &self.messages[at]).next().is_some() {
+                    // Moving it now would reorder its group in the dead-letter queue.
+                    continue;
+                }
+                let mut group = self.messages.remove(at).group;
+                group.source = Some(queue.queue_id());
+                self.append(target, group, Visible, copy.age);
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts, updates or ends the redrive that a new queue row describes.
+    pub(super) fn track_redrive(&mut self, queue: &Queue) {
+        let old = self.redrives.remove(&queue.queue_id());
+        let Some(task) = queue.redrive else { return };
+        let pending: Vec<_> = self.of(queue).map(|message| message.position).collect();
+        let total = pending.len() as u64;
+        let redrive = match old {
+            Some(old) if old.task.id == task.id => Redrive { task, ..old },
+            _ => Redrive {
+                task,
+                counts: RedriveCounts {
+                    total,
+                    remaining: total,
+                    ..RedriveCounts::default()
+                },
+                pending,
+                batches: Vec::new(),
+                held: Vec::new(),
+                imports: BTreeMap::new(),
+            },
+        };
+        self.redrives.insert(queue.queue_id(), redrive);
+    }
+
+    pub(super) fn hold(&mut self, queue: &Queue, id: ResourceId, through: Position) -> Result<(), Rejection> {
+        let redrive = running(&mut self.redrives, queue, id)?;
+        if redrive.task.stopping || !redrive.held.is_empty() || redrive.batches.last() >= Some(&through) {
+            return Ok(());
+        }
+        redrive.batches.push(through);
+        let covered: Vec<_> = redrive
+            .pending
+            .extract_if(.., |position| *position <= through)
+            .collect();
+        for message in self
+            .messages
+            .iter_mut()
+            .filter(|message| covered.contains(&message.position))
+        {
+            let destination = redrive.task.destination.or(message.group.source);
+            if matches!(message.state, Visible | Delayed(_))
+                && destination.is_some_and(|id| self.queues.contains_key(&id))
+            {
+                message.state = Held;
+                redrive.held.push(message.position);
+            } else {
+                redrive.count(0, 1, 0);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn import(&mut self, queue: &Queue, import: Import) -> Result<Imported, Rejection> {
+        let imports = &running(&mut self.redrives, queue, import.redrive)?.imports;
+        if imports
+            .keys()
+            .any(|(from, batch)| *from == import.from && *batch > import.batch)
+        {
+            return Err(Rejection::Outdated);
+        }
+        let key = (import.from, import.batch);
+        if let Some(result) = imports.get(&key) {
+            return Ok(result.clone());
+        }
+        let mut result = Imported::default();
+        for copy in import.messages {
+            match self.queues.get(&copy.queue).map(|to| self.retention_cutoff(to)) {
+                None => result.rejected.push(copy.from),
+                Some(cutoff) if copy.age.is_some_and(|age| age.since < cutoff) => result.expired += 1,
+                Some(_) => {
+                    let group = LaneName {
+                        slot: copy.slot,
+                        source: None,
+                        group: copy.group,
+                    };
+                    self.append(copy.queue, group, Visible, copy.age);
+                    result.moved += 1;
+                }
+            }
+        }
+        let redrive = running(&mut self.redrives, queue, import.redrive)?;
+        redrive.imports.insert(key, result.clone());
+        Ok(result)
+    }
+
+    pub(super) fn finish_batch(&mut self, queue: &Queue, finish: &FinishBatch) -> Result<(), Rejection> {
+        let redrive = running(&mut self.redrives, queue, finish.redrive)?;
+        if finish.batch == redrive.batches.len() as u64 && !redrive.held.is_empty() {
+            let (result, held) = (&finish.result, std::mem::take(&mut redrive.held));
+            redrive.count(result.moved, result.rejected.len() as u64, result.expired);
+            self.messages.retain_mut(|message| {
+                if !held.contains(&message.position) {
+                    return true;
+                }
+                message.state = Visible;
+                result.rejected.contains(&message.position)
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! Random message-queue commands against the engine and the model, with restores from checkpoints.
+
+mod generator;
+
+use std::collections::BTreeSet;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::messages::{MessageReply, QueueType};
+use laneway_core::partition::{Limits, PartitionMachine};
+use laneway_core::rows::{Row, RowKey};
+use rand::Rng;
+
+use self::generator::Generator;
+
+const STEPS: u32 = 600;
+
+/// `MESSAGE_MODEL_SEEDS` asks for a longer search.
+#[test]
+fn message_queues_match_the_model() {
+    let seeds = std::env::var("MESSAGE_MODEL_SEEDS").map_or(30, |text| text.parse().unwrap());
+    let mut seen = BTreeSet::new();
+    for seed in 0..seeds {
+        let queue_type = if seed % 2 == 0 {
+            QueueType::Standard
+        } else {
+            QueueType::Fifo
+        };
+        let mut generator = Generator::new(seed, queue_type);
+        let mut rows = Vec::new();
+        for step in 0..STEPS {
+            let command = generator.next_command();
+            let pair = &mut generator.pair;
+            let reply = pair
+                .apply(&command)
+                .and_then(|reply| pair.compare().map(|()| reply));
+            let reply = reply.unwrap_or_else(|why| panic!("seed {seed}, step {step}: {why}\n{command:?}"));
+            seen.extend(kinds(&reply));
+            generator.observe(command, reply);
+            if generator.rng.random_ratio(1, 40) {
+                let full = rows.is_empty() || generator.rng.random_ratio(1, 4);
+                restore(&mut generator.pair.machine, &mut rows, full);
+            }
+        }
+    }
+    let wanted = [
+        "Ok(())",
+        "Err(Expired)",
+        "Err(Superseded)",
+        "Err(Gone)",
+        "Err(PastVisibilityLimit)",
+        "QueueGone",
+        "Outdated",
+        "InFlightFull",
+        "receive 3",
+        "purged",
+        "redrive moved",
+        "redrive expired",
+        "redrive rejected",
+    ];
+    for kind in wanted {
+        assert!(seen.contains(kind), "no command led to {kind}: {seen:?}");
+    }
+}
+
+/// Adds a checkpoint to `rows`, and replaces the machine with one loaded from them.
+fn restore(machine: &mut PartitionMachine, rows: &mut Vec<(RowKey, Option<Row>)>, full: bool) {
+    if full {
+        rows.clear();
+    }
+    machine.begin_checkpoint(full);
+    rows.extend(machine.checkpoint_step(100_000).rows);
+    let mut restored = PartitionMachine::new(PartitionId(0), Limits::default());
+    for (key, row) in rows.iter().cloned() {
+        restored.load_row(key, row);
+    }
+    restored.finish_load().expect("a checkpoint loads");
+    assert_eq!(restored.digest(), machine.digest());
+    *machine = restored;
+}
+
+/// The cases that a reply shows to be covered.
+fn kinds(reply: &MessageReply) -> Vec<String> {
+    match reply {
+        MessageReply::Rejected(why) => vec![format!("{why:?}")],
+        MessageReply::Settled { results, .. } => results.iter().map(|result| format!("{result:?}")).collect(),
+        MessageReply::Received(received) => received
+            .messages
+            .iter()
+            .map(|leased| format!("receive {}", leased.receive_count))
+            .collect(),
+        MessageReply::Purged(1..) => vec!["purged".into()],
+        MessageReply::Imported(result) if !result.rejected.is_empty() => vec!["redrive rejected".into()],
+        MessageReply::Imported(result) if result.expired > 0 => vec!["redrive expired".into()],
+        MessageReply::Imported(result) if result.moved > 0 => vec!["redrive moved".into()],
+        _ => Vec::new(),
+    }
+}

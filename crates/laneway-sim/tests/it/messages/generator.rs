@@ -1,0 +1,365 @@
+//! Proposes what clients and a leader would, and also delays and repeats their commands.
+
+use std::sync::Arc;
+
+use laneway_core::command::{Block, DeleteQueue};
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
+use laneway_core::messages::*;
+use laneway_core::time::WallTime;
+use laneway_sim::model::messages::Lockstep;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+/// Index of the dead-letter queue in [`Generator::queues`]. The others are its sources.
+const DLQ: usize = 0;
+
+pub(super) struct Generator {
+    pub(super) pair: Lockstep,
+    pub(super) rng: StdRng,
+    queue_type: QueueType,
+    queues: [QueueId; 3],
+    receipts: Vec<(QueueId, Receipt)>,
+    /// Commands that arrive late, or for a second time.
+    late: Vec<MessageCommand>,
+}
+
+impl Generator {
+    pub(super) fn new(seed: u64, queue_type: QueueType) -> Self {
+        Self {
+            pair: Lockstep::new(PartitionId(0)),
+            rng: StdRng::seed_from_u64(seed),
+            queue_type,
+            queues: [QueueId(0); 3],
+            receipts: Vec::new(),
+            late: Vec::new(),
+        }
+    }
+
+    pub(super) fn next_command(&mut self) -> MessageCommand {
+        self.pass_time();
+        loop {
+            if !self.late.is_empty() && self.rng.random_ratio(1, 4) {
+                return self.late.remove(self.rng.random_range(0..self.late.len()));
+            }
+            let Some(command) = self.draw() else { continue };
+            if matches!(command, MessageCommand::PutQueue(_)) || self.rng.random_ratio(9, 10) {
+                return command;
+            }
+            self.late.push(command);
+        }
+    }
+
+    pub(super) fn observe(&mut self, command: MessageCommand, reply: MessageReply) {
+        if let MessageCommand::Queue {
+            queue,
+            operation,
+            replay_key,
+        } = &command
+        {
+            match (operation, reply) {
+                (_, MessageReply::Received(received)) => {
+                    self.receipts
+                        .extend(received.messages.iter().map(|leased| (*queue, leased.receipt)));
+                    // A repeat needs a new nonce, as a new request has.
+                    let again = MessageCommand::Queue {
+                        queue: *queue,
+                        replay_key: *replay_key,
+                        operation: self.receive(),
+                    };
+                    return self.late.extend(self.rng.random_ratio(1, 10).then_some(again));
+                }
+                (Operation::Import(import), MessageReply::Imported(result)) => {
+                    let finish = FinishBatch {
+                        redrive: import.redrive,
+                        batch: import.batch,
+                        result,
+                    };
+                    self.late
+                        .push(MessageCommand::on(*queue, Operation::FinishBatch(finish)));
+                }
+                _ => {}
+            }
+        }
+        self.late.extend(self.rng.random_ratio(1, 10).then_some(command));
+    }
+
+    fn pick<T: Clone>(&mut self, values: &[T]) -> T {
+        values.choose(&mut self.rng).expect("there are values").clone()
+    }
+
+    /// Whole and half seconds often hit a deadline exactly.
+    fn pass_time(&mut self) {
+        let ms = match self.rng.random_range(0..200) {
+            0 => self.pick(&[60_000, 595_000]),
+            1..60 => return,
+            _ => self.pick(&[0, 0, 0, 500, 1000]),
+        };
+        let mut stamps = self.pair.machine.stamps();
+        stamps.lease.0 += ms * 1000;
+        stamps.wall.0 += ms * 1000;
+        self.pair.begin_entry(stamps);
+    }
+
+    fn next_version(&self) -> CatalogVersion {
+        CatalogVersion(self.pair.machine.catalog_version().0 + 1)
+    }
+
+    fn draw(&mut self) -> Option<MessageCommand> {
+        let index = self.pick(&[DLQ, 1, 1, 2]);
+        let mut queue = self.queues[index];
+        let Some(row) = self.pair.machine.messages().queue(queue).cloned() else {
+            return Some(self.create(index));
+        };
+        let operation = match self.rng.random_range(0..200) {
+            0 => {
+                self.pair.delete_queue(DeleteQueue {
+                    queue,
+                    version: self.next_version(),
+                });
+                return None;
+            }
+            1 => Operation::Purge,
+            2..12 => return Some(self.configure(Queue::clone(&row))),
+            12..22 => return Some(MessageCommand::Trim),
+            22..26 => self.expire(&row)?,
+            26..140 if index == DLQ && self.rng.random_ratio(3, 4) => return self.redrive(&row),
+            26..55 => self.send(&row),
+            55..110 => self.receive(),
+            110..140 => self.dead_letter(queue)?,
+            _ => {
+                queue = self
+                    .receipts
+                    .last()
+                    .filter(|_| self.rng.random_ratio(9, 10))
+                    .map_or(queue, |last| last.0);
+                self.settle()?
+            }
+        };
+        let keyed = matches!(
+            operation,
+            Operation::Receive(_) | Operation::Settle(_) | Operation::Purge
+        ) && self.rng.random_ratio(1, 4);
+        Some(MessageCommand::Queue {
+            queue,
+            replay_key: keyed.then(|| self.rng.random()),
+            operation,
+        })
+    }
+
+    fn create(&mut self, index: usize) -> MessageCommand {
+        let version = self.next_version();
+        self.queues[index] = QueueId(version.0);
+        self.configure(Queue {
+            id: ResourceId::new(WallTime(0), version),
+            project: "default".into(),
+            name: format!("queue-{index}"),
+            queue_type: self.queue_type,
+            settings: Settings::default(),
+            single_slot: false,
+            redrive: None,
+            created: WallTime(0),
+            updated: WallTime(0),
+            version,
+        })
+    }
+
+    fn configure(&mut self, mut queue: Queue) -> MessageCommand {
+        let policy = DeadLetterPolicy {
+            queue: ResourceId::new(WallTime(0), CatalogVersion(self.queues[DLQ].0)),
+            queue_name: format!("queue-{DLQ}"),
+            receives_max: self.pick(&[1, 1, 2, 4]),
+        };
+        let retry = RetryPolicy {
+            delay_seconds: self.pick(&[0, 1, 2]),
+            backoff: self.pick(&[Backoff::Fixed, Backoff::Exponential]),
+            delay_seconds_max: 5,
+        };
+        queue.settings = Settings {
+            visibility_seconds: self.pick(&[1, 3, 10]),
+            retention_seconds: self.pick(&[60, 3600]),
+            delay_seconds: self.pick(&[0, 0, 0, 2]),
+            paused: self.rng.random_ratio(1, 12),
+            dead_letter: (queue.queue_id() != self.queues[DLQ] && self.rng.random_ratio(5, 6))
+                .then_some(policy),
+            retry: self.pick(&[None, Some(retry)]),
+            ..Settings::default()
+        };
+        self.put(queue)
+    }
+
+    fn put(&self, mut queue: Queue) -> MessageCommand {
+        queue.version = self.next_version();
+        MessageCommand::PutQueue(Arc::new(queue))
+    }
+
+    fn send(&mut self, queue: &Queue) -> Operation {
+        let duplicate = Sent {
+            offset: Position::MIN.offset,
+            wall: WallTime(0),
+            duplicate: true,
+        };
+        let mut lanes = Vec::new();
+        let first = self.rng.random_range(0..3);
+        for lane in first..first + self.pick(&[1, 1, 2]) {
+            // The largest batch spans two pages of delivery records.
+            let count = self.pick(&[1, 1, 1, 1, 2, 2, 2, 3, 3, 3, 5, 40]);
+            let items = (0..count).map(|_| SendItem {
+                delay_seconds: self.pick(&[None, None, None, Some(0), Some(4)]),
+                known: self.rng.random_ratio(1, 15).then_some(duplicate),
+                ..SendItem::default()
+            });
+            lanes.push(SendLane {
+                slot: Slot(lane % 2),
+                group: if queue.is_fifo() {
+                    lane.to_string()
+                } else {
+                    String::new()
+                },
+                items: items.collect(),
+                block: Block::default(),
+            });
+        }
+        Operation::Send(SendBatch {
+            version: queue.version,
+            idempotency: None,
+            lanes,
+        })
+    }
+
+    fn receive(&mut self) -> Operation {
+        Operation::Receive(Receive {
+            nonce: self.rng.random(),
+            messages_max: self.pick(&[1, 2, 5, 10, 100]),
+            visibility_seconds: self.pick(&[None, None, Some(0), Some(2)]),
+            in_flight_max: self.pick(&[4, 1000, 1000, 1000]),
+        })
+    }
+
+    fn settle(&mut self) -> Option<Operation> {
+        let mut receipts = Vec::new();
+        for _ in 0..self.pick(&[1, 3, 12]) {
+            let recent = self.pick(&[4, 12, 60]);
+            let (_, receipt) = *self.receipts.rchunks(recent).next()?.choose(&mut self.rng)?;
+            let action = match self.rng.random_range(0..10) {
+                0..4 => SettleAction::Ack,
+                4..7 => SettleAction::Nack {
+                    delay_seconds: self.pick(&[None, None, Some(0), Some(3)]),
+                    error: self.pick(&[None, Some("a"), Some("b")]).map(str::to_owned),
+                },
+                7 => SettleAction::Release,
+                _ => SettleAction::Visibility {
+                    seconds: self.pick(&[0, 0, 1, 1, 5, 5, 5, 43_200]),
+                },
+            };
+            receipts.push((receipt, action));
+        }
+        Some(Operation::Settle(Settle {
+            receipts,
+            lenient: self.rng.random_ratio(1, 5),
+        }))
+    }
+
+    fn expire(&mut self, queue: &Queue) -> Option<Operation> {
+        let machine = &self.pair.machine;
+        let lanes: Vec<_> = machine.messages().lanes_by_age(queue.queue_id(), None).collect();
+        let (lane, row) = *lanes.choose(&mut self.rng)?;
+        let cutoff = queue.settings.retention_cutoff(machine.stamps().wall);
+        let end = row.head.plus(self.rng.random_range(0..=row.tail.0 - row.head.0));
+        Some(Operation::Expire(vec![ExpiredPrefix {
+            lane,
+            end,
+            cutoff,
+            oldest: cutoff,
+        }]))
+    }
+
+    fn dead_letter(&mut self, queue: QueueId) -> Option<Operation> {
+        let (count, keeps_age) = (self.pick(&[2, 100]), self.rng.random_ratio(3, 4));
+        let (tables, since) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
+        let copies = tables
+            .dead_letters_due(queue, count)
+            .into_iter()
+            .map(|message| DeadLetterCopy {
+                from: message.position,
+                age: keeps_age.then_some(Age {
+                    since,
+                    rank: message.position.offset,
+                }),
+                block: Block::default(),
+            });
+        Some(Operation::DeadLetter {
+            target: tables.dead_letter_target(queue)?,
+            messages: copies.collect(),
+        })
+    }
+
+    /// The next step of the queue's redrive.
+    fn redrive(&mut self, row: &Queue) -> Option<MessageCommand> {
+        let Some(mut task) = row.redrive else {
+            let redrive = Some(ActiveRedrive {
+                id: ResourceId::new(WallTime(0), self.next_version()),
+                destination: self.pick(&[None, Some(self.queues[2])]),
+                destination_slot: None,
+                as_new_messages: false,
+                stopping: false,
+            });
+            return Some(self.put(Queue {
+                redrive,
+                ..row.clone()
+            }));
+        };
+        if self.rng.random_ratio(1, 20) {
+            task.stopping = true;
+            return Some(self.put(Queue {
+                redrive: Some(task),
+                ..row.clone()
+            }));
+        }
+        let (queue, redrive, count) = (row.queue_id(), task.id, self.pick(&[1, 5, 50]));
+        let tables = self.pair.machine.messages();
+        let (_, progress) = tables.redrive(queue, redrive)?;
+        if progress.held.is_empty() {
+            return Some(match tables.redrive_backlog(queue, redrive).take(count).last() {
+                Some(last) if !task.stopping => MessageCommand::on(
+                    queue,
+                    Operation::Hold {
+                        redrive,
+                        through: last.position,
+                    },
+                ),
+                _ => self.put(Queue {
+                    redrive: None,
+                    ..row.clone()
+                }),
+            });
+        }
+        let copies = progress.held.iter().filter_map(|&from| {
+            tables.state_at(queue, from)?;
+            let name = &tables.lane(queue, from.lane)?.name;
+            Some(RedriveCopy {
+                from,
+                queue: task.destination.or(name.source)?,
+                slot: name.slot,
+                group: name.group.clone(),
+                age: tables.messages_from(from).next()?.age(),
+                block: Block::default(),
+            })
+        });
+        let import = Import {
+            redrive,
+            from: PartitionId(0),
+            batch: progress.batch,
+            messages: copies.collect(),
+        };
+        if let Some(copy) = import.messages.first()
+            && self.rng.random_ratio(1, 15)
+        {
+            self.pair.delete_queue(DeleteQueue {
+                queue: copy.queue,
+                version: self.next_version(),
+            });
+        }
+        Some(MessageCommand::on(queue, Operation::Import(import)))
+    }
+}
