@@ -20,6 +20,7 @@ use worker::{Room, Worker};
 
 pub(crate) use worker::{Tally, Target};
 
+mod messages;
 mod nodes;
 mod worker;
 
@@ -75,9 +76,22 @@ pub(crate) struct Workload {
     pop_batch: u32,
     /// Most messages between push and ack; 0 when nothing consumes.
     open_max: u32,
+    /// Uses a standard message queue over `/v1` instead of a lane queue.
+    message_queue: bool,
 }
 
-pub(crate) const WORKLOADS: [Workload; 4] = [
+/// The baseline that message queues are compared with.
+const LANES_10: Workload = Workload {
+    name: "cycle-10-lanes",
+    batch: 10,
+    in_flight: 16,
+    consumers: 16,
+    pop_batch: 10,
+    open_max: 4_000,
+    message_queue: false,
+};
+
+pub(crate) const WORKLOADS: [Workload; 6] = [
     Workload {
         name: "push-batch-100",
         batch: 100,
@@ -85,6 +99,7 @@ pub(crate) const WORKLOADS: [Workload; 4] = [
         consumers: 0,
         pop_batch: 0,
         open_max: 0,
+        message_queue: false,
     },
     Workload {
         name: "push-single-64",
@@ -93,6 +108,7 @@ pub(crate) const WORKLOADS: [Workload; 4] = [
         consumers: 0,
         pop_batch: 0,
         open_max: 0,
+        message_queue: false,
     },
     Workload {
         name: "cycle-single-64",
@@ -101,6 +117,7 @@ pub(crate) const WORKLOADS: [Workload; 4] = [
         consumers: 16,
         pop_batch: 64,
         open_max: 2_000,
+        message_queue: false,
     },
     Workload {
         name: "cycle-batch-100",
@@ -109,6 +126,13 @@ pub(crate) const WORKLOADS: [Workload; 4] = [
         consumers: 8,
         pop_batch: 1000,
         open_max: 40_000,
+        message_queue: false,
+    },
+    LANES_10,
+    Workload {
+        name: "cycle-10-v1",
+        message_queue: true,
+        ..LANES_10
     },
 ];
 
@@ -164,12 +188,24 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             .as_ref()
             .is_none_or(|only| workload.name.contains(only.as_str()))
     };
+    let mut baseline = None;
     for workload in WORKLOADS.iter().filter(wanted) {
         let dir = options.dir.join(workload.name);
         std::fs::create_dir_all(&dir)?;
-        run_workload(options, workload, &dir)
+        let rate = run_workload(options, workload, &dir)
             .await
             .with_context(|| workload.name)?;
+        if workload.name == LANES_10.name {
+            baseline = Some(rate);
+        } else if workload.message_queue
+            && let Some(baseline) = baseline
+        {
+            let percent = 100.0 * rate / baseline;
+            say(format_args!(
+                "{:<15} {percent:.0} % of {}",
+                workload.name, LANES_10.name
+            ));
+        }
     }
     print_sync_rate(&options.dir)
 }
@@ -185,8 +221,8 @@ fn print_sync_rate(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nodes of its own, a queue of its own for each run.
-async fn run_workload(options: &Options, workload: &Workload, dir: &Path) -> anyhow::Result<()> {
+/// Nodes of its own, a queue of its own for each run. Returns the median rate.
+async fn run_workload(options: &Options, workload: &Workload, dir: &Path) -> anyhow::Result<f64> {
     let mut servers = start_servers(&options.binary, options.nodes, dir).await?;
     let mut all = Vec::new();
     for run in 0..options.runs {
@@ -206,7 +242,8 @@ async fn run_workload(options: &Options, workload: &Workload, dir: &Path) -> any
     for (node, figures) in (1..).zip(&median.nodes) {
         say(format_args!("{:<15} node {node}: {figures}", workload.name));
     }
-    servers.iter_mut().try_for_each(Server::kill)
+    servers.iter_mut().try_for_each(Server::kill)?;
+    Ok(median.messages_per_second)
 }
 
 /// Starts one broker, or nodes whose leaderships are spread.
@@ -283,7 +320,9 @@ async fn one_run(
         epoch: Instant::now(),
         measured: Duration::MAX..Duration::MAX,
     };
-    target.prepare(&mut Peer::new(&target.authorities[0])).await?;
+    target
+        .prepare(&mut Peer::new(&target.authorities[0]), workload)
+        .await?;
     let started = Instant::now();
     let from = options.warm_up;
     let target = Target {
@@ -308,11 +347,11 @@ pub(crate) fn start_workers(workload: &Workload, target: &Arc<Target>) -> JoinSe
     let mut workers = JoinSet::new();
     for number in 0..workload.in_flight {
         let worker = Worker::new(number, target, room.clone());
-        workers.spawn(worker.produce(workload.batch, workload.consumers == 0));
+        workers.spawn(worker.produce(*workload));
     }
     for number in 0..workload.consumers {
         let worker = Worker::new(number, target, room.clone());
-        workers.spawn(worker.consume(workload.pop_batch));
+        workers.spawn(worker.consume(*workload));
     }
     workers
 }

@@ -112,7 +112,7 @@ async fn under_load(
     let authorities: Vec<_> = nodes.servers().map(crate::server::Server::authority).collect();
     let target = Target::of(authorities, "soak", options.length);
     target
-        .prepare(&mut Peer::new(&nodes.addresses()[0].authority))
+        .prepare(&mut Peer::new(&nodes.addresses()[0].authority), workload)
         .await?;
     let mut workers = start_workers(workload, &Arc::new(target));
     let (started, mut said) = (Instant::now(), Instant::now());

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tokio::sync::Semaphore;
 
+use super::{Workload, messages};
 use crate::api::{PopQuery, PushBody};
 use crate::payload::{read_sized_payload, sized_payload};
 use crate::peer::Peer;
@@ -62,7 +63,10 @@ impl Target {
     }
 
     /// Makes the queue and registers the group.
-    pub(crate) async fn prepare(&self, peer: &mut Peer) -> anyhow::Result<()> {
+    pub(crate) async fn prepare(&self, peer: &mut Peer, workload: &Workload) -> anyhow::Result<()> {
+        if workload.message_queue {
+            return messages::create(peer, &self.queue).await;
+        }
         peer.configure(&self.queue, serde_json::json!({"leaseTime": 30, "retryLimit": 4}))
             .await?;
         peer.pop(&self.query(1, None)).await?;
@@ -123,8 +127,9 @@ impl Worker {
         }
     }
 
-    /// Pushes `batch` messages at a time, each push into the next lane. `timed`: the latency is that of the call.
-    pub(super) async fn produce(mut self, batch: u32, timed: bool) -> anyhow::Result<Tally> {
+    /// Pushes each batch into the next lane. Without consumers, the latency is that of the call.
+    pub(super) async fn produce(mut self, workload: Workload) -> anyhow::Result<Tally> {
+        let (batch, timed) = (workload.batch, workload.consumers == 0);
         let lanes: Vec<String> = (0..self.target.lanes).map(|lane| format!("{lane}")).collect();
         let mut sent = 0_u64;
         while self.target.epoch.elapsed() < self.target.measured.end {
@@ -136,7 +141,17 @@ impl Worker {
             let started = self.target.epoch.elapsed();
             let turn = u64::from(self.number) + sent;
             let lane = &lanes[usize::try_from(turn % lanes.len() as u64)?];
-            self.peer.push(self.body(lane, batch, sent, started)).await?;
+            let first = u64::from(self.number) << 40 | (sent * u64::from(batch));
+            let numbers = first..first + u64::from(batch);
+            let micros = u64::try_from(started.as_micros())?;
+            if workload.message_queue {
+                let bodies: Vec<_> = numbers
+                    .map(|number| sized_payload(number, micros, PAYLOAD_BYTES))
+                    .collect();
+                messages::send(&mut self.peer, &self.target.queue, &bodies).await?;
+            } else {
+                self.peer.push(self.body(lane, numbers, micros)).await?;
+            }
             sent += 1;
             let ended = self.target.epoch.elapsed();
             if self.target.measured.contains(&ended) {
@@ -149,11 +164,9 @@ impl Worker {
         Ok(self.tally)
     }
 
-    fn body(&self, lane: &str, batch: u32, sent: u64, started: Duration) -> PushBody {
+    fn body(&self, lane: &str, numbers: Range<u64>, micros: u64) -> PushBody {
         let mut body = PushBody::default();
-        let micros = u64::try_from(started.as_micros()).unwrap_or(u64::MAX);
-        for place in 0..u64::from(batch) {
-            let number = u64::from(self.number) << 40 | (sent * u64::from(batch) + place);
+        for number in numbers {
             // As long as the text of a UUID.
             let id = self
                 .target
@@ -170,33 +183,52 @@ impl Worker {
     }
 
     /// Pops and completes; the latency is from the push call to the receipt.
-    pub(super) async fn consume(mut self, batch: u32) -> anyhow::Result<Tally> {
+    pub(super) async fn consume(mut self, workload: Workload) -> anyhow::Result<Tally> {
         while self.target.epoch.elapsed() < self.target.measured.end {
-            let popped = self
-                .peer
-                .pop(&self.target.query(batch, Some(POP_WAIT_MS)))
-                .await?;
-            if popped.messages.is_empty() {
-                continue;
-            }
-            let received = self.target.epoch.elapsed();
-            if self.target.measured.contains(&received) {
-                for message in &popped.messages {
-                    let (_, micros) = read_sized_payload(message.data.get()).context("payload of nobody")?;
-                    self.tally
-                        .latencies
-                        .add(received.saturating_sub(Duration::from_micros(micros)));
-                }
-            }
-            self.peer.complete(&popped, Some(GROUP)).await?;
+            let count = match workload.message_queue {
+                true => self.receive_and_ack(workload.pop_batch).await?,
+                false => self.pop_and_ack(workload.pop_batch).await?,
+            };
             if let Some(room) = &self.room {
-                room.0.add_permits(popped.messages.len());
+                room.0.add_permits(count);
             }
             if self.target.measured.contains(&self.target.epoch.elapsed()) {
-                self.tally.acked += popped.messages.len() as u64;
+                self.tally.acked += count as u64;
             }
         }
         Ok(self.tally)
+    }
+
+    async fn pop_and_ack(&mut self, batch: u32) -> anyhow::Result<usize> {
+        let query = self.target.query(batch, Some(POP_WAIT_MS));
+        let popped = self.peer.pop(&query).await?;
+        if !popped.messages.is_empty() {
+            self.add_latencies(popped.messages.iter().map(|message| message.data.get()))?;
+            self.peer.complete(&popped, Some(GROUP)).await?;
+        }
+        Ok(popped.messages.len())
+    }
+
+    async fn receive_and_ack(&mut self, batch: u32) -> anyhow::Result<usize> {
+        let received = messages::receive(&mut self.peer, &self.target.queue, batch).await?;
+        if !received.is_empty() {
+            self.add_latencies(received.iter().map(|message| message.body.get()))?;
+            messages::ack(&mut self.peer, &self.target.queue, &received).await?;
+        }
+        Ok(received.len())
+    }
+
+    fn add_latencies<'a>(&mut self, payloads: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
+        let now = self.target.epoch.elapsed();
+        if self.target.measured.contains(&now) {
+            for payload in payloads {
+                let (_, micros) = read_sized_payload(payload).context("unknown payload")?;
+                self.tally
+                    .latencies
+                    .add(now.saturating_sub(Duration::from_micros(micros)));
+            }
+        }
+        Ok(())
     }
 
     fn left(&self) -> Duration {

@@ -14,7 +14,6 @@ use rand::rngs::StdRng;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::api;
 use crate::http::{Answer, Call, CallError, Connection};
 use crate::recorder::Recorder;
 
@@ -257,6 +256,10 @@ impl HttpBroker {
 
 /// Whether a failure's code says that nothing was done.
 pub(crate) fn is_definite(body: &[u8]) -> bool {
-    let failure: Result<api::Failure, _> = serde_json::from_slice(body);
-    failure.is_ok_and(|failure| is_definite_code(&failure.code))
+    let failure: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    // The `/v1` routes nest the code.
+    let codes = [&failure["code"], &failure["error"]["code"]];
+    codes
+        .iter()
+        .any(|code| code.as_str().is_some_and(is_definite_code))
 }
