@@ -1,6 +1,5 @@
-//! The HTTP side of [`laneway_node::access`]: queue patterns, and the routes for keys and the audit trail.
+//! The HTTP side of [`laneway_node::access`]: the caller, its queue patterns, and errors.
 
-pub(crate) mod routes;
 pub(crate) mod scope;
 
 use axum::http::Extensions;

@@ -2,6 +2,7 @@
 
 mod keys;
 mod lanes;
+mod queues;
 
 use std::fs;
 use std::net::TcpListener;

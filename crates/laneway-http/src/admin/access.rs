@@ -7,44 +7,28 @@ use laneway_node::access::{AccessError, ApiKey, ApiKeyId, AuditAction, AuditEven
 use laneway_wire::access as wire;
 use laneway_wire::queues::{PAGE_DEFAULT, PAGE_MAX};
 
-use super::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::{Segments, only_value};
+use crate::names::Segments;
 use crate::query::Query;
+use crate::queues::call::{Call, PAGING};
 use crate::{json, stamp};
 
-const BODY_BYTES_MAX: usize = 64 * 1024;
-const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 const CURSOR_EXPECTED: &str = "the nextCursor of a previous page";
 
 pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, received) = gateway.receive(request).await?;
+    let call = Call::read(gateway, request, &[]).await?;
     // Otherwise anyone could create a key now and use it once authentication is on.
-    if !gateway.settings.api_keys {
+    if !call.gateway.settings.api_keys {
         return Err(AccessError::KeysDisabled.into());
     }
-    if received.bytes.len() > BODY_BYTES_MAX {
-        return Err(ApiError::too_large_for(
-            "the body",
-            received.bytes.len(),
-            BODY_BYTES_MAX,
-        ));
-    }
-    let idempotency_key =
-        only_value(&parts.headers, "idempotency-key")?.map(|key| key.to_str().unwrap_or_default());
-    if idempotency_key.is_some_and(|key| key.is_empty() || key.len() > IDEMPOTENCY_KEY_BYTES_MAX) {
-        return Err(ApiError::bad_request(
-            "Idempotency-Key must be 1 to 128 ASCII characters",
-        ));
-    }
-    let caller = caller(&parts.extensions);
+    let caller = call.caller();
     let wire::CreateKey {
         name,
         roles,
         project,
         queues,
-    } = json::parse(&received.bytes)?;
+    } = call.body()?;
     let project = project.unwrap_or_else(|| caller.project().to_owned());
     let spec = KeySpec {
         name,
@@ -52,10 +36,11 @@ pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Res
         roles,
         queues,
     };
-    let (key, token) = gateway
+    let (key, token) = call
+        .gateway
         .node
         .access()
-        .create_key(caller, spec, idempotency_key)
+        .create_key(caller, spec, call.idempotency_key()?)
         .await?;
     Ok(json::response(
         StatusCode::CREATED,
@@ -67,15 +52,14 @@ pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Res
 }
 
 pub(crate) async fn list_keys(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, _) = request.into_parts();
-    let query = Query::parse(parts.uri.query().unwrap_or_default())?;
-    query.only(&["limit", "cursor"])?;
-    let limit = query.size("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
-    let first = parameter(&query, "cursor", CURSOR_EXPECTED, ApiKeyId::parse)?.unwrap_or(ApiKeyId(0));
-    let keys = gateway
+    let call = Call::read(gateway, request, PAGING).await?;
+    let limit = call.query.size("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
+    let first = parameter(&call.query, "cursor", CURSOR_EXPECTED, ApiKeyId::parse)?.unwrap_or(ApiKeyId(0));
+    let keys = call
+        .gateway
         .node
         .access()
-        .keys(caller(&parts.extensions), first, limit + 1)
+        .keys(call.caller(), first, limit + 1)
         .await?;
     let list = wire::KeyList {
         next_cursor: keys.get(limit).map(|key| key.id.to_string()),
@@ -85,44 +69,44 @@ pub(crate) async fn list_keys(gateway: Gateway, request: Request) -> Result<Resp
 }
 
 pub(crate) async fn revoke_key(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, _) = request.into_parts();
-    let id = ApiKeyId::parse(&Segments::of(parts.uri.path()).get(2)?).ok_or(AccessError::KeyNotFound)?;
-    gateway
-        .node
-        .access()
-        .revoke_key(caller(&parts.extensions), id)
-        .await?;
+    let id = ApiKeyId::parse(&Segments::of(request.uri().path()).get(2)?).ok_or(AccessError::KeyNotFound)?;
+    let call = Call::read(gateway, request, &[]).await?;
+    call.gateway.node.access().revoke_key(call.caller(), id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 pub(crate) async fn list_events(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (parts, _) = request.into_parts();
-    let query = Query::parse(parts.uri.query().unwrap_or_default())?;
-    query.only(&["limit", "cursor", "action", "target", "since"])?;
-    let limit = query.size("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
+    let call = Call::read(
+        gateway,
+        request,
+        &["limit", "cursor", "action", "target", "since"],
+    )
+    .await?;
+    let limit = call.query.size("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
     let actions = || AuditAction::ALL.iter().copied();
     let names: Vec<_> = actions().map(AuditAction::as_str).collect();
     let filter = AuditFilter {
         project: None,
         action: parameter(
-            &query,
+            &call.query,
             "action",
             &format!("one of {}", names.join(", ")),
             |text| actions().find(|action| action.as_str().eq_ignore_ascii_case(text)),
         )?,
-        target: query.text("target").map(str::to_owned),
+        target: call.query.text("target").map(str::to_owned),
         since: parameter(
-            &query,
+            &call.query,
             "since",
             "a date with the year first, such as 2026-01-31 or 2026-01-31T10:00:00Z",
             stamp::parse,
         )?,
-        before_seq: parameter(&query, "cursor", CURSOR_EXPECTED, |text| text.parse().ok())?,
+        before_seq: parameter(&call.query, "cursor", CURSOR_EXPECTED, |text| text.parse().ok())?,
     };
-    let events = gateway
+    let events = call
+        .gateway
         .node
         .access()
-        .audit_events(caller(&parts.extensions), filter, limit + 1)
+        .audit_events(call.caller(), filter, limit + 1)
         .await?;
     let list = wire::AuditList {
         next_cursor: (events.len() > limit).then(|| events[limit - 1].seq.to_string()),
