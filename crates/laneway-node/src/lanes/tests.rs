@@ -1,5 +1,7 @@
 //! What only a leader and its gateway see of each other.
 
+mod exactly_once;
+
 use std::sync::Arc;
 use std::time::Duration;
 
