@@ -87,9 +87,13 @@ pub(crate) fn parse_limited<'a, T: Deserialize<'a>>(
 }
 
 fn complaint(text: &str, error: &serde_json::Error) -> String {
-    let at = offset_of(text, error.line(), error.column());
-    let place = path_at(text, at);
     let said = shorten(error.to_string(), COMPLAINT_BYTES_MAX);
+    let mut at = offset_of(text, error.line(), error.column());
+    // A check of an object's last value is reported after the closing brace.
+    if text.as_bytes()[..at].ends_with(b"}") && !said.starts_with("missing field") {
+        at -= 1;
+    }
+    let place = path_at(text, at);
     match error.classify() {
         Category::Data if !place.is_empty() => format!("bad body at {place}: {said}"),
         _ => format!("bad body: {said}"),
