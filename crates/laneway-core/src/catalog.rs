@@ -51,10 +51,6 @@ pub struct CatalogEntry {
 
 /// A command. Each variant has a number of its own ([`CatalogCommand::tag`]) that is never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "catalog commands are few and short-lived"
-)]
 pub enum CatalogCommand {
     /// 1: makes a queue with implicit settings, or lists one that is there unlisted. Idempotent.
     CreateQueue {

@@ -86,14 +86,15 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
 }
 
 fn fuzz_queues_body(route: u8, body: &[u8]) {
-    match route % 7 {
+    match route % 8 {
         0 => drop(call::parse::<v1::QueueRequest>(body)),
         1 => drop(call::parse::<v1::SendRequest>(body)),
         2 => drop(call::parse::<v1::ReceiveRequest>(body)),
         3 => drop(call::parse::<v1::ReceiptsRequest>(body)),
         4 => drop(call::parse::<v1::NackRequest>(body)),
         5 => drop(call::parse::<v1::VisibilityRequest>(body)),
-        _ => drop(call::parse::<v1::RedriveRequest>(body)),
+        6 => drop(call::parse::<v1::RedriveRequest>(body)),
+        _ => drop(call::parse::<v1::SubscriptionRequest>(body)),
     }
 }
 

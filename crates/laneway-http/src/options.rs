@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
+use laneway_webhook::AddressPolicy;
 
 use crate::auth::Auth;
 use crate::browser::Origin;
@@ -54,6 +55,8 @@ pub struct HttpSettings {
     pub allowed_origins: Vec<Origin>,
     /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
     pub api_keys: bool,
+    /// The addresses that a new webhook may name. Default: all but loopback, link-local and the like.
+    pub webhook_addresses: AddressPolicy,
 }
 
 impl Default for HttpSettings {
@@ -62,6 +65,7 @@ impl Default for HttpSettings {
             responses_bytes_max: 256 * 1024 * 1024,
             allowed_origins: Vec::new(),
             api_keys: false,
+            webhook_addresses: AddressPolicy::default(),
         }
     }
 }

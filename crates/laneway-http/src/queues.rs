@@ -5,3 +5,4 @@ pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod redrive;
 pub(crate) mod settle;
+pub(crate) mod subscription;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use laneway_node::access::MasterKey;
-use laneway_node::{Node, StartError};
+use laneway_node::{Node, NodeOptions, StartError};
+use laneway_webhook::Dispatcher;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -64,14 +65,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
-    let mut dev_keys = Vec::new();
-    if setup.config.own_key {
-        let encryption = DevKey::load_or_generate(&options.data_dir, ENCRYPTION_KEY_FILE)?;
-        let master = DevKey::load_or_generate(&options.data_dir, MASTER_KEY_FILE)?;
-        options.encryption_keys.clone_from(&encryption.keys);
-        setup.node.master_key = Some(MasterKey::new(master.keys[0].0));
-        dev_keys = vec![encryption, master];
-    }
+    let dev_keys = prepare_dev(&mut setup, &mut options)?;
     let (node, recovered) = tokio::select! {
         started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
         signal = signals.next() => {
@@ -86,6 +80,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
         return Err(error.into());
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
+    let webhooks = Dispatcher::start(node.clone(), setup.http.webhook_addresses.clone());
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move { stopped.await.unwrap_or_default() };
@@ -108,7 +103,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
         }
     };
     let _ = stop.send(());
-    let served = serving.await;
+    let (served, ()) = tokio::join!(serving, webhooks.shutdown());
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -118,6 +113,30 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     }
     info!("stopped");
     Ok(())
+}
+
+/// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.
+fn prepare_dev(setup: &mut Setup, options: &mut NodeOptions) -> Result<Vec<DevKey>> {
+    if !setup.config.own_key {
+        return Ok(Vec::new());
+    }
+    for range in dev_webhook_ranges(setup.config.listen) {
+        setup.http.webhook_addresses.allow(range)?;
+    }
+    let encryption = DevKey::load_or_generate(&options.data_dir, ENCRYPTION_KEY_FILE)?;
+    let master = DevKey::load_or_generate(&options.data_dir, MASTER_KEY_FILE)?;
+    options.encryption_keys.clone_from(&encryption.keys);
+    setup.node.master_key = Some(MasterKey::new(master.keys[0].0));
+    Ok(vec![encryption, master])
+}
+
+/// A development broker may call local webhooks, unless other machines can reach it and would gain that access.
+pub(crate) fn dev_webhook_ranges(listen: SocketAddr) -> &'static [&'static str] {
+    if listen.ip().is_loopback() {
+        &["127.0.0.0/8", "::1"]
+    } else {
+        &[]
+    }
 }
 
 /// The refusal as one line.

@@ -27,6 +27,24 @@ pub(super) struct RawSettings {
     pub clock_jump_ms_max: u64,
     pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
+    pub webhooks: RawWebhooks,
+}
+
+/// Where webhooks may connect. Loopback, link-local, multicast and cloud metadata addresses are blocked by default. Use the same
+/// values on every node.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RawWebhooks {
+    /// Addresses to permit even if they are blocked or denied.
+    ///
+    /// Unit: IP addresses or CIDR ranges. Default: `[]`.
+    #[serde(deserialize_with = "one_or_many")]
+    pub allow: Vec<String>,
+    /// Further addresses to block, such as your private network.
+    ///
+    /// Unit: IP addresses or CIDR ranges. Default: `[]`.
+    #[serde(deserialize_with = "one_or_many")]
+    pub deny: Vec<String>,
 }
 
 /// Keys of `[limits]`.
@@ -78,6 +96,7 @@ impl Default for RawSettings {
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
+            webhooks: RawWebhooks::default(),
         }
     }
 }

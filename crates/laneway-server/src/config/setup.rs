@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use laneway_client::Downloader;
 use laneway_http::HttpSettings;
 use laneway_node::NodeSettings;
+use laneway_webhook::AddressPolicy;
 
 use super::check::{Checker, count, quoted};
-use super::settings::{RawHttpSettings, RawSettings};
+use super::settings::{RawHttpSettings, RawSettings, RawWebhooks};
 use super::{Config, ConfigError, jwt, keys, parse};
 use crate::logging;
 use crate::run::absolute;
@@ -39,11 +40,13 @@ impl Setup {
             let wanted = "error, warn, info, debug, trace, or a filter such as info,laneway_node=debug";
             return Err(checker.refusal("log_level", quoted(&settings.log_level), wanted));
         }
+        let mut http = http_settings(&settings.http, &checker)?;
+        http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
         Ok(Self {
             node: node_settings(&settings, &config.node.data_dir, &checker)?,
             config,
             file: Some(node_file.to_owned()),
-            http: http_settings(&settings.http, &checker)?,
+            http,
             jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
             log_level: settings.log_level,
         })
@@ -124,4 +127,19 @@ fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSet
         settings.allowed_origins.push(parsed);
     }
     Ok(settings)
+}
+
+fn webhook_addresses(raw: &RawWebhooks, checker: &Checker<'_>) -> Result<AddressPolicy, ConfigError> {
+    let invalid =
+        |key, range: &str| checker.refusal(key, quoted(range), "an IP address or a range such as 10.0.0.0/8");
+    let mut policy = AddressPolicy::default();
+    for range in &raw.allow {
+        policy
+            .allow(range)
+            .map_err(|_| invalid("webhooks.allow", range))?;
+    }
+    for range in &raw.deny {
+        policy.deny(range).map_err(|_| invalid("webhooks.deny", range))?;
+    }
+    Ok(policy)
 }

@@ -11,7 +11,7 @@ use laneway_node::{PARTITIONS_DEFAULT, Resident};
 
 use super::{DEV_NODES_MAX, DevNodes};
 use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, RawCluster, own_key, parse_cluster};
-use crate::run::absolute;
+use crate::run::{absolute, dev_webhook_ranges};
 
 /// From a node's HTTP port to its port for the other nodes.
 const PEER_PORT_OFFSET: u16 = 1000;
@@ -171,7 +171,8 @@ impl PlannedNode {
     fn text(&self) -> String {
         let Self { number, http, .. } = self;
         format!(
-            "{MADE_HERE}node = {number}\nlisten = \"{http}\"\ndata_dir = \"node-{number}\"\nencryption_key_file = \"{ENCRYPTION_KEY_FILE}\"\nmaster_key_file = \"{MASTER_KEY_FILE}\"\n"
+            "{MADE_HERE}node = {number}\nlisten = \"{http}\"\ndata_dir = \"node-{number}\"\nencryption_key_file = \"{ENCRYPTION_KEY_FILE}\"\nmaster_key_file = \"{MASTER_KEY_FILE}\"\nwebhooks.allow = {:?}\n",
+            dev_webhook_ranges(*http)
         )
     }
 }

@@ -1,5 +1,8 @@
 //! `laneway ctl queues` against a running node.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use serde_json::{Value, json};
 
 use crate::broker::{Broker, eventually, output};
@@ -11,9 +14,13 @@ struct Ctl {
 
 impl Ctl {
     fn start() -> Self {
+        Self::with_config("")
+    }
+
+    fn with_config(tables: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self {
-            broker: Broker::start(&dir.path().join("data")),
+            broker: Broker::start_on(&dir.path().join("data"), &[], tables),
             _dir: dir,
         }
     }
@@ -113,4 +120,39 @@ async fn name_shared_by_both_kinds_is_not_deleted_by_guess() {
     assert_eq!(list["messageQueues"][0]["name"], "jobs");
     ctl.json("delete jobs --kind message");
     assert_eq!(ctl.json("get jobs")["totals"]["pending"], 1);
+}
+
+#[test]
+fn webhook_reaches_loopback_only_when_the_configuration_allows_it() {
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let subscribe = format!(
+        "subscriptions create jobs http://{}/hook",
+        receiver.local_addr().unwrap()
+    );
+    let strict = Ctl::start();
+    strict.json("create jobs");
+    assert!(strict.run(&subscribe).unwrap_err().contains("blocked address"));
+
+    let ctl = Ctl::with_config("[webhooks]\nallow = \"127.0.0.1\"\n");
+    ctl.json("create jobs");
+    let created = ctl.json(&subscribe);
+    ctl.json("send jobs hello!");
+    let (mut stream, _) = eventually(|| receiver.accept().ok());
+    let mut request = Vec::new();
+    BufReader::new(&stream).read_until(b'!', &mut request).unwrap();
+    assert!(request.starts_with(b"POST /hook ") && request.ends_with(b"\r\n\r\nhello!"));
+    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    eventually(|| (ctl.json("get jobs")["approximate"]["inFlight"] == 0).then_some(()));
+    assert_eq!(ctl.json("purge jobs")["purged"], 0);
+
+    let id = created["id"].as_str().unwrap();
+    assert_eq!(ctl.json("subscriptions list jobs"), json!([created]));
+    assert_eq!(
+        ctl.json(&format!("subscriptions pause jobs {id}"))["paused"],
+        true
+    );
+    ctl.json(&format!("subscriptions delete jobs {id}"));
+    let error = ctl.run(&format!("subscriptions get jobs {id}")).unwrap_err();
+    assert!(error.contains("404 subscription_not_found"), "{error}");
 }

@@ -5,7 +5,7 @@ use super::{Operation, Parameter, describe, doc};
 use crate::queues::{
     NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
     ReceiveResponse, Redrive, RedrivePage, RedriveRequest, SendRequest, SendResponse, SettleResponse,
-    VisibilityRequest,
+    Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest, VisibilityRequest,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -53,6 +53,17 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Get the progress of a redrive").json::<Redrive>();
     post "/v1/queues/{id}/redrives/{redrive}/cancel" => queues::redrive::cancel, RedrivesCancel, "redrive",
         doc("Cancel a redrive").json::<Redrive>();
+
+    post "/v1/queues/{id}/subscriptions" => queues::subscription::create, SubscriptionsManage, "subscriptions",
+        doc("Deliver a queue's messages to a URL").body::<SubscriptionRequest>().created::<Subscription>();
+    get "/v1/queues/{id}/subscriptions" => queues::subscription::list, SubscriptionsList, "subscriptions",
+        doc("List subscriptions").query(&[LIMIT, CURSOR]).json::<SubscriptionPage>();
+    get "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::get, SubscriptionsList, "subscriptions",
+        doc("Get a subscription").json::<Subscription>();
+    patch "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::update, SubscriptionsManage, "subscriptions",
+        doc("Pause or resume a subscription").body::<SubscriptionPatch>().json::<Subscription>();
+    delete "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::delete, SubscriptionsManage, "subscriptions",
+        doc("Delete a subscription");
 } } }
 
 pub(super) const OPERATIONS: &[Operation] = queues_routes!(describe);

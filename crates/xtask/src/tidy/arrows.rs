@@ -27,7 +27,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-storage",
         ],
     ),
-    ("laneway-http", &["laneway-core", "laneway-node", "laneway-wire"]),
+    ("laneway-webhook", &["laneway-core", "laneway-node"]),
+    (
+        "laneway-http",
+        &["laneway-core", "laneway-node", "laneway-webhook", "laneway-wire"],
+    ),
     ("laneway-client", &["laneway-wire"]),
     (
         "laneway-server",
@@ -35,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-core",
             "laneway-wire",
             "laneway-node",
+            "laneway-webhook",
             "laneway-http",
             "laneway-client",
         ],
@@ -70,7 +75,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("clap", &["laneway-server", "xtask", "chaos-tests"]),
     ("anyhow", &["laneway-server", "xtask", "chaos-tests"]),
     ("toml", &["laneway-server"]),
-    ("reqwest", &["laneway-client", "chaos-tests"]),
+    ("reqwest", &["laneway-client", "laneway-webhook", "chaos-tests"]),
     (
         "rand",
         &[

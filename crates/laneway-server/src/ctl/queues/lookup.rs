@@ -64,9 +64,15 @@ struct AllQueues {
 }
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<String> {
+    let lane_queues = if_visible(client.queues().await)?;
+    let message_queues = match client.message_queues().await {
+        // A broker of version 0.1 has only lane queues.
+        result if lane_queues.is_some() => if_visible(result)?.unwrap_or_default(),
+        result => result?,
+    };
     let all = AllQueues {
-        lane_queues: if_visible(client.queues().await)?,
-        message_queues: client.message_queues().await?,
+        lane_queues,
+        message_queues,
     };
     shown(json, &all, |all| match &all.lane_queues {
         Some(list) if all.message_queues.is_empty() => lanes::table(list),

@@ -1,0 +1,31 @@
+//! Real nodes deliver to receivers that the tests start on loopback.
+
+mod broker;
+mod delivery;
+mod lifecycle;
+mod receiver;
+mod transport;
+
+use std::time::Duration;
+
+use crate::AddressPolicy;
+
+/// Only a failing test waits this long.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn allow_loopback() -> AddressPolicy {
+    let mut policy = AddressPolicy::default();
+    policy.allow("127.0.0.1").unwrap();
+    policy
+}
+
+async fn eventually<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let started = tokio::time::Instant::now();
+    loop {
+        if let Some(value) = poll().await {
+            return value;
+        }
+        assert!(started.elapsed() < DEADLINE, "the condition never held");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
