@@ -426,6 +426,7 @@ fn documented_defaults_are_the_defaults() {
         ("RawSettings", &settings),
         ("RawLimitSettings", &settings["limits"]),
         ("RawHttpSettings", &settings["http"]),
+        ("RawWebhooks", &settings["webhooks"]),
         ("RawCluster", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
         ("RawRaft", &cluster["raft"]),
