@@ -1,6 +1,5 @@
 //! Handlers for health checks, metrics and operators.
 
-pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod journal;

@@ -1,5 +1,6 @@
-//! Handlers of `/v1/queues`. They parse, authorize and format; [`laneway_node::messages`] validates and does the work.
+//! Handlers of `/v1`. They parse, authorize and format; the node validates and does the work.
 
+pub(crate) mod access;
 pub(crate) mod call;
 pub(crate) mod message;
 pub(crate) mod queue;

@@ -24,13 +24,13 @@ const AUDIT: &[Parameter] = &[
 macro_rules! access_routes {
     ($expand:ident) => {
         $expand! {
-            post "/v1/keys" => admin::access::create_key, Keys, "keys",
+            post "/v1/keys" => queues::access::create_key, Keys, "keys",
                 doc("Create an API key").body::<CreateKey>().created::<CreatedKey>();
-            get "/v1/keys" => admin::access::list_keys, Keys, "keys",
+            get "/v1/keys" => queues::access::list_keys, Keys, "keys",
                 doc("List API keys").query(&[LIMIT, CURSOR]).json::<KeyList>();
-            delete "/v1/keys/{key}" => admin::access::revoke_key, Keys, "keys",
+            delete "/v1/keys/{key}" => queues::access::revoke_key, Keys, "keys",
                 doc("Revoke an API key");
-            get "/v1/audit" => admin::access::list_events, Audit, "audit",
+            get "/v1/audit" => queues::access::list_events, Audit, "audit",
                 doc("List audit events, newest first").query(AUDIT).json::<AuditList>();
         }
     };
