@@ -40,6 +40,8 @@ pub async fn subscribe(
     request: SubscribeRequest,
     idempotency_key: Option<&str>,
 ) -> Result<Subscription, Error> {
+    // A missing queue is reported before a bad URL.
+    node.message_queues().resolve(queue).await?;
     let new = NewSubscription {
         url: policy.parse_url(&request.url).map_err(invalid)?.into(),
         in_flight_max: request.in_flight_max.unwrap_or(IN_FLIGHT_DEFAULT),
