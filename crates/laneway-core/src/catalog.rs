@@ -12,6 +12,7 @@ mod discovery;
 mod groups;
 mod messages;
 mod patch;
+mod registry;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use crate::access::{AccessCommand, AccessReply};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue};
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminCommand, AdminError, AdminReply, Queue};
+use crate::registry::{Write, WriteError};
 use crate::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use crate::time::{Stamps, WallTime};
 use crate::tracker::Tracker;
@@ -120,6 +122,8 @@ pub enum CatalogCommand {
     Groups(GroupCommand),
     /// 35: changes API keys or the audit trail.
     Access(AccessCommand),
+    /// 45: changes an entry of the registry.
+    Registry(Write),
 }
 
 impl CatalogCommand {
@@ -138,6 +142,7 @@ impl CatalogCommand {
             Self::Groups(_) => 10,
             Self::Messages(_) => 20,
             Self::Access(_) => 35,
+            Self::Registry(_) => 45,
         }
     }
 
@@ -191,6 +196,8 @@ pub enum CatalogReply {
     Messages(Result<AdminReply, AdminError>),
     /// Of an access command.
     Access(AccessReply),
+    /// Of a registry write: the table's new revision.
+    Registry(Result<u64, WriteError>),
 }
 
 /// Why a command changed nothing.
@@ -326,6 +333,7 @@ impl CatalogMachine {
             CatalogCommand::ForgetTombstones { up_to } => self.forget_tombstones(up_to),
             CatalogCommand::Messages(command) => CatalogReply::Messages(self.apply_admin_command(*command)),
             CatalogCommand::Access(command) => CatalogReply::Access(self.apply_access(command)),
+            CatalogCommand::Registry(write) => CatalogReply::Registry(self.write_registry(write)),
             CatalogCommand::Tick => CatalogReply::Done,
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {
@@ -562,6 +570,7 @@ impl CatalogMachine {
                 | CatalogReply::GroupDeleted(_)
                 | CatalogReply::Messages(_)
                 | CatalogReply::Access(_)
+                | CatalogReply::Registry(_)
                 | CatalogReply::Done) => return refused,
             },
         };

@@ -23,6 +23,7 @@ pub mod journal;
 pub mod messages;
 pub mod mutant;
 pub mod partition;
+pub mod registry;
 pub mod reply;
 pub mod rows;
 pub mod settings;

@@ -4,6 +4,7 @@
 //!
 //! - `lanes`: the verbs of lane queues.
 //! - [`messages`]: message queues.
+//! - [`registry`] and [`relay`]: replicated metadata and node-to-node calls for protocol adapters.
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting`: long polls.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
@@ -26,6 +27,8 @@ pub mod messages;
 mod node;
 mod options;
 mod process;
+pub mod registry;
+pub mod relay;
 mod routing;
 mod standing;
 mod waiting;

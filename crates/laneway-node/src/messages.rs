@@ -22,6 +22,7 @@ mod settle;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod types;
 mod upkeep;
 mod validate;
@@ -35,6 +36,7 @@ pub use laneway_core::messages::{
 };
 pub use laneway_core::time::WallTime;
 pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
+pub use transfer::Replacement;
 pub use types::*;
 
 use std::sync::Arc;

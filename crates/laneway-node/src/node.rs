@@ -25,6 +25,8 @@ use crate::lanes::Lanes;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
 use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
+use crate::registry::Registry;
+use crate::relay::Relay;
 use crate::routing::Router;
 use crate::waiting::Waiters;
 
@@ -44,6 +46,7 @@ pub(crate) struct Inner {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) lanes: Arc<Lanes>,
     access: Access,
+    relay: Relay,
     keyring: Arc<Keyring>,
     pub(crate) messages: Arc<Messages>,
     /// Where replicas keep them, if they do.
@@ -92,6 +95,18 @@ impl Node {
     /// The message queues.
     pub fn message_queues(&self) -> &Messages {
         &self.inner.messages
+    }
+
+    /// Replicated metadata of protocol adapters.
+    pub fn registry(&self) -> Registry {
+        Registry {
+            router: Arc::clone(&self.inner.router),
+        }
+    }
+
+    /// Calls between the protocol adapters of different nodes.
+    pub fn relay(&self) -> &Relay {
+        &self.inner.relay
     }
 
     fn run_tasks(&self) {

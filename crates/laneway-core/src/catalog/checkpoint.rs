@@ -10,6 +10,7 @@ use crate::access::{AccessRow, AccessRowKey};
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminKey, AdminRow};
+use crate::registry::{RegistryKey, RegistryRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::Stamps;
 use crate::tracker::CheckpointStep;
@@ -35,6 +36,8 @@ pub enum CatalogRowKey {
     GroupRecord(CatalogVersion),
     /// An API key or an audit event.
     Access(AccessRowKey),
+    /// A row of the registry.
+    Registry(RegistryKey),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -58,6 +61,8 @@ pub enum CatalogRow {
     GroupRecord(GroupRecord),
     /// Of [`CatalogRowKey::Access`].
     Access(AccessRow),
+    /// Of [`CatalogRowKey::Registry`].
+    Registry(RegistryRow),
 }
 
 /// Stamps and version.
@@ -124,6 +129,7 @@ pub(super) struct CatalogTables {
     pub(super) messages: MessageCatalog,
     pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
     pub(super) access: BTreeMap<AccessRowKey, AccessRow>,
+    pub(super) registry: BTreeMap<RegistryKey, RegistryRow>,
     has_meta: bool,
 }
 
@@ -139,6 +145,7 @@ impl CatalogTables {
             CatalogRowKey::Conflating(queue) => self.conflating.contains_key(&queue),
             CatalogRowKey::Messages(key) => self.messages.row(key).is_some(),
             CatalogRowKey::Access(key) => self.access.contains_key(&key),
+            CatalogRowKey::Registry(key) => self.registry.contains_key(&key),
         }
     }
 
@@ -170,6 +177,7 @@ impl CatalogTables {
             }
             CatalogRowKey::Messages(key) => self.messages.row(key).cloned().map(CatalogRow::Messages),
             CatalogRowKey::Access(key) => self.access.get(&key).cloned().map(CatalogRow::Access),
+            CatalogRowKey::Registry(key) => self.registry.get(&key).cloned().map(CatalogRow::Registry),
         }
     }
 
@@ -202,6 +210,9 @@ impl CatalogTables {
             (CatalogRowKey::Access(key), CatalogRow::Access(row)) if row.fits(key) => {
                 self.access.insert(key, row);
             }
+            (CatalogRowKey::Registry(key), CatalogRow::Registry(row)) if row.fits(key) => {
+                self.registry.insert(key, row);
+            }
             (_, _) => return false,
         }
         true
@@ -218,6 +229,7 @@ impl CatalogTables {
             CatalogRowKey::Conflating(queue) => drop(self.conflating.remove(&queue)),
             CatalogRowKey::Messages(key) => self.messages.remove(key),
             CatalogRowKey::Access(key) => drop(self.access.remove(&key)),
+            CatalogRowKey::Registry(key) => drop(self.registry.remove(&key)),
         }
     }
 
@@ -238,7 +250,8 @@ impl CatalogTables {
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
                 | CatalogRowKey::Messages(_)
-                | CatalogRowKey::Access(_),
+                | CatalogRowKey::Access(_)
+                | CatalogRowKey::Registry(_),
             )
             | None => QueueId(0),
         };
@@ -252,7 +265,8 @@ impl CatalogTables {
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
                 | CatalogRowKey::Messages(_)
-                | CatalogRowKey::Access(_),
+                | CatalogRowKey::Access(_)
+                | CatalogRowKey::Registry(_),
             )
             | None => (QueueId(0), CatalogVersion(0)),
         };
@@ -279,6 +293,7 @@ impl CatalogTables {
             .chain(self.messages.keys_after(after))
             .chain(self.group_records.keys().copied().map(CatalogRowKey::GroupRecord))
             .chain(self.access.keys().copied().map(CatalogRowKey::Access))
+            .chain(self.registry.keys().copied().map(CatalogRowKey::Registry))
             .filter(beyond)
     }
 }

@@ -48,6 +48,10 @@ impl MessageCommand {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
             Operation::Import(import) => import.messages.iter_mut().map(|moved| &mut moved.block).collect(),
+            Operation::Transfer(transfers) => transfers
+                .iter_mut()
+                .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
+                .collect(),
             Operation::Receive(_)
             | Operation::Settle(_)
             | Operation::Purge
@@ -80,6 +84,15 @@ pub enum Operation {
     Import(Import),
     /// Redrive, step 3.
     FinishBatch(FinishBatch),
+    Transfer(Vec<Transfer>),
+}
+
+/// Deletes a message, unless it was received again since the receipt was issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub receipt: Receipt,
+    /// A frame to append to that queue in its place, in the same slot.
+    pub to: Option<(QueueId, Block)>,
 }
 
 /// Appends messages, all or none.

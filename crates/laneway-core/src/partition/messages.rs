@@ -19,6 +19,7 @@ mod send;
 mod settle;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod trim;
 
 pub use index::MessageCounts;
@@ -134,6 +135,7 @@ impl Engine<'_> {
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),
             Operation::Import(import) => return self.import(queue, import).map(MessageReply::Imported),
+            Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through)?,

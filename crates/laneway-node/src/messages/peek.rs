@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::peek_scan::{Scan, SortKey};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
-    BATCH_MESSAGES_MAX, Error, ErrorCode, MessageState, Messages, Page, PageRequest, PeekedMessage, QueueRef,
-    WallTime,
+    BATCH_MESSAGES_MAX, Error, ErrorCode, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue,
+    QueueRef, Receipt, WallTime,
 };
 use crate::api::RequestError;
 use crate::routing::AtLeader;
@@ -30,12 +30,7 @@ impl Messages {
         state: Option<MessageState>,
         page: &PageRequest,
     ) -> Result<Page<PeekedMessage>, Error> {
-        validate::range("limit", page.limit, 1..=BATCH_MESSAGES_MAX)?;
-        let after = page
-            .cursor
-            .as_deref()
-            .map_or_else(|| Some((Age::default(), Position::MIN)), parse_cursor);
-        let after = after.ok_or_else(Error::invalid_cursor)?;
+        let after = page_start(page)?;
         let (queue, router) = (self.queue(queue).await?, &self.router);
         let home = router.partition_of_slot(queue.home_slot());
         if !router
@@ -45,7 +40,32 @@ impl Messages {
             let text = format!("a queue can be peeked {PEEKS_PER_SECOND_MAX} times per second");
             return Err(Error::new(ErrorCode::RateLimited, text));
         }
-        let limit = page.limit as usize;
+        let Page { items, next_cursor } = self.scan(&queue, state, after, page.limit as usize).await?;
+        Ok(Page {
+            items: items.into_iter().map(|(_, message)| message).collect(),
+            next_cursor,
+        })
+    }
+
+    /// Like [`Self::peek`], with each message's latest receipt and no rate limit. For an adapter's own queues.
+    pub async fn inspect(
+        &self,
+        queue: &Queue,
+        state: Option<MessageState>,
+        page: &PageRequest,
+    ) -> Result<Page<(Receipt, PeekedMessage)>, Error> {
+        self.scan(queue, state, page_start(page)?, page.limit as usize)
+            .await
+    }
+
+    async fn scan(
+        &self,
+        queue: &Queue,
+        state: Option<MessageState>,
+        after: SortKey,
+        limit: usize,
+    ) -> Result<Page<(Receipt, PeekedMessage)>, Error> {
+        let router = &self.router;
         let bytes_max = (BATCH_BYTES_MAX / router.partition_ids().len()) as u64;
         let parts = Box::pin(router.ask_all(Scan {
             queue: queue.queue_id(),
@@ -69,6 +89,15 @@ impl Messages {
             next_cursor: end.map(format_cursor),
         })
     }
+}
+
+fn page_start(page: &PageRequest) -> Result<SortKey, Error> {
+    validate::range("limit", page.limit, 1..=BATCH_MESSAGES_MAX)?;
+    let after = page
+        .cursor
+        .as_deref()
+        .map_or_else(|| Some((Age::default(), Position::MIN)), parse_cursor);
+    after.ok_or_else(Error::invalid_cursor)
 }
 
 fn format_cursor((age, position): SortKey) -> String {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
-use super::{MessageState, PeekedMessage, WallTime};
+use super::{MessageState, PeekedMessage, Receipt, WallTime};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
 
@@ -40,13 +40,13 @@ pub(crate) struct Scan {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Scanned {
-    pub(super) messages: Vec<(SortKey, PeekedMessage)>,
+    pub(super) messages: Vec<(SortKey, (Receipt, PeekedMessage))>,
     /// The partition has more messages after this key.
     pub(super) stopped_at: Option<SortKey>,
 }
 
 struct Candidate {
-    position: Position,
+    receipt: Receipt,
     state: MessageState,
     receive_count: u32,
     last_error: Option<String>,
@@ -55,7 +55,7 @@ struct Candidate {
 impl Candidate {
     fn of(message: MessageView<'_>) -> Self {
         Self {
-            position: message.position,
+            receipt: message.receipt(),
             state: message
                 .state()
                 .public()
@@ -111,11 +111,14 @@ impl AtLeader for Scan {
                     .into_message(found.receive_count);
                 Some((
                     key,
-                    PeekedMessage {
-                        message,
-                        state: found.state,
-                        last_error: found.last_error,
-                    },
+                    (
+                        found.receipt,
+                        PeekedMessage {
+                            message,
+                            state: found.state,
+                            last_error: found.last_error,
+                        },
+                    ),
                 ))
             });
         Ok(Scanned {
@@ -212,7 +215,7 @@ impl Scan {
         let merged = leader.on_disk(move |store| {
             for lane in candidates {
                 for candidate in lane {
-                    let at = candidate.position;
+                    let at = candidate.receipt.position;
                     let age = first_in(store, at.lane, at.offset..at.offset.plus(1))?;
                     let Some(key) = age.map(|age| (age, at)).filter(|key| *key > self.after) else {
                         continue;

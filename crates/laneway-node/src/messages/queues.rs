@@ -31,8 +31,17 @@ impl Messages {
 
     /// Creates a queue, or returns an existing one with the same settings. The flag tells whether it was created.
     pub async fn create_queue(&self, new: NewQueue, key: Option<&str>) -> Result<(Arc<Queue>, bool), Error> {
-        validate::queue_name(&new.name)?;
         validate::patch(&new.settings)?;
+        self.create_internal_queue(new, key).await
+    }
+
+    /// Like [`Self::create_queue`], without the ranges that bind clients' settings. For an adapter's own queues.
+    pub async fn create_internal_queue(
+        &self,
+        new: NewQueue,
+        key: Option<&str>,
+    ) -> Result<(Arc<Queue>, bool), Error> {
+        validate::queue_name(&new.name)?;
         let idempotency = idempotency(key, ("create", &new.project), &new)?;
         match self.administer(idempotency, AdminAction::Create(new)).await? {
             AdminReply::Queue { queue, created } => Ok((queue, created)),

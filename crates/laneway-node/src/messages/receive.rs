@@ -160,6 +160,10 @@ impl<'a> Receiver<'a> {
     /// Tries the partitions that have a leader, starting at a random one.
     async fn sweep(&mut self) -> Result<(), Error> {
         let mut partitions: Vec<_> = self.owner.router.partition_ids().collect();
+        if self.queue.single_slot && !self.queue.is_fifo() {
+            // Sends go to one partition. The long poll or the final probe finds what was moved in elsewhere.
+            partitions = vec![self.owner.router.partition_of_slot(self.queue.home_slot())];
+        }
         let first = self
             .lease
             .replay_key

@@ -29,6 +29,7 @@ use crate::identity::{Identity, LOCK_FILE};
 use crate::lanes::Lanes;
 use crate::messages::Messages;
 use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
+use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Pulses;
 use crate::standing::Standing;
@@ -257,6 +258,7 @@ impl Foundation {
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key),
+            relay: Relay::new(Arc::clone(&router)),
             keyring: Arc::clone(&keyring),
             messages: Arc::new(Messages::new(Arc::clone(&router), Arc::clone(&waiters))),
             lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),

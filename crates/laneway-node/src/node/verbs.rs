@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, Verb};
-use crate::{access, cluster, encryption, lanes, messages, routing, waiting};
+use crate::{access, cluster, encryption, lanes, messages, registry, relay, routing, waiting};
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
 
@@ -81,12 +81,14 @@ verbs! {
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
         68: messages::redrive_step::Step => messages,
+        80: registry::Revision => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
         21: cluster::Pong => cluster.ping,
         22: cluster::condemned::Condemn => cluster.condemned_by,
         50: encryption::KeyIds => keyring.exchange,
+        81: relay::Relay => relay.serve,
     }
 }
 

@@ -108,6 +108,7 @@ impl MessageModel {
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.remove(queue.queue_id(), |_| true))),
             Operation::Import(import) => return self.import(queue, import).map(MessageReply::Imported),
+            Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through)?,

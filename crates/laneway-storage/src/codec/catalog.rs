@@ -50,6 +50,7 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
         CatalogCommand::Tick => {}
         CatalogCommand::Groups(command) => encode_into(out, command),
         CatalogCommand::Access(command) => encode_into(out, command),
+        CatalogCommand::Registry(write) => encode_into(out, write),
         CatalogCommand::Messages(command) => encode_into(out, command),
         CatalogCommand::DeleteGroup { queue, group } => encode_into(out, &(queue, group)),
         CatalogCommand::SetGroupStart { queue, group, start }
@@ -96,6 +97,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> 
         10 => CatalogCommand::Groups(decode_from(bytes)?),
         20 => CatalogCommand::Messages(decode_from(bytes)?),
         35 => CatalogCommand::Access(decode_from(bytes)?),
+        45 => CatalogCommand::Registry(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }

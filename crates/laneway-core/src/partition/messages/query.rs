@@ -9,7 +9,7 @@ use super::index::pages_of;
 use super::{MessageCounts, MessageTables};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::messages::{
-    Age, Delivery, DeliveryState, MessageLane, MessageReply, MessageState, Position, Queue,
+    Age, Delivery, DeliveryState, MessageLane, MessageReply, MessageState, Position, Queue, Receipt,
 };
 use crate::time::{LeaseTime, WallTime};
 
@@ -34,6 +34,14 @@ impl<'a> MessageView<'a> {
 
     pub fn state(&self) -> DeliveryState {
         self.record.map_or(DeliveryState::Visible, |record| record.state)
+    }
+
+    /// The receipt of the latest receive. Its nonce is 0 before the first.
+    pub fn receipt(&self) -> Receipt {
+        Receipt {
+            position: self.position,
+            nonce: self.record.map_or(0, |record| record.nonce),
+        }
     }
 
     pub fn receive_count(&self) -> u32 {

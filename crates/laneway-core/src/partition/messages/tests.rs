@@ -1,6 +1,7 @@
 mod delivery;
 mod moves;
 mod random;
+mod transfer;
 
 use std::sync::Arc;
 

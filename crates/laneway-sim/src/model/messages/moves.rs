@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, Visible};
 use laneway_core::messages::{
-    ActiveRedrive, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, Position, Queue, RedriveCounts,
-    Rejection, ResourceId,
+    ActiveRedrive, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, MessageReply, Position, Queue,
+    ReceiptError, RedriveCounts, Rejection, ResourceId, Transfer,
 };
 
 use super::MessageModel;
@@ -76,6 +76,39 @@ impl MessageModel {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn transfer(
+        &mut self,
+        queue: &Queue,
+        transfers: &[Transfer],
+    ) -> Result<MessageReply, Rejection> {
+        if transfers
+            .iter()
+            .filter_map(|transfer| transfer.to)
+            .any(|(id, _)| !self.queues.contains_key(&id))
+        {
+            return Err(Rejection::QueueGone);
+        }
+        let results = transfers.iter().map(|Transfer { receipt, to }| {
+            let at = self
+                .find(queue, receipt.position)
+                .filter(|at| self.messages[*at].state != Held)
+                .ok_or(ReceiptError::Gone)?;
+            if self.messages[at].nonce.unwrap_or(0) != receipt.nonce {
+                return Err(ReceiptError::Superseded);
+            }
+            let mut group = self.messages.remove(at).group;
+            group.source = None;
+            if let Some((target, _)) = to {
+                self.append(*target, group, Visible, None);
+            }
+            Ok(())
+        });
+        Ok(MessageReply::Settled {
+            results: results.collect(),
+            dead_letters_due: false,
+        })
     }
 
     /// Starts, updates or ends the redrive that a new queue row describes.

@@ -1,0 +1,49 @@
+//! Removing chosen messages and appending their replacements to another queue, in one step.
+
+use super::Engine;
+use crate::ids::QueueId;
+use crate::messages::{
+    DeliveryState, LaneName, MessageReply, ReceiptError, Rejection, TRACKED_MESSAGES_MAX, Transfer,
+};
+
+impl Engine<'_> {
+    pub(super) fn transfer(
+        &mut self,
+        queue: QueueId,
+        transfers: &[Transfer],
+    ) -> Result<MessageReply, Rejection> {
+        for (target, _) in transfers.iter().filter_map(|transfer| transfer.to) {
+            self.tables.queue(target).ok_or(Rejection::QueueGone)?;
+            if self.tables.counts(target).tracked >= TRACKED_MESSAGES_MAX {
+                return Err(Rejection::TrackedFull);
+            }
+        }
+        Ok(MessageReply::Settled {
+            results: transfers
+                .iter()
+                .map(|transfer| self.transfer_one(queue, transfer))
+                .collect(),
+            dead_letters_due: false,
+        })
+    }
+
+    fn transfer_one(&mut self, queue: QueueId, transfer: &Transfer) -> Result<(), ReceiptError> {
+        let position = transfer.receipt.position;
+        let lane = self.tables.lane(queue, position.lane).ok_or(ReceiptError::Gone)?;
+        let name = LaneName {
+            source: None,
+            ..lane.name.clone()
+        };
+        let message = self.tables.messages_from(position).next();
+        let message =
+            message.filter(|message| message.position == position && message.state() != DeliveryState::Held);
+        if message.ok_or(ReceiptError::Gone)?.receipt() != transfer.receipt {
+            return Err(ReceiptError::Superseded);
+        }
+        self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
+        if let Some((target, block)) = transfer.to {
+            self.append_moved(target, name, None, block);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! Replicated key-value tables for the metadata of protocol adapters. Reads use this node's replica of the catalog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::ids::PartitionId;
+use laneway_core::registry::VALUE_BYTES_MAX;
+pub use laneway_core::registry::{Entry, Table, Write, WriteError};
+use laneway_replica::Replicas;
+use laneway_replica::caller::WhoseOutcome;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::api::RequestError;
+use crate::routing::catalog::not_taken_everywhere;
+use crate::routing::{AtLeader, Router, unexpected};
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(2);
+
+/// See [`crate::Node::registry`]. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Registry {
+    pub(crate) router: Arc<Router>,
+}
+
+impl Registry {
+    /// Rises with every change of the table.
+    pub fn revision(&self, table: Table) -> u64 {
+        self.router
+            .replicas
+            .catalog
+            .machine()
+            .registry_header(table)
+            .revision
+    }
+
+    pub fn get(&self, table: Table, key: u128) -> Option<Entry> {
+        self.router
+            .replicas
+            .catalog
+            .machine()
+            .registry_entry(table, key)
+            .cloned()
+    }
+
+    pub fn entries(&self, table: Table) -> Vec<(u128, Entry)> {
+        let machine = self.router.replicas.catalog.machine();
+        machine
+            .registry_entries(table)
+            .map(|(key, entry)| (key, entry.clone()))
+            .collect()
+    }
+
+    /// Waits until reads on this node reflect every write that was committed before the call.
+    pub async fn sync(&self, table: Table) -> Result<(), RequestError> {
+        let revision = Box::pin(self.router.at_leader(PartitionId::CATALOG, Revision(table))).await?;
+        self.catch_up(table, revision).await
+    }
+
+    /// Commits a write, and waits until reads on this node reflect it.
+    pub async fn write(&self, write: Write) -> Result<Result<(), WriteError>, RequestError> {
+        if write
+            .value
+            .as_ref()
+            .is_some_and(|value| value.len() > VALUE_BYTES_MAX)
+        {
+            return Ok(Err(WriteError::TooLarge));
+        }
+        let table = write.table;
+        match Box::pin(self.router.propose_to_catalog(CatalogCommand::Registry(write)))
+            .await?
+            .answer
+            .0
+        {
+            CatalogReply::Registry(Ok(revision)) => {
+                let applied = self.catch_up(table, revision).await;
+                applied
+                    .map(Ok)
+                    .map_err(|_| not_taken_everywhere(&*self.router.replicas.catalog))
+            }
+            CatalogReply::Registry(Err(error)) => Ok(Err(error)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn catch_up(&self, table: Table, revision: u64) -> Result<(), RequestError> {
+        let deadline = self.router.leader_deadline();
+        while self.revision(table) < revision {
+            if Instant::now() >= deadline {
+                return Err(self.router.replicas.catalog.not_taken_up());
+            }
+            sleep(CATCH_UP_POLL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Asks for a table's newest committed revision.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Revision(Table);
+
+impl AtLeader for Revision {
+    const WRITES: bool = false;
+    type Answer = u64;
+
+    async fn run(self, replicas: &Replicas, _: PartitionId) -> Result<u64, RequestError> {
+        replicas.catalog.read_index().await?;
+        Ok(replicas.catalog.machine().registry_header(self.0).revision)
+    }
+}

@@ -1,0 +1,86 @@
+//! Calls from a protocol adapter to the same adapter on another node. They bypass the log and are never retried.
+
+use std::fmt::Debug;
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_raft::Peers;
+
+use crate::routing::{Router, Verb};
+
+/// Handles the calls of other nodes. It must not block.
+pub trait RelayHandler: Debug + Send + Sync {
+    fn handle(&self, from: u16, request: &[u8]) -> Result<Bytes, String>;
+}
+
+/// The peer is unreachable, has no handler or rejected the call. The call may have been handled all the same.
+#[derive(Debug, thiserror::Error)]
+#[error("the call to node {peer} failed: {reason}")]
+pub struct RelayError {
+    peer: u16,
+    reason: String,
+}
+
+/// See [`crate::Node::relay`].
+#[derive(Debug)]
+pub struct Relay {
+    router: Arc<Router>,
+    handler: RwLock<Option<Weak<dyn RelayHandler>>>,
+}
+
+impl Relay {
+    pub(crate) fn new(router: Arc<Router>) -> Self {
+        Self {
+            router,
+            handler: RwLock::default(),
+        }
+    }
+
+    pub fn node_id(&self) -> u16 {
+        self.router.standing.identity().node
+    }
+
+    /// The other configured nodes, reachable or not.
+    pub fn peers(&self) -> Vec<u16> {
+        self.router.peers.iter().flat_map(Peers::nodes).collect()
+    }
+
+    /// Whether this node has a connection to the peer.
+    pub fn is_connected(&self, peer: u16) -> bool {
+        self.router.raft_id_of(peer).is_some()
+    }
+
+    /// Replaces the node's one handler.
+    pub fn set_handler(&self, handler: Weak<dyn RelayHandler>) {
+        *self.handler.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+    }
+
+    pub async fn call(&self, peer: u16, timeout: Duration, request: Bytes) -> Result<Bytes, RelayError> {
+        let failed = |reason| RelayError { peer, reason };
+        let peers = self
+            .router
+            .peers
+            .as_ref()
+            .ok_or_else(|| failed("this node has no peers".to_owned()))?;
+        let body = vec![Bytes::from_static(&[Self::NUMBER]), request];
+        peers
+            .call(peer, timeout, body)
+            .await
+            .map_err(|error| failed(error.to_string()))
+    }
+
+    pub(crate) async fn serve(&self, from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
+        let handler = self
+            .handler
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .and_then(Weak::upgrade);
+        Ok(vec![
+            handler
+                .ok_or("this node has no relay handler")?
+                .handle(from, request)?,
+        ])
+    }
+}
