@@ -22,6 +22,7 @@ mod queue;
 mod redrive;
 mod status;
 mod transport;
+mod tyo;
 
 pub use access::AuditQuery;
 pub use ack::Ack;

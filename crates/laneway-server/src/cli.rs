@@ -9,6 +9,7 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
+use crate::config::tyo::TyoSetup;
 use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup};
 use crate::ctl::{self, CtlArgs};
 use crate::dev::{self, DEV_NODES_MAX, DevNodes};
@@ -57,6 +58,12 @@ struct DevArgs {
     /// HTTP address. Port 0 picks a free port and logs it.
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = flags::listen_address)]
     listen: SocketAddr,
+    /// Serve tyo-mq clients on this address. Further nodes use the next ports.
+    #[arg(long, value_name = "ADDRESS", value_parser = flags::listen_address)]
+    tyo_listen: Option<SocketAddr>,
+    /// ACK timeout of tyo-mq subscriptions that set none.
+    #[arg(long, value_name = "DURATION", default_value = "30s", requires = "tyo_listen", value_parser = flags::ack_timeout_ms)]
+    tyo_ack_timeout: u64,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -112,20 +119,25 @@ fn dev(args: DevArgs) -> Result<()> {
         data,
         partitions,
         listen,
+        tyo_listen,
+        tyo_ack_timeout,
         log: LogArgs { log_format },
     } = args;
+    let tyo = TyoSetup::dev(tyo_listen, tyo_ack_timeout)?;
     if let Some(nodes) = nodes {
-        return dev::run(&DevNodes {
+        let options = DevNodes {
             data,
             nodes,
             listen,
             partitions,
             log_format,
-        });
+        };
+        return dev::run_with(&options, tyo.as_ref());
     }
     dev::refuse_data_of_several(&data)?;
     logging::install(log_format)?;
-    run::run(Config::dev(data, partitions.unwrap_or(0), listen), false)
+    let setup = Config::dev(data, partitions.unwrap_or(0), listen).into();
+    run::run_setup(Setup { tyo, ..setup }, false)
 }
 
 /// What a checked configuration means, for people: one line, and more about the other nodes.

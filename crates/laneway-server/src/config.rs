@@ -29,6 +29,7 @@ mod peers;
 mod raw;
 mod settings;
 mod setup;
+pub(crate) mod tyo;
 pub(crate) mod values;
 
 /// Where a node listens unless told otherwise.

@@ -24,6 +24,7 @@ mod debug;
 mod queues;
 mod status;
 mod table;
+mod tyo;
 
 /// Node asked unless told otherwise.
 const URL_DEFAULT: &str = "http://127.0.0.1:6632";
@@ -80,6 +81,8 @@ enum CtlCommand {
     Keys(access::KeysCommand),
     /// List peeks, redrives, purges, deletions and key changes, newest first.
     Audit(access::AuditArgs),
+    /// Inspect tyo-mq realms and manage their dead letters.
+    Tyo(tyo::TyoArgs),
     /// Debugging tools.
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -93,6 +96,7 @@ impl CtlCommand {
             Self::Dlq(DlqCommand::Retry(_) | DlqCommand::Delete { .. } | DlqCommand::Purge { .. }) => true,
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Audit(_) => false,
+            Self::Tyo(command) => command.changes(),
             Self::Cluster(command) => !matches!(command, ClusterCommand::Status),
         }
     }
@@ -249,6 +253,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
         CtlCommand::Keys(command) => access::keys(&client, command, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
+        CtlCommand::Tyo(command) => command.run(Duration::from_secs(args.timeout), json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,
     }
 }

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::config::tyo::TyoSetup;
 use crate::logging::LogFormat;
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 use lines::{Prefix, forward};
@@ -88,8 +89,15 @@ impl Stopping {
 ///
 /// Errors: one line that says why nothing was started and what to do.
 pub fn run(options: &DevNodes) -> Result<()> {
+    run_with(options, None)
+}
+
+pub(crate) fn run_with(options: &DevNodes, tyo: Option<&TyoSetup>) -> Result<()> {
     raise_open_files(OPEN_FILES_WANTED);
-    let plan = Plan::new(options)?;
+    let mut plan = Plan::new(options)?;
+    if let Some(tyo) = tyo {
+        plan.add_tyo(tyo)?;
+    }
     let (_lock, notes) = plan.prepare()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime

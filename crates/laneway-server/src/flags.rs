@@ -37,6 +37,14 @@ pub(crate) fn bytes(text: &str) -> Result<u32, String> {
     u32::try_from(Unit::Bytes.parse(text)?).map_err(|_| "too large".to_owned())
 }
 
+/// A duration in milliseconds. A bare number is seconds, as in tyo-mq.
+pub(crate) fn ack_timeout_ms(text: &str) -> Result<u64, String> {
+    text.parse::<u64>().map_or_else(
+        |_| Unit::Millis.parse(text),
+        |seconds| Ok(seconds.saturating_mul(1000)),
+    )
+}
+
 /// A token as pasted or read from a file, without its byte order mark, line ending or `Bearer` prefix.
 pub(crate) fn token(text: &str) -> &str {
     let text = text.trim_start_matches('\u{feff}').trim();

@@ -17,3 +17,4 @@ mod key_set;
 pub mod logging;
 mod reload;
 pub mod run;
+mod tyo;

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::reload::Reloader;
+use crate::tyo::TyoListener;
 
 /// File descriptors wanted: one per client connection, and the node's files.
 pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
@@ -36,7 +37,8 @@ pub fn run(config: Config, until_input_ends: bool) -> Result<()> {
 
 pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     let connections = &mut setup.config.http.connections_max;
-    let wanted = u64::try_from(*connections).unwrap_or(u64::MAX);
+    let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
+    let wanted = u64::try_from(connections.saturating_add(tyo_connections)).unwrap_or(u64::MAX);
     let files = raise_open_files(wanted.saturating_add(OWN_FILES).max(OPEN_FILES_WANTED));
     // Without one left for its log the node would have to end.
     let room = files.map_or(wanted, |files| files.saturating_sub(OWN_FILES).max(files / 2));
@@ -46,7 +48,12 @@ pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> 
             connections_max = room,
             "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
         );
-        *connections = usize::try_from(room).unwrap_or(usize::MAX);
+        let mut room = usize::try_from(room).unwrap_or(usize::MAX);
+        if let Some(tyo) = &mut setup.tyo {
+            tyo.options.connections_max = tyo_connections.min(room - (*connections).min(room / 4));
+            room -= tyo.options.connections_max;
+        }
+        *connections = room;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
@@ -65,6 +72,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
+    let tyo = TyoListener::bind(setup.tyo.clone()).await?;
     let dev_keys = prepare_dev(&mut setup, &mut options)?;
     let (node, recovered) = tokio::select! {
         started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
@@ -81,6 +89,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let webhooks = Dispatcher::start(node.clone(), setup.http.webhook_addresses.clone());
+    let stop_tyo = tyo.start(node.clone());
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move { stopped.await.unwrap_or_default() };
@@ -103,7 +112,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
         }
     };
     let _ = stop.send(());
-    let (served, ()) = tokio::join!(serving, webhooks.shutdown());
+    let (served, (), ()) = tokio::join!(serving, stop_tyo, webhooks.shutdown());
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -167,7 +176,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     full.ancestors().find_map(real).unwrap_or_else(|| full.clone())
 }
 
-async fn bind(listen: SocketAddr) -> Result<TcpListener> {
+pub(crate) async fn bind(listen: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(listen)
         .await
         .map_err(|error| match error.kind() {

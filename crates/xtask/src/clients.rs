@@ -1,4 +1,6 @@
-//! The published Python client against a release build: one node, and several of which each is killed once.
+//! The published clients against a release build: one node, and several of which each is killed once.
+
+mod tyo;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -31,7 +33,7 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
-    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three].
+    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three]. The tyo-mq clients always get three.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
     /// This `laneway` instead of a release build made now.
@@ -52,6 +54,7 @@ pub(crate) fn run_all(args: &ClientsArgs) -> Result<()> {
             .with_context(|| format!("no binary {}", binary.display()))?,
         None => repo::release_binary()?,
     };
+    tyo::run_all(&python, &binary)?;
     let mut runs = 0;
     if matches!(args.nodes, None | Some(1)) {
         runs += with_one_node(&python, &binary)?;
@@ -218,6 +221,7 @@ fn environment() -> Result<PathBuf> {
         "--quiet",
         "--disable-pip-version-check",
         PACKAGE,
+        tyo::PYTHON_PACKAGE,
     ];
     run(Command::new(&python).args(pip)).context("cannot install the client")?;
     Ok(python)

@@ -39,10 +39,22 @@ struct Node {
 impl Cluster {
     /// Starts them and waits until each is ready. `task` names their folder under the target folder.
     pub(crate) fn start(task: &str, binary: &Path, nodes: u16) -> Result<Self> {
+        Self::start_with(task, binary, nodes, |_| {})
+    }
+
+    /// `configure` adds flags or variables to `laneway dev`.
+    pub(crate) fn start_with(
+        task: &str,
+        binary: &Path,
+        nodes: u16,
+        configure: impl FnOnce(&mut Command),
+    ) -> Result<Self> {
         let folder = scratch(task)?;
         let log = fs::File::create(folder.join("nodes.log"))?;
-        let mut parent = Command::new(binary)
-            .args(["dev", "--listen", "127.0.0.1:0", "--nodes", &nodes.to_string()])
+        let mut dev = Command::new(binary);
+        configure(dev.arg("dev"));
+        let mut parent = dev
+            .args(["--listen", "127.0.0.1:0", "--nodes", &nodes.to_string()])
             .arg("--data")
             .arg(folder.join("data"))
             .stdin(Stdio::null())
@@ -77,6 +89,12 @@ impl Cluster {
     /// Addresses, node 1 first.
     pub(crate) fn urls(&self) -> Vec<&str> {
         self.nodes.iter().map(|node| node.url.as_str()).collect()
+    }
+
+    pub(crate) fn node_file(&self, number: usize) -> Result<String> {
+        Ok(fs::read_to_string(
+            self.folder.join(format!("data/node-{number}.toml")),
+        )?)
     }
 
     /// What the nodes have logged, while they run.

@@ -27,6 +27,7 @@ pub(super) struct RawSettings {
     pub clock_jump_ms_max: u64,
     pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
+    pub tyo: RawTyo,
     pub webhooks: RawWebhooks,
 }
 
@@ -96,6 +97,7 @@ impl Default for RawSettings {
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
+            tyo: RawTyo::default(),
             webhooks: RawWebhooks::default(),
         }
     }
@@ -117,6 +119,40 @@ impl Default for RawHttpSettings {
             jwt_role_claims: laneway_http::ROLE_CLAIMS_DEFAULT.map(str::to_owned).into(),
             api_keys: false,
             allowed_origins: Vec::new(),
+        }
+    }
+}
+
+/// Keys of `[tyo]`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct RawTyo {
+    /// Address for tyo-mq clients, such as `127.0.0.1:17352`. Empty turns the protocol off.
+    ///
+    /// Unit: address. Default: `""`.
+    pub listen: String,
+    /// ACK timeout of subscriptions that set none.
+    ///
+    /// Unit: ms, 1 to 21600000. Default: `30000`.
+    pub ack_timeout_ms: u64,
+    /// Connections on this port. Further ones are closed at once.
+    ///
+    /// Unit: connections, from 1. Default: `20000`.
+    pub connections_max: usize,
+    /// JSON file whose `auth` block holds realms and tokens, the same on every node. Empty uses `TYO_MQ_SETTINGS_FILE`. Without
+    /// one this port has no authentication, whatever `[http]` says.
+    ///
+    /// Unit: path. Default: `""`.
+    pub settings_file: String,
+}
+
+impl Default for RawTyo {
+    fn default() -> Self {
+        Self {
+            listen: String::new(),
+            ack_timeout_ms: 30_000,
+            connections_max: laneway_tyo::Options::default().connections_max,
+            settings_file: String::new(),
         }
     }
 }

@@ -9,6 +9,7 @@ use laneway_webhook::AddressPolicy;
 
 use super::check::{Checker, count, quoted};
 use super::settings::{RawHttpSettings, RawSettings, RawWebhooks};
+use super::tyo::TyoSetup;
 use super::{Config, ConfigError, jwt, keys, parse};
 use crate::logging;
 use crate::run::absolute;
@@ -21,6 +22,7 @@ pub(crate) struct Setup {
     pub(crate) file: Option<PathBuf>,
     pub(crate) node: NodeSettings,
     pub(crate) http: HttpSettings,
+    pub(crate) tyo: Option<TyoSetup>,
     pub(crate) jwks: Option<Downloader>,
     pub(crate) log_level: String,
 }
@@ -47,6 +49,7 @@ impl Setup {
             config,
             file: Some(node_file.to_owned()),
             http,
+            tyo: TyoSetup::load(&settings.tyo, &checker)?,
             jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
             log_level: settings.log_level,
         })
@@ -72,6 +75,7 @@ impl From<Config> for Setup {
     fn from(config: Config) -> Self {
         Self {
             file: None,
+            tyo: None,
             node: NodeSettings::default(),
             http: HttpSettings::default(),
             jwks: Downloader::new(&config.jwt_keys_url),

@@ -427,6 +427,7 @@ fn documented_defaults_are_the_defaults() {
         ("RawLimitSettings", &settings["limits"]),
         ("RawHttpSettings", &settings["http"]),
         ("RawWebhooks", &settings["webhooks"]),
+        ("RawTyo", &settings["tyo"]),
         ("RawCluster", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
         ("RawRaft", &cluster["raft"]),

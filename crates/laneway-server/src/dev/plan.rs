@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use laneway_node::{PARTITIONS_DEFAULT, Resident};
 
 use super::{DEV_NODES_MAX, DevNodes};
+use crate::config::tyo::TyoSetup;
 use crate::config::{DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, RawCluster, own_key, parse_cluster};
 use crate::run::{absolute, dev_webhook_ranges};
 
@@ -31,6 +32,8 @@ pub(super) struct PlannedNode {
     pub(super) number: u16,
     pub(super) http: SocketAddr,
     peer: SocketAddr,
+    /// The `[tyo]` table of its file, if any.
+    tyo: String,
     /// Its configuration.
     pub(super) file: PathBuf,
 }
@@ -52,6 +55,7 @@ impl Plan {
             number,
             http,
             peer,
+            tyo: String::new(),
             file: data.join(format!("node-{number}.toml")),
         });
         Ok(Self {
@@ -59,6 +63,34 @@ impl Plan {
             partitions: options.partitions,
             data,
         })
+    }
+
+    /// Gives the nodes consecutive tyo-mq ports, or free ones for port 0.
+    pub(super) fn add_tyo(&mut self, tyo: &TyoSetup) -> Result<()> {
+        // Holding the other ports makes an overlap fail here.
+        let mut held: Vec<_> = self
+            .nodes
+            .iter()
+            .flat_map(|node| [node.http, node.peer])
+            .flat_map(TcpListener::bind)
+            .collect();
+        let (first, timeout) = (tyo.listen.port(), tyo.options.ack_timeout.as_millis());
+        for node in &mut self.nodes {
+            let port = first.checked_add(if first == 0 { 0 } else { node.number - 1 });
+            let address = SocketAddr::new(
+                tyo.listen.ip(),
+                port.context("--tyo-listen leaves no room for a port per node")?,
+            );
+            let listener = TcpListener::bind(address).map_err(|error| {
+                anyhow!("cannot listen on {address}: {error}: choose another --tyo-listen")
+            })?;
+            node.tyo = format!(
+                "tyo.listen = \"{}\"\ntyo.ack_timeout_ms = {timeout}\n",
+                listener.local_addr()?
+            );
+            held.push(listener);
+        }
+        Ok(())
     }
 
     /// Makes the folder and the files. Returns the lock, which is held while it lives, and what is to be told.
@@ -126,7 +158,7 @@ impl Plan {
         let write = |path: &Path, text: &str| fs::write(path, text).map_err(|error| not_made(path, &error));
         write(&cluster_file(&self.data), &self.cluster_text(partitions))?;
         for node in &self.nodes {
-            write(&node.file, &node.text())?;
+            write(&node.file, &(node.text() + &node.tyo))?;
         }
         Ok(())
     }

@@ -32,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "laneway-http",
         &["laneway-core", "laneway-node", "laneway-webhook", "laneway-wire"],
     ),
+    ("laneway-tyo", &["laneway-node"]),
     ("laneway-client", &["laneway-wire"]),
     (
         "laneway-server",
@@ -42,6 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-webhook",
             "laneway-http",
             "laneway-client",
+            "laneway-tyo",
         ],
     ),
     (
@@ -70,7 +72,8 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("openraft", &["laneway-raft"]),
     ("ractor", &["laneway-replica"]),
     ("axum", &["laneway-http"]),
-    ("hyper", &["laneway-http", "chaos-tests"]),
+    ("socketioxide", &["laneway-tyo"]),
+    ("hyper", &["laneway-http", "laneway-tyo", "chaos-tests"]),
     ("tracing-subscriber", &["laneway-server"]),
     ("clap", &["laneway-server", "xtask", "chaos-tests"]),
     ("anyhow", &["laneway-server", "xtask", "chaos-tests"]),

@@ -1,0 +1,42 @@
+//! Runs the tyo-mq listener beside the HTTP gateway.
+
+use anyhow::Result;
+use laneway_node::Node;
+use laneway_tyo::Options;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tracing::{error, info};
+
+use crate::config::tyo::TyoSetup;
+
+/// Holds nothing if the protocol is off.
+pub(crate) struct TyoListener(Option<(TcpListener, Options)>);
+
+impl TyoListener {
+    pub(crate) async fn bind(setup: Option<TyoSetup>) -> Result<Self> {
+        let Some(TyoSetup { listen, options }) = setup else {
+            return Ok(Self(None));
+        };
+        let listener = crate::run::bind(listen).await?;
+        let address = listener.local_addr()?;
+        info!(%address, authentication = options.auth.is_enabled(), "tyo-mq port opened");
+        Ok(Self(Some((listener, options))))
+    }
+
+    /// Starts serving. Awaiting the result stops it.
+    pub(crate) fn start(self, node: Node) -> impl Future<Output = ()> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let stopped = async move { stopped.await.unwrap_or_default() };
+        let task = self
+            .0
+            .map(|(listener, options)| tokio::spawn(laneway_tyo::serve(listener, node, options, stopped)));
+        async move {
+            drop(stop);
+            if let Some(task) = task
+                && let Err(error) = task.await
+            {
+                error!(%error, "the tyo-mq listener failed");
+            }
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Admission to realms: tokens, pre-shared keys and roles.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
+
+use crate::error::{Error, Result};
+use crate::fields::Fields;
+use crate::ids::hash;
+
+pub(crate) const DEFAULT_REALM: &str = "default";
+/// Its subscribers see the messages of all realms.
+pub(crate) const ADMIN_REALM: &str = "*";
+
+/// The `auth` block of a tyo-mq settings file.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AuthSettings {
+    pub(crate) enabled: bool,
+    pub(crate) realms: BTreeMap<String, Realm>,
+    tokens: Vec<Token>,
+    jwt_secret: Option<String>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Realm {
+    required: Option<bool>,
+    key: Option<String>,
+    require_key: Option<bool>,
+    require_acceptance: Option<bool>,
+    manager_key: Option<String>,
+    allow_anonymous: Option<bool>,
+}
+
+#[derive(Clone, Deserialize)]
+struct Token {
+    token: String,
+    #[serde(flatten)]
+    grant: Grant,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) realm: String,
+    pub(crate) role: Role,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Producer,
+    Consumer,
+    Both,
+    Manager,
+    Admin,
+}
+
+impl Role {
+    pub(crate) fn includes(self, wanted: Self) -> bool {
+        self == wanted || !matches!(self, Self::Producer | Self::Consumer)
+    }
+}
+
+impl fmt::Debug for AuthSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AuthSettings")
+            .field("enabled", &self.enabled)
+            .finish_non_exhaustive()
+    }
+}
+
+impl AuthSettings {
+    /// Reads a settings file. Blocks other than `auth` are ignored.
+    pub fn from_json(text: &str) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct File {
+            auth: AuthSettings,
+        }
+        serde_json::from_str::<File>(text).map(|file| file.auth)
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    pub fn add_admin_token(&mut self, token: &str) {
+        self.tokens.push(Token {
+            token: token.to_owned(),
+            grant: Grant {
+                realm: ADMIN_REALM.to_owned(),
+                role: Role::Admin,
+            },
+        });
+    }
+
+    pub(crate) fn admin_tokens(&self) -> impl Iterator<Item = &str> {
+        self.tokens
+            .iter()
+            .filter(|Token { token, grant }| {
+                !token.is_empty() && grant.realm == ADMIN_REALM && grant.role == Role::Admin
+            })
+            .map(|entry| entry.token.as_str())
+    }
+
+    pub(crate) fn allows_anonymous(&self, realm: &str) -> bool {
+        realm == DEFAULT_REALM
+            || self
+                .realms
+                .get(realm)
+                .is_some_and(|realm| realm.allow_anonymous == Some(true))
+    }
+
+    pub(crate) fn authenticate(&self, fields: &Fields, realm: &str) -> Result<Grant> {
+        if let Some(token) = fields
+            .get::<String>(&["token"], "a string")?
+            .filter(|token| !token.is_empty())
+        {
+            let listed = self
+                .tokens
+                .iter()
+                .find(|entry| secrets_equal(&entry.token, &token));
+            return listed
+                .map(|entry| entry.grant.clone())
+                .or_else(|| self.verify_jwt(&token))
+                .ok_or_else(|| Error::new(401, "Invalid authentication token"));
+        }
+        let is_open = self
+            .realms
+            .get(realm)
+            .is_some_and(|realm| realm.required == Some(false));
+        let key = fields.name(&["key"])?;
+        let role = match fields.name(&["role"])?.map(|role| role.to_lowercase()).as_deref() {
+            Some("manager") => return Err(Error::new(401, "Manager role requires manual authorization")),
+            Some("producer") => Role::Producer,
+            Some("consumer") => Role::Consumer,
+            None if key.is_none() && !is_open => return Err(Error::new(401, "Missing authentication token")),
+            _ => Role::Both,
+        };
+        self.admit(realm, role, key.as_deref())
+    }
+
+    /// Admission without a token.
+    pub(crate) fn admit(&self, name: &str, role: Role, key: Option<&str>) -> Result<Grant> {
+        if name == ADMIN_REALM {
+            return Err(Error::new(401, "Realm '*' requires a token"));
+        }
+        let realm = self.realms.get(name).cloned().unwrap_or_default();
+        if realm.required != Some(false) {
+            let has_key = realm
+                .key
+                .as_deref()
+                .zip(key)
+                .is_some_and(|(wanted, given)| secrets_equal(wanted, given));
+            if role.includes(Role::Consumer)
+                && realm.require_key.unwrap_or_else(|| realm.key.is_some())
+                && !has_key
+            {
+                return Err(Error::new(
+                    401,
+                    format!("Realm '{name}' requires a valid pre-shared key"),
+                ));
+            }
+            if role.includes(Role::Producer) && realm.require_acceptance != Some(false) {
+                return Err(Error::new(
+                    403,
+                    format!("Producer must be accepted into realm '{name}'"),
+                ));
+            }
+        }
+        Ok(Grant {
+            realm: name.to_owned(),
+            role,
+        })
+    }
+
+    /// A realm's manager key signs tokens for that realm only.
+    fn verify_jwt(&self, token: &str) -> Option<Grant> {
+        let mut rules = Validation::new(Algorithm::HS256);
+        rules.required_spec_claims.clear();
+        (rules.validate_nbf, rules.validate_aud, rules.leeway) = (true, false, 0);
+        let verify = |secret: &Option<String>| {
+            let key =
+                DecodingKey::from_secret(secret.as_ref().filter(|secret| !secret.is_empty())?.as_bytes());
+            Some(jsonwebtoken::decode::<Grant>(token, &key, &rules).ok()?.claims)
+        };
+        verify(&self.jwt_secret).or_else(|| {
+            self.realms
+                .iter()
+                .find_map(|(name, realm)| verify(&realm.manager_key).filter(|grant| grant.realm == *name))
+        })
+    }
+}
+
+/// Compares in constant time. Hashing first hides the length too.
+pub(crate) fn secrets_equal(a: &str, b: &str) -> bool {
+    hash(&[a]).to_be_bytes().ct_eq(&hash(&[b]).to_be_bytes()).into()
+}

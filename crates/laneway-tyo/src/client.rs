@@ -1,0 +1,158 @@
+//! The sending side of a socket.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use socketioxide::extract::{AckSender, SocketRef};
+use socketioxide::{ProtocolVersion, SendError, SocketError};
+use tokio::sync::Notify;
+
+use crate::error::Error;
+use crate::fields::{Fields, to_json};
+use crate::ids::{hash, random_id};
+
+/// Bytes that may wait for one socket, in each direction.
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 20;
+const CHUNK_BYTES: usize = 262_144;
+
+/// Counts a socket's bytes. The library bounds its queue by packets only.
+#[derive(Debug, Default)]
+pub(crate) struct Flow {
+    pub(crate) unprocessed: AtomicUsize,
+    pub(crate) queued: AtomicUsize,
+    pub(crate) written: AtomicUsize,
+    /// Breaks the connection. Unlike a Socket.IO disconnect, that makes clients reconnect.
+    pub(crate) aborted: AtomicBool,
+}
+
+impl Flow {
+    /// `bytes` includes framing, which `queued` does not.
+    pub(crate) fn record_write(&self, bytes: usize) {
+        self.written.fetch_max(
+            (self.written.load(Relaxed) + bytes).min(self.queued.load(Relaxed)),
+            Relaxed,
+        );
+    }
+
+    pub(crate) fn unsent(&self) -> usize {
+        self.queued
+            .load(Relaxed)
+            .saturating_sub(self.written.load(Relaxed))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// See [`public_id`].
+    pub(crate) id: String,
+    pub(crate) socket: SocketRef,
+    pub(crate) flow: Arc<Flow>,
+    pub(crate) closing: Notify,
+    closed: AtomicBool,
+}
+
+/// The id that other clients see. The socket id itself would let them take over a polling session.
+pub(crate) fn public_id(socket_id: &str) -> String {
+    format!("{:032x}", hash(&[socket_id]))
+}
+
+impl Client {
+    pub(crate) fn new(socket: SocketRef) -> Self {
+        Self {
+            id: public_id(socket.id.as_str()),
+            socket,
+            flow: Arc::default(),
+            closing: Notify::new(),
+            closed: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Relaxed);
+        self.closing.notify_one();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Relaxed)
+    }
+
+    pub(crate) fn abort(&self) {
+        self.flow.aborted.store(true, Relaxed);
+        self.close();
+    }
+
+    pub(crate) fn emit(&self, event: &str, payload: &Value) {
+        self.emit_raw(event, &to_json(payload));
+    }
+
+    pub(crate) fn emit_error(&self, event: &str, error: &Error) {
+        self.emit(event, &json!({"code": error.code, "message": error.message}));
+    }
+
+    pub(crate) fn emit_raw(&self, event: &str, payload: &RawValue) {
+        self.send(event.len() + payload.get().len(), || {
+            self.socket.emit(event, payload)
+        });
+    }
+
+    pub(crate) fn respond(&self, callback: Option<AckSender>, payload: &RawValue) {
+        if let Some(callback) = callback {
+            self.send(payload.get().len(), || callback.send(payload));
+        }
+    }
+
+    fn send(&self, bytes: usize, send: impl FnOnce() -> Result<(), SendError>) {
+        if self.is_closed() {
+            return;
+        }
+        self.flow.queued.fetch_add(bytes, Relaxed);
+        if self.flow.unsent() > BUFFER_BYTES_MAX {
+            return self.abort();
+        }
+        match send() {
+            Ok(()) => {}
+            Err(SendError::Socket(SocketError::Closed)) => self.close(),
+            Err(_) => self.abort(),
+        }
+    }
+
+    /// Sends a message under each of the event names.
+    pub(crate) fn deliver(&self, events: &[String], envelope: &RawValue) {
+        // Engine.IO 3 clients listen without the producer's name, and know no chunks.
+        let is_legacy = self.socket.protocol() == ProtocolVersion::V4;
+        if is_legacy
+            && let Ok(event) = Fields::parse(envelope.get()).and_then(|fields| fields.required(&["event"]))
+        {
+            let event = format!("CONSUME-{event}");
+            if !events.contains(&event) {
+                self.emit_raw(&event, envelope);
+            }
+        }
+        for event in events {
+            if is_legacy || envelope.get().len() <= CHUNK_BYTES {
+                self.emit_raw(event, envelope);
+            } else {
+                self.emit_chunks(event, envelope.get());
+            }
+        }
+    }
+
+    fn emit_chunks(&self, event: &str, mut text: &str) {
+        let mut chunks = Vec::new();
+        while !text.is_empty() {
+            let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
+            chunks.push(chunk);
+            text = rest;
+        }
+        let (id, total) = (random_id(), chunks.len());
+        for (index, data) in chunks.iter().enumerate() {
+            self.emit(
+                "CONSUME_CHUNK",
+                &json!({"transferId": id, "event": event, "index": index, "total": total, "data": data}),
+            );
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! An event's payload. Values stay raw JSON, so messages keep their big numbers and lone surrogates.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use crate::error::{Error, Result};
+
+const NAME_BYTES_MAX: usize = 512;
+
+pub(crate) type Json = Box<RawValue>;
+
+pub(crate) fn to_json(value: &impl Serialize) -> Json {
+    serde_json::value::to_raw_value(value).expect("all maps have string keys")
+}
+
+/// Getters take a field's aliases and treat null as absent.
+#[derive(Debug, Default)]
+pub(crate) struct Fields(pub(crate) BTreeMap<String, Json>);
+
+impl Fields {
+    /// Accepts an object, or a string that holds one.
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let inner = serde_json::from_str::<String>(text);
+        serde_json::from_str(inner.as_deref().unwrap_or(text))
+            .map(Self)
+            .map_err(|_| Error::invalid("The payload must be a JSON object"))
+    }
+
+    pub(crate) fn raw(&self, keys: &[&str]) -> Option<&RawValue> {
+        keys.iter()
+            .filter_map(|key| self.0.get(*key))
+            .map(AsRef::as_ref)
+            .find(|value: &&RawValue| value.get() != "null")
+    }
+
+    pub(crate) fn get<T: DeserializeOwned>(&self, keys: &[&str], expected: &str) -> Result<Option<T>> {
+        self.raw(keys)
+            .map(|value| serde_json::from_str(value.get()))
+            .transpose()
+            .map_err(|_| Error::invalid(format!("{} must be {expected}", keys[0])))
+    }
+
+    pub(crate) fn name(&self, keys: &[&str]) -> Result<Option<String>> {
+        match self.get::<String>(keys, "a string")? {
+            Some(name) if name.len() > NAME_BYTES_MAX => Err(Error::invalid(format!(
+                "{} exceeds {NAME_BYTES_MAX} bytes",
+                keys[0]
+            ))),
+            name => Ok(name.filter(|name| !name.is_empty())),
+        }
+    }
+
+    pub(crate) fn required(&self, keys: &[&str]) -> Result<String> {
+        self.name(keys)?
+            .ok_or_else(|| Error::invalid(format!("{} is required", keys[0])))
+    }
+
+    /// Whether the field holds this word, in any letter case.
+    pub(crate) fn is(&self, keys: &[&str], word: &str) -> bool {
+        self.raw(keys)
+            .is_some_and(|value| value.get().trim_matches('"').eq_ignore_ascii_case(word))
+    }
+
+    /// Whether any of the fields is true.
+    pub(crate) fn flag(&self, keys: &[&str]) -> bool {
+        keys.iter()
+            .any(|key| self.is(&[key], "true") || self.is(&[key], "1"))
+    }
+
+    pub(crate) fn object(&self, key: &str) -> Result<Self> {
+        Ok(Self(self.get(&[key], "an object")?.unwrap_or_default()))
+    }
+
+    /// A number of seconds, or a text such as `"300ms"`. `None` for anything else.
+    pub(crate) fn seconds(&self, keys: &[&str]) -> Option<f64> {
+        let text = self
+            .raw(keys)?
+            .get()
+            .trim_matches('"')
+            .trim()
+            .to_ascii_lowercase();
+        let units = [
+            ("ms", 0.001),
+            ("s", 1.0),
+            ("m", 60.0),
+            ("h", 3_600.0),
+            ("d", 86_400.0),
+            ("", 1.0),
+        ];
+        units
+            .iter()
+            .find_map(|(unit, scale)| Some(text.strip_suffix(unit)?.trim().parse::<f64>().ok()? * scale))
+    }
+}

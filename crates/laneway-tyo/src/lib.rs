@@ -1,0 +1,32 @@
+//! The tyo-mq protocol: push delivery over Socket.IO with ACKs, retries and dead letters.
+//!
+//! `transport` hands each socket's events to its `session`, in order. A session routes messages through the `directory`,
+//! which `peers` keeps current on all nodes. Plain messages go straight to a socket. Durable ones go to the `store`, from
+//! which `delivery` sends them.
+//!
+//! **Invariants.** A durable message is committed before it is delivered or confirmed. Its attempt count is in the log;
+//! only timers are local. Dead-lettering and replay are one log entry each.
+
+mod auth;
+mod broker;
+mod client;
+mod dead_letters;
+mod delivery;
+mod directory;
+mod error;
+mod fields;
+mod ids;
+mod management;
+mod metrics;
+mod peers;
+mod proof;
+mod session;
+mod store;
+mod subscription;
+mod transport;
+
+pub use auth::AuthSettings;
+pub use broker::Options;
+pub use proof::sign_command;
+pub use subscription::ACK_TIMEOUT_RANGE;
+pub use transport::serve;

@@ -1,0 +1,85 @@
+//! Signatures of management commands.
+
+use ring::hmac;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::auth::{AuthSettings, secrets_equal};
+use crate::ids::{hex, now_ms, random_id};
+
+const CLOCK_SKEW_MS_MAX: u64 = 300_000;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Proof {
+    timestamp: u64,
+    pub(crate) nonce: String,
+    signature: String,
+}
+
+impl Proof {
+    pub(crate) fn is_valid(&self, auth: &AuthSettings, body: &Value) -> bool {
+        now_ms().abs_diff(self.timestamp) <= CLOCK_SKEW_MS_MAX
+            && auth.admin_tokens().any(|token| {
+                secrets_equal(
+                    &signature(token, self.timestamp, &self.nonce, body),
+                    &self.signature,
+                )
+            })
+    }
+}
+
+/// Wraps a management command with a fresh proof.
+pub fn sign_command(admin_token: &str, body: &Value) -> Value {
+    let (timestamp, nonce) = (now_ms(), random_id());
+    let signature = signature(admin_token, timestamp, &nonce, body);
+    json!({"body": body, "proof": {"timestamp": timestamp, "nonce": nonce, "signature": signature}})
+}
+
+fn signature(secret: &str, timestamp: u64, nonce: &str, body: &Value) -> String {
+    let text = format!(
+        "AUTH_MANAGEMENT_COMMAND\n{timestamp}\n{nonce}\n{}",
+        canonical(body)
+    );
+    hex(hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+        text.as_bytes(),
+    )
+    .as_ref())
+}
+
+/// Compact JSON with keys in JavaScript's sort order.
+fn canonical(value: &Value) -> String {
+    match value {
+        Value::Array(items) => format!("[{}]", items.iter().map(canonical).collect::<Vec<_>>().join(",")),
+        Value::Object(members) => {
+            let mut members: Vec<_> = members.iter().collect();
+            members.sort_by(|a, b| a.0.encode_utf16().cmp(b.0.encode_utf16()));
+            let members: Vec<_> = members
+                .iter()
+                .map(|(key, value)| format!("{}:{}", json!(key), canonical(value)))
+                .collect();
+            format!("{{{}}}", members.join(","))
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signature_matches_the_known_vector() {
+        let body = json!({"realm": "acme", "command": "dlq_replay", "msg_id": "msg-demo-1"});
+        assert_eq!(
+            signature(
+                "demo-admin",
+                1_760_000_000_000,
+                "00112233445566778899aabbccddeeff",
+                &body
+            ),
+            "a385169870d8532047f5a0cff460ba1781aff4391e1619d20cbac85081e5cfa0"
+        );
+    }
+}

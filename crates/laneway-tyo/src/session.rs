@@ -1,0 +1,251 @@
+//! Handles the events of one socket, in arrival order.
+
+mod chunks;
+mod names;
+mod produce;
+mod subscribe;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::json;
+use socketioxide::extract::AckSender;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::auth::{DEFAULT_REALM, Grant, Role};
+use crate::broker::{Broker, lock};
+use crate::client::Client;
+use crate::delivery::{Command, ack_not_found, respond_to_ack};
+use crate::directory::Address;
+use crate::error::{ANONYMOUS_REJECTED, DUPLICATE_CONSUMER, Error, Result};
+use crate::fields::{Fields, Json, to_json};
+use crate::ids::{iso_time, now_ms};
+
+/// The limit on every payload but a message.
+pub(crate) const CONTROL_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) struct Event {
+    /// The JSON array of name and arguments. `None` if it came with binary attachments.
+    pub(crate) packet: Option<String>,
+    pub(crate) callback: Option<AckSender>,
+}
+
+impl Event {
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.packet.as_ref().map_or(0, String::len)
+    }
+
+    fn parse(&self) -> Result<(String, Json)> {
+        let packet = self
+            .packet
+            .as_deref()
+            .ok_or_else(|| Error::invalid("Binary attachments are not supported"))?;
+        let (name, payload): (String, Json) = serde_json::from_str(packet)
+            .or_else(|_| serde_json::from_str(packet).map(|(name,)| (name, Json::default())))
+            .map_err(|_| Error::invalid("An event takes one JSON argument"))?;
+        if packet.len() > CONTROL_BYTES_MAX && !is_produce(&name) {
+            return Err(Error::new(
+                413,
+                format!("The event exceeds {CONTROL_BYTES_MAX} bytes"),
+            ));
+        }
+        Ok((name, payload))
+    }
+}
+
+fn is_produce(event: &str) -> bool {
+    matches!(event, "PRODUCE" | "PRODUCE_CHUNK")
+}
+
+pub(crate) struct Session {
+    broker: Arc<Broker>,
+    client: Arc<Client>,
+    address: Address,
+    /// Until there is a role, the realm that the socket asked for.
+    realm: String,
+    role: Option<Role>,
+    /// Names with their default TTL in seconds.
+    producers: BTreeMap<String, Option<f64>>,
+    consumers: Vec<String>,
+    subscriptions: BTreeMap<u128, subscribe::Active>,
+    chunks: chunks::Assembler,
+    batch: produce::Batch,
+    /// Set when the socket's remaining events must be dropped.
+    rejected: bool,
+}
+
+impl Session {
+    pub(crate) fn new(broker: Arc<Broker>, client: Arc<Client>) -> Self {
+        Self {
+            address: Address {
+                node: broker.node_id,
+                socket: client.id.clone(),
+            },
+            realm: DEFAULT_REALM.to_owned(),
+            role: (!broker.options.auth.enabled).then_some(Role::Both),
+            broker,
+            client,
+            producers: BTreeMap::new(),
+            consumers: Vec::new(),
+            subscriptions: BTreeMap::new(),
+            chunks: chunks::Assembler::default(),
+            batch: produce::Batch::default(),
+            rejected: false,
+        }
+    }
+
+    /// Events that arrived before a disconnect are still handled. The boxes keep an idle session small.
+    pub(crate) async fn run(mut self, mut events: UnboundedReceiver<Event>) {
+        while !self.rejected {
+            let event = tokio::select! {
+                biased;
+                () = self.client.closing.notified() => { events.close(); continue; }
+                event = events.recv() => event,
+            };
+            let Some(mut event) = event else { break };
+            self.client.flow.unprocessed.fetch_sub(event.bytes(), Relaxed);
+            let result = Box::pin(self.handle(&mut event)).await;
+            self.finish(event.callback, result);
+            if events.is_empty() {
+                Box::pin(self.flush()).await;
+            }
+        }
+        self.client.close();
+        Box::pin(self.flush()).await;
+        Box::pin(self.leave()).await;
+        if self.client.socket.connected() {
+            let _ = self.client.socket.clone().disconnect();
+        }
+        lock(&self.broker.clients).remove(&self.client.id);
+    }
+
+    fn finish(&mut self, callback: Option<AckSender>, result: Result<()>) {
+        match result {
+            Ok(()) if callback.is_none() => {}
+            Ok(()) => self.client.respond(callback, &to_json(&json!({"ok": true}))),
+            Err(error) => {
+                self.client.emit_error(
+                    if matches!(error.code, 401 | 403) {
+                        "AUTH_FAIL"
+                    } else {
+                        "ERROR"
+                    },
+                    &error,
+                );
+                self.client.respond(callback, &to_json(&error.response()));
+                self.rejected |= matches!(error.code, DUPLICATE_CONSUMER | ANONYMOUS_REJECTED);
+            }
+        }
+    }
+
+    /// A handler that responds by itself takes the callback.
+    async fn handle(&mut self, event: &mut Event) -> Result<()> {
+        let (name, payload) = event.parse()?;
+        let (payload, callback) = (payload.get(), &mut event.callback);
+        if !is_produce(&name) {
+            self.flush().await;
+        }
+        self.authorize(&name)?;
+        match name.as_str() {
+            "AUTHENTICATION" => self.authenticate(payload)?,
+            "PRODUCER" => self.identify_producer(&Fields::parse(payload)?)?,
+            "CONSUMER" => self.identify_consumer(&Fields::parse(payload)?).await?,
+            "SUBSCRIBE" => self.subscribe(Fields::parse(payload)?).await?,
+            "UNSUBSCRIBE" => self.unsubscribe(payload).await?,
+            "PRODUCE" => self.produce(payload, callback).await?,
+            "PRODUCE_CHUNK" => {
+                if let Some(whole) = self.chunks.add(&Fields::parse(payload)?)? {
+                    self.produce(&whole, callback).await?;
+                }
+            }
+            "ACK" => {
+                if let Err(error) = self.ack(payload, callback) {
+                    respond_to_ack(&self.client, callback.take(), Err(error));
+                }
+            }
+            "AUTH_MANAGEMENT_COMMAND" => {
+                let (event, response) = match self.broker.manage(payload).await {
+                    Ok(response) => ("AUTH_MANAGEMENT_RESULT", response),
+                    Err(error) => ("AUTH_MANAGEMENT_FAIL", to_json(&error.response())),
+                };
+                match callback.take() {
+                    None => self.client.emit_raw(event, &response),
+                    callback => self.client.respond(callback, &response),
+                }
+            }
+            "PING" => {
+                let mut fields = Fields::parse(payload).unwrap_or_default().0;
+                fields.insert("pong".to_owned(), to_json(&"PONG"));
+                fields.insert("timestamp".to_owned(), to_json(&iso_time(now_ms())));
+                self.client
+                    .respond(callback.take(), &to_json(&to_json(&fields).get()));
+            }
+            "QUIT" => self.rejected = payload.trim_matches('"') == self.client.socket.id.as_str(),
+            "HELLO" | "DEBUG" => {}
+            _ => return Err(Error::invalid(format!("Unknown event '{name:.64}'"))),
+        }
+        Ok(())
+    }
+
+    fn authenticate(&mut self, payload: &str) -> Result<()> {
+        let auth = &self.broker.options.auth;
+        if auth.enabled {
+            let invalid = |_| Error::new(401, "Invalid authentication payload");
+            let fields = Fields::parse(payload).map_err(invalid)?;
+            if self.role.is_some() {
+                return Err(Error::new(403, "Socket is already authenticated"));
+            }
+            self.realm = fields
+                .name(&["realm"])
+                .map_err(invalid)?
+                .unwrap_or_else(|| DEFAULT_REALM.to_owned());
+            let Grant { realm, role } = auth
+                .authenticate(&fields, &self.realm)
+                .map_err(|error| if error.code == 400 { invalid(error) } else { error })?;
+            (self.realm, self.role) = (realm, Some(role));
+        }
+        self.client
+            .emit("AUTH_OK", &json!({"realm": self.realm, "role": self.role}));
+        Ok(())
+    }
+
+    fn authorize(&mut self, event: &str) -> Result<()> {
+        let wanted = match event {
+            "PRODUCER" | "PRODUCE" | "PRODUCE_CHUNK" => Role::Producer,
+            "CONSUMER" | "SUBSCRIBE" | "UNSUBSCRIBE" | "ACK" => Role::Consumer,
+            _ => return Ok(()),
+        };
+        match self.role {
+            Some(role) if role.includes(wanted) => {}
+            Some(role) => {
+                return Err(Error::new(
+                    403,
+                    format!(
+                        "Role '{}' is not allowed to send {event}",
+                        format!("{role:?}").to_lowercase()
+                    ),
+                ));
+            }
+            None if self.broker.options.auth.admit(&self.realm, wanted, None).is_ok() => {
+                self.role = Some(wanted)
+            }
+            None => return Err(Error::new(401, format!("Authentication required before {event}"))),
+        }
+        Ok(())
+    }
+
+    fn ack(&self, payload: &str, callback: &mut Option<AckSender>) -> Result<()> {
+        let fields = Fields::parse(payload).map_err(|_| Error::invalid("Invalid ACK JSON"))?;
+        let id = fields
+            .name(&["msgId", "msg_id", "id"])?
+            .ok_or_else(|| Error::invalid("ACK requires msgId"))?;
+        let unacked = lock(&self.broker.unacked);
+        let (owner, task) = unacked.get(&id).ok_or_else(ack_not_found)?;
+        if *owner != self.client.id {
+            return Err(Error::new(403, "ACK does not belong to this socket"));
+        }
+        task.send(Command::Ack(id, callback.take()))
+            .map_err(|_| ack_not_found())
+    }
+}
