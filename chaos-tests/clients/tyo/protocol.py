@@ -1,0 +1,150 @@
+"""Routing, realms and bad input on three nodes that use settings.json."""
+
+import base64
+import hmac
+import json
+import time
+from contextlib import suppress
+from http.client import HTTPConnection
+from typing import Any
+
+from tyo_socket import Socket, connect, ports, signed, until
+
+A, B, C = ports()
+MANAGE = "AUTH_MANAGEMENT_COMMAND"
+
+
+def producer(name: str) -> Socket:
+    socket = Socket(A).register(name)
+    # Its own subscriber's node must know it before that subscribes.
+    probe = Socket(B).subscribe(f"{name}-probe", name, "probe")
+
+    def arrives() -> bool:
+        socket.produce(name, 1, "probe")
+        return not probe.inbox(f"CONSUME-{name}-probe").empty()
+
+    until(arrives)
+    return socket
+
+
+def get(path: str, token: str = "test-admin") -> tuple[int, str]:
+    connection = HTTPConnection("127.0.0.1", B, timeout=30)
+    connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+    response = connection.getresponse()
+    return response.status, response.read().decode()
+
+
+def groups_topics_and_broadcasts() -> None:
+    source = producer("fleet")
+    members = [Socket(port).subscribe(f"m{port}", "fleet", "a/+", mode="topic", group="g") for port in (A, B)]
+    everything = Socket(B).subscribe("all", "fleet", "TM-ALL", scope="all")
+    source.await_subscribers(f"m{A}", f"m{B}", "all")
+    for number in range(4):
+        source.produce("fleet", number, "A/b")
+    source.produce("fleet", 8, method="broadcast", broadcast="group", group="g")
+    assert [[m.take("CONSUME-fleet-a/+")["message"] for _ in range(3)] for m in members] == [[0, 2, 8], [1, 3, 8]]
+    source.produce("fleet", 9, method="broadcast")
+    assert [everything.take("CONSUME-fleet-TM-ALL")["message"] for _ in range(5)] == [0, 1, 2, 3, 9]
+
+
+def guaranteed_messages_and_unsubscribe() -> None:
+    source = producer("sure")
+    Socket(B).subscribe("away", "sure").connection.send("41")
+    assert source.take("DISCONNECT-me")["consumer"] == "away"
+    source.produce("sure", "dropped")
+    source.produce("sure", "expired", guaranteed=True, ttl=0)
+    source.produce("sure", "kept", guaranteed=True)
+    back = Socket(A).subscribe("away", "sure")
+    assert back.take("CONSUME-sure-e")["message"] == "kept"
+    back.confirm("UNSUBSCRIBE", "sure-e")
+    source.produce("sure", "unwanted", guaranteed=True)
+    back.subscribe("away", "sure", durable=True)
+    source.produce("sure", "new")
+    assert back.take("CONSUME-sure-e")["message"] == "new"
+
+
+def bad_input() -> None:
+    owner, bad = Socket(B).subscribe("owner", "bad", ack=True), Socket(B)
+    bad.confirm("AUTHENTICATION", {"role": "both"})
+    for index, data in enumerate(['{"from":"bad","event":"e","message":["\ud83d', '\ude00",' + "9" * 30 + "]}"]):
+        bad.confirm("PRODUCE_CHUNK", {"transferId": "t", "index": index, "total": 2, "data": data})
+    delivery = owner.take("CONSUME-bad-e")
+    assert delivery["message"] == ["\U0001f600", 10**30 - 1]
+    cases: list[tuple[str, Any, int]] = [
+        ("NOPE", {}, 400),
+        ("PRODUCE", [1], 400),
+        ("PRODUCE", {"event": 7}, 400),
+        ("PRODUCE", {"event": "e", "message": "x" * (15 << 20)}, 413),
+        ("PRODUCE_CHUNK", {"transferId": "t", "index": 0, "total": 10**9, "data": ""}, 400),
+        ("CONSUMER", {"name": 7}, -1),
+        ("SUBSCRIBE", {"event": "e", "ack_timeout": 1e300}, 400),
+        ("SUBSCRIBE", {"event": "e", "retry": {"max_attempts": 0}}, 400),
+        ("SUBSCRIBE", {"event": "e", "retry": {"delay": -1}}, 400),
+        ("ACK", "{", 400),
+        ("ACK", {"msgId": "none"}, 404),
+        ("ACK", delivery, 403),
+        (MANAGE, {"body": {}}, 401),
+        (MANAGE, signed("acme-manager", command="dlq_list"), 401),
+        (MANAGE, signed(age=400, command="stats"), 401),
+        (MANAGE, signed(command="dlq_replay", msg_id="none"), 404),
+    ]
+    for event, payload, code in cases:
+        assert (response := bad.call(event, payload)).get("code") == code, (event, code, response)
+    with suppress(OSError):
+        bad.connection.sock.sendall(b"\x81\xff" + (1 << 30).to_bytes(8, "big") + bytes(4))
+    bad.take("closed")
+    duplicate = Socket(C)
+    assert duplicate.call("CONSUMER", {"name": "owner"})["code"] == -3
+    duplicate.take("closed")
+    owner.confirm("ACK", json.dumps(delivery))
+    command = signed(command="stats")
+    owner.confirm(MANAGE, command)
+    assert "already used" in Socket(C).call(MANAGE, command)["message"]
+
+
+def jwt(realm: str, lifetime: int = 600) -> str:
+    def encode(data: bytes) -> bytes:
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    claims = {"realm": realm, "role": "both", "exp": int(time.time()) + lifetime}
+    text = encode(b'{"alg":"HS256"}') + b"." + encode(json.dumps(claims).encode())
+    return (text + b"." + encode(hmac.digest(b"acme-manager", text, "sha256"))).decode()
+
+
+def realms() -> None:
+    inside, source = Socket(B), Socket(A)
+    for token in ("wrong", jwt("*"), jwt("org:acme", -60)):
+        assert inside.call("AUTHENTICATION", {"token": token})["code"] == 401
+    for realm, role, code in (("*", "consumer", 401), ("org:acme", "consumer", 401), ("org:acme", "producer", 403)):
+        assert inside.call("AUTHENTICATION", {"realm": realm, "role": role})["code"] == code
+        assert inside.call("CONSUMER", {"name": "twin"})["code"] == 401
+    Socket(C).confirm("AUTHENTICATION", {"token": jwt("org:acme")})
+    inside.confirm("AUTHENTICATION", {"realm": "org:acme", "role": "consumer", "key": "acme-key"})
+    source.confirm("AUTHENTICATION", {"token": "acme-producer"})
+    assert inside.call("PRODUCE", {"event": "e"})["code"] == 403
+    inside.subscribe("twin", "shop", ack=True, ack_timeout="10ms", retry={"max_attempts": 1})
+    outside = Socket(B).subscribe("twin", "shop", durable=True)
+    source.produce("shop", "private")
+    Socket(A).produce("shop", "public")
+    assert [socket.take("CONSUME-shop-e")["message"] for socket in (inside, outside)] == ["private", "public"]
+    [entry] = until(lambda: json.loads(get("/api/realms/org%3Aacme/dlq")[1])["entries"])
+    assert outside.call(MANAGE, signed(command="dlq_replay", realm="default", msg_id=entry["id"]))["code"] == 404
+    assert 'tyo_mq_messages_dlq_total{realm="org:acme"} 1\n' in get("/api/metrics")[1]
+    assert [get(path, "acme-producer")[0] for path in ("/health", "/api/stats", "/other")] == [200, 401, 403]
+
+
+def slow_client() -> None:
+    source, slow = Socket(A).register("flood"), connect(A)
+    for options in [{"event": "kept", "ack": True}, *({"event": "e", "id": str(n)} for n in range(100))]:
+        slow.send("42" + json.dumps(["SUBSCRIBE", {"consumer": "slow", "producer": "flood", **options}]))
+        source.await_subscribers("slow")
+    source.produce("flood", "safe", "kept")
+    for _ in range(5):
+        source.produce("flood", "x" * 200_000)
+    assert source.take("DISCONNECT-me")["consumer"] == "slow"
+    assert Socket(B).subscribe("slow", "flood", "kept", ack=True).take("CONSUME-flood-kept")["message"] == "safe"
+
+
+for check in (groups_topics_and_broadcasts, guaranteed_messages_and_unsubscribe, bad_input, realms, slow_client):
+    check()
+    print("ok", check.__name__, flush=True)
