@@ -7,6 +7,7 @@ mod golden;
 mod golden_access;
 mod golden_groups;
 mod golden_messages;
+mod golden_registry;
 mod store;
 mod version;
 mod vfs;

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 30] = [
+const FILES: [&str; 33] = [
     "backlog-v1.bin",
     "catalog-entry-delete-group-v1.bin",
     "catalog-entry-conflating-group-v1.bin",
@@ -42,6 +42,9 @@ const FILES: [&str; 30] = [
     "envelope-v1.bin",
     "rows-messages-v1.bin",
     "rows-nack-reclaim-v1.bin",
+    "catalog-registry-entry-1.bin",
+    "catalog-registry-rows-1.bin",
+    "transfer-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {
