@@ -8,10 +8,9 @@ from contextlib import suppress
 from http.client import HTTPConnection
 from typing import Any
 
-from tyo_socket import Socket, connect, ports, signed, until
+from tyo_socket import MANAGE, Socket, connect, ports, signed, until
 
 A, B, C = ports()
-MANAGE = "AUTH_MANAGEMENT_COMMAND"
 
 
 def producer(name: str) -> Socket:
@@ -84,7 +83,7 @@ def bad_input() -> None:
         ("ACK", {"msgId": "none"}, 404),
         ("ACK", delivery, 403),
         (MANAGE, {"body": {}}, 401),
-        (MANAGE, signed("acme-manager", command="dlq_list"), 401),
+        (MANAGE, signed("acme-manager", command="dlq_list", realm="org:acme"), 401),
         (MANAGE, signed(age=400, command="stats"), 401),
         (MANAGE, signed(command="dlq_replay", msg_id="none"), 404),
     ]
@@ -133,6 +132,28 @@ def realms() -> None:
     assert [get(path, "acme-producer")[0] for path in ("/health", "/api/stats", "/other")] == [200, 401, 403]
 
 
+def enrolment() -> None:
+    admin, newcomer = Socket(A), Socket(B)
+    added = admin.confirm(MANAGE, signed(command="add_realm", realm="new", manager_key="secret-manager"))
+    assert "secret-manager" not in json.dumps(added) and "test-admin" not in json.dumps(added)
+    keyed = admin.confirm(MANAGE, signed("secret-manager", command="set_realm_key", realm="new", key="k"))
+    assert list(keyed["settings"]["realms"]) == ["new"]
+    assert Socket(C).call("AUTHENTICATION", {"realm": "new", "role": "consumer"})["code"] == 401
+    newcomer.confirm("AUTHORIZATION_REQUEST", {"realm": "new", "role": "both", "client_id": "c", "client_token": "t"})
+    pending = admin.confirm("AUTHORIZATION_NEXT", signed("secret-manager", "AUTHORIZATION_NEXT", realm="new"))
+    for key, accepted in (("acme-manager", False), ("secret-manager", True)):
+        decision = signed(key, "AUTHORIZATION_DECIDE", request_id=pending["request"]["request_id"], approved=True)
+        assert admin.call("AUTHORIZATION_DECIDE", decision)["ok"] == accepted
+        assert Socket(C).call("AUTHENTICATION", {"token": "t"})["ok"] == accepted
+    assert newcomer.take("AUTHORIZATION_APPROVED")["realm"] == "new"
+    for token in ("t", "acme-producer"):
+        admin.confirm(MANAGE, signed(command="revoke_token", token=token))
+        assert Socket(C).call("AUTHENTICATION", {"token": token})["code"] == 401
+    for enabled in (False, True):
+        admin.confirm(MANAGE, signed(command="set_global_auth", enabled=enabled))
+        assert Socket(C).call("AUTHENTICATION", {"token": "t"})["ok"] != enabled
+
+
 def slow_client() -> None:
     source, slow = Socket(A).register("flood"), connect(A)
     for options in [{"event": "kept", "ack": True}, *({"event": "e", "id": str(n)} for n in range(100))]:
@@ -145,6 +166,6 @@ def slow_client() -> None:
     assert Socket(B).subscribe("slow", "flood", "kept", ack=True).take("CONSUME-flood-kept")["message"] == "safe"
 
 
-for check in (groups_topics_and_broadcasts, guaranteed_messages_and_unsubscribe, bad_input, realms, slow_client):
+for check in (groups_topics_and_broadcasts, guaranteed_messages_and_unsubscribe, bad_input, realms, enrolment, slow_client):
     check()
     print("ok", check.__name__, flush=True)

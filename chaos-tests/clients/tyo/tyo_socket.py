@@ -15,6 +15,7 @@ from typing import Any
 import websocket
 
 WAIT_SECONDS = 30
+MANAGE = "AUTH_MANAGEMENT_COMMAND"
 
 
 def ports() -> list[int]:
@@ -29,10 +30,10 @@ def until(condition: Callable[[], Any]) -> Any:
     return result
 
 
-def signed(secret: str = "test-admin", age: int = 0, **body: str) -> dict[str, Any]:
+def signed(secret: str = "test-admin", action: str = MANAGE, age: int = 0, **body: Any) -> dict[str, Any]:
     timestamp, nonce = int((time.time() - age) * 1000), uuid.uuid4().hex
     canonical = json.dumps(body, sort_keys=True, separators=(",", ":"))
-    text = f"AUTH_MANAGEMENT_COMMAND\n{timestamp}\n{nonce}\n{canonical}"
+    text = f"{action}\n{timestamp}\n{nonce}\n{canonical}"
     signature = hmac.new(secret.encode(), text.encode(), "sha256").hexdigest()
     return {"body": body, "proof": {"timestamp": timestamp, "nonce": nonce, "signature": signature}}
 

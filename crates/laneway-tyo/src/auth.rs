@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use crate::error::{Error, Result};
 use crate::fields::Fields;
-use crate::ids::hash;
+use crate::ids::{hash, hex};
 
 pub(crate) const DEFAULT_REALM: &str = "default";
 /// Its subscribers see the messages of all realms.
@@ -21,26 +22,32 @@ pub(crate) const ADMIN_REALM: &str = "*";
 pub struct AuthSettings {
     pub(crate) enabled: bool,
     pub(crate) realms: BTreeMap<String, Realm>,
-    tokens: Vec<Token>,
+    pub(crate) tokens: Vec<Token>,
     jwt_secret: Option<String>,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Realm {
-    required: Option<bool>,
-    key: Option<String>,
-    require_key: Option<bool>,
-    require_acceptance: Option<bool>,
-    manager_key: Option<String>,
-    allow_anonymous: Option<bool>,
+    pub(crate) required: Option<bool>,
+    pub(crate) key: Option<String>,
+    pub(crate) require_key: Option<bool>,
+    pub(crate) require_acceptance: Option<bool>,
+    pub(crate) manager_key: Option<String>,
+    pub(crate) allow_anonymous: Option<bool>,
 }
 
-#[derive(Clone, Deserialize)]
-struct Token {
-    token: String,
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Token {
+    /// Empty for an enrolled token, of which only the hash is kept.
+    #[serde(default, skip_serializing)]
+    pub(crate) token: String,
+    #[serde(default)]
+    pub(crate) token_hash: String,
     #[serde(flatten)]
-    grant: Grant,
+    pub(crate) grant: Grant,
+    pub(crate) client_id: Option<String>,
+    pub(crate) client_name: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,7 +87,14 @@ impl AuthSettings {
         struct File {
             auth: AuthSettings,
         }
-        serde_json::from_str::<File>(text).map(|file| file.auth)
+        let File { mut auth } = serde_json::from_str(text)?;
+        for entry in &mut auth.tokens {
+            if entry.token.is_empty() {
+                return Err(serde::de::Error::missing_field("token"));
+            }
+            entry.token_hash = token_hash(&entry.token);
+        }
+        Ok(auth)
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -90,6 +104,9 @@ impl AuthSettings {
     pub fn add_admin_token(&mut self, token: &str) {
         self.tokens.push(Token {
             token: token.to_owned(),
+            token_hash: token_hash(token),
+            client_id: None,
+            client_name: None,
             grant: Grant {
                 realm: ADMIN_REALM.to_owned(),
                 role: Role::Admin,
@@ -100,7 +117,7 @@ impl AuthSettings {
     pub(crate) fn admin_tokens(&self) -> impl Iterator<Item = &str> {
         self.tokens
             .iter()
-            .filter(|Token { token, grant }| {
+            .filter(|Token { token, grant, .. }| {
                 !token.is_empty() && grant.realm == ADMIN_REALM && grant.role == Role::Admin
             })
             .map(|entry| entry.token.as_str())
@@ -119,10 +136,11 @@ impl AuthSettings {
             .get::<String>(&["token"], "a string")?
             .filter(|token| !token.is_empty())
         {
+            let given = token_hash(&token);
             let listed = self
                 .tokens
                 .iter()
-                .find(|entry| secrets_equal(&entry.token, &token));
+                .find(|entry| entry.token_hash.as_bytes().ct_eq(given.as_bytes()).into());
             return listed
                 .map(|entry| entry.grant.clone())
                 .or_else(|| self.verify_jwt(&token))
@@ -193,6 +211,10 @@ impl AuthSettings {
                 .find_map(|(name, realm)| verify(&realm.manager_key).filter(|grant| grant.realm == *name))
         })
     }
+}
+
+pub(crate) fn token_hash(token: &str) -> String {
+    hex(digest(&SHA256, token.as_bytes()).as_ref())
 }
 
 /// Compares in constant time. Hashing first hides the length too.

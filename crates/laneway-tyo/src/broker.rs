@@ -38,6 +38,8 @@ pub(crate) struct Broker {
     pub(crate) node: Node,
     pub(crate) node_id: u16,
     pub(crate) options: Options,
+    /// The settings in force, and the registry revision that they reflect.
+    pub(crate) auth: Mutex<(u64, Arc<AuthSettings>)>,
     pub(crate) store: Store,
     pub(crate) metrics: Metrics,
     pub(crate) started: Instant,
@@ -57,6 +59,7 @@ impl Broker {
     pub(crate) fn new(node: Node, options: Options) -> Self {
         Self {
             node_id: node.relay().node_id(),
+            auth: Mutex::new((0, Arc::new(options.auth.clone()))),
             store: Store::new(&node),
             outboxes: node
                 .relay()

@@ -1,15 +1,18 @@
 //! Signed management commands, and statistics.
 
+mod enrolment;
+mod settings;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::auth::DEFAULT_REALM;
+use crate::auth::{ADMIN_REALM, DEFAULT_REALM};
 use crate::broker::{Broker, lock};
 use crate::error::{Error, Result};
 use crate::fields::{Fields, Json, to_json};
-use crate::proof::Proof;
+use crate::proof::{COMMAND_ACTION, Proof};
 use crate::store::{holds_dead_letters, realm_of};
 
 #[derive(Serialize)]
@@ -36,8 +39,8 @@ struct NameCounts {
 }
 
 impl Broker {
-    pub(crate) async fn manage(&self, payload: &str) -> Result<Json> {
-        let request = Fields::parse(payload)?;
+    /// Accepts a proof once, from an admin or from the manager of `realm`. Returns whether it is an admin's.
+    async fn verify(&self, action: &str, request: &Fields, realm: Option<&str>) -> Result<bool> {
         let invalid = || Error::new(401, "Invalid manager proof");
         let proof: Proof = request
             .get(&["proof"], "an object")
@@ -46,17 +49,31 @@ impl Broker {
         if proof.nonce.is_empty() {
             return Err(Error::new(401, "Missing manager proof"));
         }
-        if !proof.is_valid(
-            &self.options.auth,
-            &request.get::<Value>(&["body"], "an object")?.unwrap_or_default(),
-        ) {
+        let body = request.get::<Value>(&["body"], "an object")?.unwrap_or_default();
+        let auth = self.current_auth().await?;
+        let is_admin = auth
+            .admin_tokens()
+            .any(|token| proof.is_valid(action, token, &body));
+        let manager_key = realm
+            .filter(|realm| ![DEFAULT_REALM, ADMIN_REALM].contains(realm))
+            .and_then(|realm| auth.realms.get(realm)?.manager_key.as_ref());
+        if !is_admin && !manager_key.is_some_and(|key| proof.is_valid(action, key, &body)) {
             return Err(invalid());
         }
         self.store.use_nonce(&proof.nonce).await?;
+        Ok(is_admin)
+    }
+
+    pub(crate) async fn manage(&self, payload: &str) -> Result<Json> {
+        let request = Fields::parse(payload)?;
         let body = request.object("body")?;
         let (realm, id) = (body.name(&["realm"])?, body.required(&["msg_id", "msgId", "id"]));
         let realm = realm.as_deref();
-        Ok(to_json(&match body.required(&["command"])?.as_str() {
+        let command = body.name(&["command"])?.unwrap_or_default();
+        let delegated =
+            realm.filter(|_| matches!(command.as_str(), "set_realm_key" | "set_realm_acceptance"));
+        let is_admin = self.verify(COMMAND_ACTION, &request, delegated).await?;
+        Ok(to_json(&match command.as_str() {
             "stats" => {
                 let stats = self.stats().await?;
                 json!({"ok": true, "stats": stats})
@@ -72,19 +89,17 @@ impl Broker {
                 self.discard(realm, &id).await?;
                 json!({"ok": true, "msg_id": id})
             }
-            _ => return Err(Error::invalid("unknown management command")),
+            _ => {
+                self.settings_command(&command, &body, delegated.filter(|_| !is_admin))
+                    .await?
+            }
         }))
     }
 
     /// Covers the whole cluster.
     pub(crate) async fn stats(&self) -> Result<Stats> {
-        let configured = self
-            .options
-            .auth
-            .realms
-            .keys()
-            .cloned()
-            .chain([DEFAULT_REALM.to_owned()]);
+        let auth = self.local_auth()?;
+        let configured = auth.realms.keys().cloned().chain([DEFAULT_REALM.to_owned()]);
         let mut realms: BTreeMap<_, _> = configured.map(|name| (name, RealmStats::default())).collect();
         let queues = self.store.queues().await?;
         for (queue, counts) in queues.iter().zip(self.store.messages.counts(&queues).await?) {

@@ -4,9 +4,10 @@ use ring::hmac;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::auth::{AuthSettings, secrets_equal};
+use crate::auth::secrets_equal;
 use crate::ids::{hex, now_ms, random_id};
 
+pub(crate) const COMMAND_ACTION: &str = "AUTH_MANAGEMENT_COMMAND";
 const CLOCK_SKEW_MS_MAX: u64 = 300_000;
 
 #[derive(Debug, Default, Deserialize)]
@@ -18,29 +19,25 @@ pub(crate) struct Proof {
 }
 
 impl Proof {
-    pub(crate) fn is_valid(&self, auth: &AuthSettings, body: &Value) -> bool {
-        now_ms().abs_diff(self.timestamp) <= CLOCK_SKEW_MS_MAX
-            && auth.admin_tokens().any(|token| {
-                secrets_equal(
-                    &signature(token, self.timestamp, &self.nonce, body),
-                    &self.signature,
-                )
-            })
+    pub(crate) fn is_valid(&self, action: &str, secret: &str, body: &Value) -> bool {
+        !secret.is_empty()
+            && now_ms().abs_diff(self.timestamp) <= CLOCK_SKEW_MS_MAX
+            && secrets_equal(
+                &signature(action, secret, self.timestamp, &self.nonce, body),
+                &self.signature,
+            )
     }
 }
 
 /// Wraps a management command with a fresh proof.
 pub fn sign_command(admin_token: &str, body: &Value) -> Value {
     let (timestamp, nonce) = (now_ms(), random_id());
-    let signature = signature(admin_token, timestamp, &nonce, body);
+    let signature = signature(COMMAND_ACTION, admin_token, timestamp, &nonce, body);
     json!({"body": body, "proof": {"timestamp": timestamp, "nonce": nonce, "signature": signature}})
 }
 
-fn signature(secret: &str, timestamp: u64, nonce: &str, body: &Value) -> String {
-    let text = format!(
-        "AUTH_MANAGEMENT_COMMAND\n{timestamp}\n{nonce}\n{}",
-        canonical(body)
-    );
+fn signature(action: &str, secret: &str, timestamp: u64, nonce: &str, body: &Value) -> String {
+    let text = format!("{action}\n{timestamp}\n{nonce}\n{}", canonical(body));
     hex(hmac::sign(
         &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
         text.as_bytes(),
@@ -74,6 +71,7 @@ mod tests {
         let body = json!({"realm": "acme", "command": "dlq_replay", "msg_id": "msg-demo-1"});
         assert_eq!(
             signature(
+                COMMAND_ACTION,
                 "demo-admin",
                 1_760_000_000_000,
                 "00112233445566778899aabbccddeeff",

@@ -1,5 +1,6 @@
 //! Handles the events of one socket, in arrival order.
 
+mod access;
 mod chunks;
 mod names;
 mod produce;
@@ -13,7 +14,7 @@ use serde_json::json;
 use socketioxide::extract::AckSender;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::auth::{DEFAULT_REALM, Grant, Role};
+use crate::auth::{DEFAULT_REALM, Role};
 use crate::broker::{Broker, lock};
 use crate::client::Client;
 use crate::delivery::{Command, ack_not_found, respond_to_ack};
@@ -83,7 +84,7 @@ impl Session {
                 socket: client.id.clone(),
             },
             realm: DEFAULT_REALM.to_owned(),
-            role: (!broker.options.auth.enabled).then_some(Role::Both),
+            role: None,
             broker,
             client,
             producers: BTreeMap::new(),
@@ -146,9 +147,9 @@ impl Session {
         if !is_produce(&name) {
             self.flush().await;
         }
-        self.authorize(&name)?;
+        self.authorize(&name).await?;
         match name.as_str() {
-            "AUTHENTICATION" => self.authenticate(payload)?,
+            "AUTHENTICATION" => self.authenticate(payload).await?,
             "PRODUCER" => self.identify_producer(&Fields::parse(payload)?)?,
             "CONSUMER" => self.identify_consumer(&Fields::parse(payload)?).await?,
             "SUBSCRIBE" => self.subscribe(Fields::parse(payload)?).await?,
@@ -164,16 +165,10 @@ impl Session {
                     respond_to_ack(&self.client, callback.take(), Err(error));
                 }
             }
-            "AUTH_MANAGEMENT_COMMAND" => {
-                let (event, response) = match self.broker.manage(payload).await {
-                    Ok(response) => ("AUTH_MANAGEMENT_RESULT", response),
-                    Err(error) => ("AUTH_MANAGEMENT_FAIL", to_json(&error.response())),
-                };
-                match callback.take() {
-                    None => self.client.emit_raw(event, &response),
-                    callback => self.client.respond(callback, &response),
-                }
-            }
+            "AUTH_MANAGEMENT_COMMAND"
+            | "AUTHORIZATION_REQUEST"
+            | "AUTHORIZATION_NEXT"
+            | "AUTHORIZATION_DECIDE" => Box::pin(self.manage(&name, payload, callback.take())).await,
             "PING" => {
                 let mut fields = Fields::parse(payload).unwrap_or_default().0;
                 fields.insert("pong".to_owned(), to_json(&"PONG"));
@@ -184,53 +179,6 @@ impl Session {
             "QUIT" => self.rejected = payload.trim_matches('"') == self.client.socket.id.as_str(),
             "HELLO" | "DEBUG" => {}
             _ => return Err(Error::invalid(format!("Unknown event '{name:.64}'"))),
-        }
-        Ok(())
-    }
-
-    fn authenticate(&mut self, payload: &str) -> Result<()> {
-        let auth = &self.broker.options.auth;
-        if auth.enabled {
-            let invalid = |_| Error::new(401, "Invalid authentication payload");
-            let fields = Fields::parse(payload).map_err(invalid)?;
-            if self.role.is_some() {
-                return Err(Error::new(403, "Socket is already authenticated"));
-            }
-            self.realm = fields
-                .name(&["realm"])
-                .map_err(invalid)?
-                .unwrap_or_else(|| DEFAULT_REALM.to_owned());
-            let Grant { realm, role } = auth
-                .authenticate(&fields, &self.realm)
-                .map_err(|error| if error.code == 400 { invalid(error) } else { error })?;
-            (self.realm, self.role) = (realm, Some(role));
-        }
-        self.client
-            .emit("AUTH_OK", &json!({"realm": self.realm, "role": self.role}));
-        Ok(())
-    }
-
-    fn authorize(&mut self, event: &str) -> Result<()> {
-        let wanted = match event {
-            "PRODUCER" | "PRODUCE" | "PRODUCE_CHUNK" => Role::Producer,
-            "CONSUMER" | "SUBSCRIBE" | "UNSUBSCRIBE" | "ACK" => Role::Consumer,
-            _ => return Ok(()),
-        };
-        match self.role {
-            Some(role) if role.includes(wanted) => {}
-            Some(role) => {
-                return Err(Error::new(
-                    403,
-                    format!(
-                        "Role '{}' is not allowed to send {event}",
-                        format!("{role:?}").to_lowercase()
-                    ),
-                ));
-            }
-            None if self.broker.options.auth.admit(&self.realm, wanted, None).is_ok() => {
-                self.role = Some(wanted)
-            }
-            None => return Err(Error::new(401, format!("Authentication required before {event}"))),
         }
         Ok(())
     }

@@ -16,6 +16,8 @@ use crate::subscription::Subscription;
 
 const SUBSCRIPTIONS: Table = Table(1);
 const NONCES: Table = Table(2);
+pub(crate) const AUTH_CHANGES: Table = Table(3);
+pub(crate) const ENROLMENTS: Table = Table(4);
 
 /// No API key can have this project, so other protocols cannot reach the queues.
 const PROJECT: &str = "tyo:mq";
@@ -89,7 +91,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) messages: Messages,
-    registry: Registry,
+    pub(crate) registry: Registry,
 }
 
 impl Store {

@@ -142,7 +142,7 @@ impl Session {
 
     fn check_name(&self, name: &str, id: Option<String>) -> Result<Name> {
         if name.split('-').next() == Some(ANONYMOUS)
-            && !self.broker.options.auth.allows_anonymous(&self.realm)
+            && !self.broker.local_auth()?.allows_anonymous(&self.realm)
         {
             return Err(Error::new(
                 ANONYMOUS_REJECTED,

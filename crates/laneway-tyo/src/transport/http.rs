@@ -99,14 +99,13 @@ async fn route(broker: &Broker, request: Request<Incoming>) -> Result<Response> 
         .headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok()?.split_once(' '));
-    let auth = &broker.options.auth;
-    let is_admin = !auth.enabled
-        || bearer.is_some_and(|(scheme, given)| {
-            scheme.eq_ignore_ascii_case("bearer")
-                && auth
-                    .admin_tokens()
-                    .any(|token| secrets_equal(token, given.trim()))
-        });
+    let auth = broker.local_auth()?;
+    let is_admin = bearer.is_some_and(|(scheme, given)| {
+        scheme.eq_ignore_ascii_case("bearer")
+            && auth
+                .admin_tokens()
+                .any(|token| secrets_equal(token, given.trim()))
+    });
     let path: Vec<_> = head.uri.path().trim_matches('/').split('/').collect();
     let json = match (head.method.as_str(), &path[..]) {
         ("GET", ["health" | "healthz"]) => to_json(&json!({
@@ -115,7 +114,9 @@ async fn route(broker: &Broker, request: Request<Incoming>) -> Result<Response> 
             "uptime_seconds": broker.started.elapsed().as_secs(),
             "node_id": broker.node_id.to_string(),
         })),
-        ("GET", ["api", ..]) if !is_admin => return Err(Error::new(401, "Bearer admin token required")),
+        ("GET", ["api", ..]) if !is_admin && (auth.enabled || broker.current_auth().await?.enabled) => {
+            return Err(Error::new(401, "Bearer admin token required"));
+        }
         ("GET", ["api", "metrics"]) => {
             return Ok(response(
                 StatusCode::OK,
