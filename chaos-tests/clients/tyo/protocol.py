@@ -156,7 +156,9 @@ def enrolment() -> None:
 
 def slow_client() -> None:
     source, slow = Socket(A).register("flood"), connect(A)
-    for options in [{"event": "kept", "ack": True}, *({"event": "e", "id": str(n)} for n in range(100))]:
+    subscriptions: list[dict[str, Any]] = [{"event": "kept", "ack": True}]
+    subscriptions += [{"event": "e", "id": str(n)} for n in range(100)]
+    for options in subscriptions:
         slow.send("42" + json.dumps(["SUBSCRIBE", {"consumer": "slow", "producer": "flood", **options}]))
         source.await_subscribers("slow")
     source.produce("flood", "safe", "kept")
