@@ -77,6 +77,11 @@ impl Keyring {
         problems
     }
 
+    /// Whether another node can decrypt messages that this one cannot.
+    pub(crate) fn lacks_key_of_peer(&self) -> bool {
+        !self.read().missing.is_empty()
+    }
+
     /// Encrypts a payload of `queue`. Errors: `Conflict` when there is no usable key.
     pub(crate) fn seal(&self, queue: &str, payload: &[u8]) -> Result<Bytes, RequestError> {
         let state = self.read();

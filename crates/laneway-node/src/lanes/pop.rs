@@ -15,7 +15,7 @@ use laneway_core::settings::GroupStart;
 use tokio::time::Instant;
 
 use super::Lanes;
-use crate::api::{Conflation, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
+use crate::api::{Conflation, ErrorClass, ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::PopReply;
 use crate::waiting::Waiter;
 
@@ -53,19 +53,28 @@ impl Lanes {
         }
     }
 
-    /// Decrypts what is sealed. Lanes that cannot be read stay under their lease, so that the next pops get others; it is an error when
-    /// there are none here.
+    /// Decrypts the claimed messages. A lane that no node can read stays leased, so that the next pops get other lanes.
     fn open_lanes(&self, reply: &mut PopReply) -> Result<(), RequestError> {
         let mut unreadable = None;
-        let guards = &mut reply.guards;
-        reply.lanes.retain_mut(|lane| {
+        for lane in &mut reply.lanes {
             let Err(error) = self.keyring.open_in_order(&mut lane.messages) else {
-                return true;
+                continue;
             };
+            if self.keyring.lacks_key_of_peer() {
+                // The caller drops the reply, which releases its leases for the other nodes.
+                return Err(RequestError::of(
+                    ErrorClass::Unavailable,
+                    ErrorCode::Retry,
+                    error.message,
+                ));
+            }
             unreadable = Some(error);
-            guards.iter_mut().for_each(|guard| guard.keep_lane(lane.lane));
-            false
-        });
+            reply
+                .guards
+                .iter_mut()
+                .for_each(|guard| guard.keep_lane(lane.lane));
+        }
+        reply.lanes.retain(|lane| !lane.messages.is_empty());
         match unreadable {
             Some(error) if reply.lanes.is_empty() => Err(error),
             _ => Ok(()),

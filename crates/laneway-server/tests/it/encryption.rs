@@ -56,6 +56,14 @@ async fn node_with_the_wrong_key_is_not_ready_until_it_reloads() {
     third.until(409, "not the cluster's", PUSH).await;
     first.until(200, "", "GET /readyz").await;
 
+    first.until(201, "", &PUSH.replace("\"t\"", "\"early\"")).await;
+    third
+        .until(503, "does not have", "GET /api/v1/pop/queue/q?leaseSeconds=3600")
+        .await;
+    first
+        .until(200, "early", "GET /api/v1/pop/queue/q?autoAck=true")
+        .await;
+
     // The start of a rotation: node 3 prefers a key that the others do not have yet.
     fs::write(&file, format!("{new}\n{old}")).unwrap();
     parent.reload(3);
