@@ -8,6 +8,7 @@ from contextlib import suppress
 from http.client import HTTPConnection
 from typing import Any
 
+from polling import PollingSocket
 from tyo_socket import MANAGE, Socket, connect, ports, signed, until
 
 A, B, C = ports()
@@ -168,6 +169,85 @@ def slow_client() -> None:
     assert Socket(B).subscribe("slow", "flood", "kept", ack=True).take("CONSUME-flood-kept")["message"] == "safe"
 
 
-for check in (groups_topics_and_broadcasts, guaranteed_messages_and_unsubscribe, bad_input, realms, enrolment, slow_client):
+def stats(realm: str) -> Any:
+    return json.loads(get("/api/stats")[1])["realms"][realm]
+
+
+def polling_and_upgrade() -> None:
+    source, client, before = Socket(A).register("up"), PollingSocket(B), stats("default")["queued"]
+    client.send("420" + json.dumps(["SUBSCRIBE", {"consumer": "poll", "producer": "up", "event": "e", "durable": True}]))
+    assert client.take("430") == [{"ok": True}]
+    for step in ("polling", "upgrading", "websocket"):
+        for size in (1, 100, 20_000):
+            source.produce("up", step + "é" * size)
+        if step == "upgrading":
+            client.upgrade()
+        for size in (1, 100, 20_000):
+            assert client.take("42")[1]["message"] == step + "é" * size
+        until(lambda: stats("default")["queued"] == before)
+
+
+def replay_after_subscribing_anew() -> None:
+    client = Socket(B).subscribe("anew", "anew", ack=True, ack_timeout="10ms", retry={"max_attempts": 1})
+    Socket(A).produce("anew", "again")
+    dead = client.take("CONSUME-anew-e")["msgId"]
+    until(lambda: dead in get("/api/realms/default/dlq")[1])
+    client.confirm("UNSUBSCRIBE", "anew-e")
+    assert client.call(MANAGE, signed(command="dlq_replay", msg_id=dead))["code"] == 410
+    client.subscribe("anew", "anew", ack=True).confirm(MANAGE, signed(command="dlq_replay", msg_id=dead))
+    assert client.take("CONSUME-anew-e")["message"] == "again"
+
+
+def rejected_socket_stays_outside_when_authentication_is_turned_off() -> None:
+    client = Socket(A)
+    assert client.call("AUTHENTICATION", {"realm": "*", "role": "consumer"})["code"] == 401
+    client.confirm(MANAGE, signed(command="set_global_auth", enabled=False))
+    client.register("outsider").confirm("AUTHENTICATION", {})
+    client.confirm(MANAGE, signed(command="set_global_auth", enabled=True))
+    assert client.take("AUTH_OK")["realm"] == "default"
+
+
+def rename_and_remove_realm() -> None:
+    admin, old, early, member = Socket(A), Socket(B), Socket(C), Socket(C)
+
+    def rename(source: str, target: str) -> Any:
+        body: dict[str, Any] = {"command": "rename_realm", "from": source, "to": target}
+        return admin.call(MANAGE, signed(**body)).get("code")
+
+    old.confirm("AUTHENTICATION", {"token": "mover"})
+    early.confirm("AUTHENTICATION", {"realm": "after", "role": "consumer"})
+    assert [rename("before", "*"), rename("none", "after"), rename("before", "org:acme")] == [400, 404, 409]
+    assert rename("before", "after") is None
+    assert old.take("closed") and early.take("closed")
+    assert Socket(B).call("AUTHENTICATION", {"realm": "after", "role": "consumer"})["code"] == 401
+    member.confirm("AUTHENTICATION", {"token": "mover"})
+    member.subscribe("dead", "p", ack=True, ack_timeout="10ms", retry={"max_attempts": 1})
+    member.subscribe("held", "p", ack=True).produce("p", 1)
+    until(lambda: stats("after")["dlq"] == stats("after")["queued"] == 1)
+    assert rename("after", "later") == 409
+    others = stats("default")["queued"]
+    removed = admin.confirm(MANAGE, signed(command="remove_realm", realm="after"))
+    assert removed["removed_tokens"] == 1 and not {"before", "after"} & set(removed["settings"]["realms"])
+    member.take("closed")
+    assert Socket(B).call("AUTHENTICATION", {"token": "mover"})["code"] == 401
+    admin.confirm(MANAGE, signed(command="add_realm", realm="after", required=False))
+    fresh = Socket(B)
+    fresh.confirm("AUTHENTICATION", {"realm": "after"})
+    fresh.produce("p", 2)
+    assert (stats("after")["dlq"], stats("after")["queued"], stats("default")["queued"]) == (0, 0, others)
+
+
+for check in (
+    groups_topics_and_broadcasts,
+    guaranteed_messages_and_unsubscribe,
+    bad_input,
+    realms,
+    enrolment,
+    slow_client,
+    polling_and_upgrade,
+    replay_after_subscribing_anew,
+    rejected_socket_stays_outside_when_authentication_is_turned_off,
+    rename_and_remove_realm,
+):
     check()
     print("ok", check.__name__, flush=True)

@@ -5,7 +5,7 @@ use laneway_node::Node;
 use laneway_tyo::Options;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::config::tyo::TyoSetup;
 
@@ -20,6 +20,9 @@ impl TyoListener {
         let listener = crate::run::bind(listen).await?;
         let address = listener.local_addr()?;
         info!(%address, authentication = options.auth.is_enabled(), "tyo-mq port opened");
+        if !options.auth.is_enabled() {
+            warn!(%address, "the tyo-mq port is configured without authentication, and HTTP API keys and JWTs do not apply to it: set auth.enabled in tyo.settings_file");
+        }
         Ok(Self(Some((listener, options))))
     }
 

@@ -24,6 +24,9 @@ pub struct AuthSettings {
     pub(crate) realms: BTreeMap<String, Realm>,
     pub(crate) tokens: Vec<Token>,
     jwt_secret: Option<String>,
+    /// How often each realm was removed.
+    #[serde(skip)]
+    pub(crate) removals: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -121,6 +124,14 @@ impl AuthSettings {
                 !token.is_empty() && grant.realm == ADMIN_REALM && grant.role == Role::Admin
             })
             .map(|entry| entry.token.as_str())
+    }
+
+    pub(crate) fn has_realm(&self, name: &str) -> bool {
+        self.realms.contains_key(name) || self.tokens.iter().any(|token| token.grant.realm == name)
+    }
+
+    pub(crate) fn removal_count(&self, realm: &str) -> u64 {
+        self.removals.get(realm).copied().unwrap_or(0)
     }
 
     pub(crate) fn allows_anonymous(&self, realm: &str) -> bool {

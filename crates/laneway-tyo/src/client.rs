@@ -1,15 +1,16 @@
 //! The sending side of a socket.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use socketioxide::extract::{AckSender, SocketRef};
-use socketioxide::{ProtocolVersion, SendError, SocketError};
+use socketioxide::{ProtocolVersion, SendError, SocketError, TransportType};
 use tokio::sync::Notify;
 
+use crate::auth::AuthSettings;
 use crate::error::Error;
 use crate::fields::{Fields, to_json};
 use crate::ids::{hash, random_id};
@@ -29,7 +30,7 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// `bytes` includes framing, which `queued` does not.
+    /// `bytes` includes pings and HTTP headers, which `queued` does not.
     pub(crate) fn record_write(&self, bytes: usize) {
         self.written.fetch_max(
             (self.written.load(Relaxed) + bytes).min(self.queued.load(Relaxed)),
@@ -51,6 +52,8 @@ pub(crate) struct Client {
     pub(crate) socket: SocketRef,
     pub(crate) flow: Arc<Flow>,
     pub(crate) closing: Notify,
+    /// Its realm, and that realm's removal count when it was admitted.
+    pub(crate) admission: OnceLock<(String, u64)>,
     closed: AtomicBool,
 }
 
@@ -66,8 +69,15 @@ impl Client {
             socket,
             flow: Arc::default(),
             closing: Notify::new(),
+            admission: OnceLock::new(),
             closed: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn realm_was_removed(&self, auth: &AuthSettings) -> bool {
+        self.admission
+            .get()
+            .is_some_and(|(realm, count)| auth.removal_count(realm) > *count)
     }
 
     pub(crate) fn close(&self) {
@@ -93,14 +103,14 @@ impl Client {
     }
 
     pub(crate) fn emit_raw(&self, event: &str, payload: &RawValue) {
-        self.send(event.len() + payload.get().len(), || {
+        self.send(r#"42["",]"#.len() + event.len() + payload.get().len(), || {
             self.socket.emit(event, payload)
         });
     }
 
     pub(crate) fn respond(&self, callback: Option<AckSender>, payload: &RawValue) {
         if let Some(callback) = callback {
-            self.send(payload.get().len(), || callback.send(payload));
+            self.send("430[]".len() + payload.get().len(), || callback.send(payload));
         }
     }
 
@@ -108,7 +118,14 @@ impl Client {
         if self.is_closed() {
             return;
         }
-        self.flow.queued.fetch_add(bytes, Relaxed);
+        // Uncounted framing would add up, and durable messages that still wait would pass for written.
+        let framing = match (self.socket.transport_type(), bytes) {
+            (TransportType::Polling, _) => 1,
+            (TransportType::Websocket, 0..126) => 2,
+            (TransportType::Websocket, 126..65_536) => 4,
+            (TransportType::Websocket, _) => 10,
+        };
+        self.flow.queued.fetch_add(bytes + framing, Relaxed);
         if self.flow.unsent() > BUFFER_BYTES_MAX {
             return self.abort();
         }

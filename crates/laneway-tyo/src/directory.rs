@@ -169,6 +169,15 @@ impl Directory {
 }
 
 impl RealmView {
+    /// The sockets that have registered a name.
+    pub(crate) fn sockets(&self) -> BTreeSet<&Address> {
+        self.producers
+            .values()
+            .chain(self.consumers.values())
+            .flat_map(BTreeMap::keys)
+            .collect()
+    }
+
     /// An online durable subscription appears twice, online first.
     pub(crate) fn routes(&self) -> impl Iterator<Item = &Route> {
         self.live

@@ -20,6 +20,8 @@ mod management;
 mod metrics;
 mod peers;
 mod proof;
+#[cfg(test)]
+mod seeded;
 mod session;
 mod store;
 mod subscription;

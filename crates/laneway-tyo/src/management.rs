@@ -1,6 +1,7 @@
 //! Signed management commands, and statistics.
 
 mod enrolment;
+mod realms;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -58,6 +58,12 @@ fn canonical(value: &Value) -> String {
                 .collect();
             format!("{{{}}}", members.join(","))
         }
+        // In this range JavaScript prints no exponent and no trailing ".0".
+        Value::Number(number) if number.is_f64() => match number.as_f64() {
+            Some(0.0) => "0".to_owned(),
+            Some(float) if (1e-6..1e21).contains(&float.abs()) => float.to_string(),
+            _ => number.to_string(),
+        },
         other => other.to_string(),
     }
 }
@@ -65,6 +71,36 @@ fn canonical(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::seeded::Seeded;
+
+    #[test]
+    fn canonical_form_follows_javascript() {
+        let body = json!({"\u{ff61}": [0.0, 60.0, 0.000_001], "😀": null});
+        assert_eq!(canonical(&body), "{\"😀\":null,\"\u{ff61}\":[0,60,0.000001]}");
+    }
+
+    #[test]
+    fn any_change_invalidates_a_proof() {
+        let verifies = |request: &Value| {
+            Proof::deserialize(&request["proof"])
+                .is_ok_and(|proof| proof.is_valid(COMMAND_ACTION, "key", &request["body"]))
+        };
+        for seed in 0..100 {
+            let mut random = Seeded(seed);
+            let [a, b, c] = [(); 3].map(|()| random.pick(&["a", "\"", "\\", "\n", ",", "😀"], 6).concat());
+            let body = json!({a: [1, {b: c}], "z": true});
+            assert_eq!(serde_json::from_str::<Value>(&canonical(&body)).unwrap(), body);
+            let request = sign_command("key", &body);
+            assert!(verifies(&request) && !verifies(&sign_command("other", &body)));
+            for _ in 0..50 {
+                let mut bytes = request.to_string().into_bytes();
+                let at = random.below(bytes.len());
+                bytes[at] ^= 1 << random.below(7);
+                let changed = serde_json::from_slice(&bytes).unwrap_or_default();
+                assert_eq!(verifies(&changed), changed == request, "{changed}");
+            }
+        }
+    }
 
     #[test]
     fn signature_matches_the_known_vector() {

@@ -141,7 +141,27 @@ impl Store {
 
     pub(crate) async fn remove(&self, subscription: u128) -> Result<()> {
         self.write(subscription, None).await?;
-        match self.messages.delete_queue(&queue_of(subscription), true).await {
+        self.delete(&queue_of(subscription)).await
+    }
+
+    /// Deletes a realm's subscriptions, messages and dead letters.
+    pub(crate) async fn purge(&self, realm: &str) -> Result<()> {
+        self.sync().await?;
+        for subscription in self.subscriptions() {
+            if subscription.realm == realm {
+                self.write(subscription.id(), None).await?;
+            }
+        }
+        for queue in self.queues().await? {
+            if realm_of(&queue) == realm {
+                self.delete(&QueueRef::from(&*queue)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, queue: &QueueRef) -> Result<()> {
+        match self.messages.delete_queue(queue, true).await {
             Err(error) if error.code != ErrorCode::QueueNotFound => Err(error.into()),
             _ => Ok(()),
         }

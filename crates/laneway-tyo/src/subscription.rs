@@ -188,6 +188,26 @@ fn topic_matches(pattern: &str, event: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::seeded::Seeded;
+
+    #[test]
+    fn topic_matching_agrees_with_a_model() {
+        let mut random = Seeded(0);
+        for _ in 0..10_000 {
+            let [pattern, event] = [(); 2].map(|()| random.pick(&["a", "é+", "", "+", "#"], 4));
+            let (prefix, fits) = match pattern.strip_suffix(&["#"]) {
+                Some(prefix) => (prefix, event.len() >= prefix.len()),
+                None => (&pattern[..], event.len() == pattern.len()),
+            };
+            let expected =
+                fits && !prefix.contains(&"#") && prefix.iter().zip(&event).all(|(a, b)| *a == "+" || a == b);
+            assert_eq!(
+                topic_matches(&pattern.join("/"), &event.join("/")),
+                expected,
+                "{pattern:?} {event:?}"
+            );
+        }
+    }
 
     #[test]
     fn wildcards_match_whole_levels() {

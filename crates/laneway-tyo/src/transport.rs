@@ -62,11 +62,13 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
         (|| ready(())).with(move |socket: SocketRef| ready(open_session(&shared, socket))),
     );
     let (mut shutdown, mut evictions) = (pin!(shutdown), interval(Duration::from_secs(60)));
+    let mut realm_checks = interval(Duration::from_millis(200));
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
             Some(_) = tasks.join_next() => continue,
             _ = evictions.tick() => { broker.directory().evict_idle(); continue; }
+            _ = realm_checks.tick() => { broker.disconnect_removed_realms(); continue; }
             accepted = listener.accept() => accepted,
         };
         let Ok((stream, _)) =

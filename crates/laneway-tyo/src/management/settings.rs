@@ -17,16 +17,33 @@ use crate::store::{AUTH_CHANGES, decode, encode};
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Changes {
     enabled: Option<bool>,
-    realms: BTreeMap<String, Realm>,
+    pub(super) realms: BTreeMap<String, Realm>,
+    /// How often each realm was removed.
+    #[serde(default)]
+    removals: BTreeMap<String, u64>,
     pub(super) tokens: Vec<Token>,
     /// Hashes of configured tokens that no longer count.
     revoked: BTreeSet<String>,
 }
 
 impl Changes {
+    /// Returns the tokens that the realm had.
+    pub(super) fn remove_realm(&mut self, auth: &AuthSettings, name: &str) -> Vec<Token> {
+        *self.removals.entry(name.to_owned()).or_default() += 1;
+        self.realms.remove(name);
+        self.tokens.retain(|token| token.grant.realm != name);
+        let tokens = auth.tokens.iter().filter(|token| token.grant.realm == name);
+        let configured = tokens.clone().filter(|token| !token.token.is_empty());
+        self.revoked
+            .extend(configured.map(|token| token.token_hash.clone()));
+        tokens.cloned().collect()
+    }
+
     fn apply_to(&self, configured: &AuthSettings) -> AuthSettings {
         let mut auth = configured.clone();
         auth.enabled = self.enabled.unwrap_or(auth.enabled);
+        auth.removals.clone_from(&self.removals);
+        auth.realms.retain(|name, _| !self.removals.contains_key(name));
         auth.realms.extend(self.realms.clone());
         auth.tokens
             .retain(|token| !self.revoked.contains(&token.token_hash));
@@ -93,6 +110,8 @@ impl Broker {
         let mut response = json!({"ok": true});
         match command {
             "get" => {}
+            "remove_realm" => response = Box::pin(self.remove_realm(body)).await?,
+            "rename_realm" => Box::pin(self.rename_realm(body)).await?,
             "revoke_token" => {
                 response["revoked"] = self
                     .change_auth(|changes, auth| revoke(changes, auth, body))

@@ -4,7 +4,7 @@ use serde_json::json;
 use socketioxide::extract::AckSender;
 
 use super::Session;
-use crate::auth::{DEFAULT_REALM, Grant, Role};
+use crate::auth::{AuthSettings, DEFAULT_REALM, Grant, Role};
 use crate::error::{Error, Result};
 use crate::fields::{Fields, to_json};
 use crate::store::retry;
@@ -59,13 +59,20 @@ impl Session {
             let Grant { realm, role } = auth
                 .authenticate(&fields, &self.realm)
                 .map_err(|error| if error.code == 400 { invalid(error) } else { error })?;
-            (self.realm, self.role) = (realm, Some(role));
+            self.admit(&auth, realm, role);
         } else if self.role.is_none() {
-            (self.realm, self.role) = (DEFAULT_REALM.to_owned(), Some(Role::Both));
+            self.admit(&auth, DEFAULT_REALM.to_owned(), Role::Both);
         }
         self.client
             .emit("AUTH_OK", &json!({"realm": self.realm, "role": self.role}));
         Ok(())
+    }
+
+    fn admit(&mut self, auth: &AuthSettings, realm: String, role: Role) {
+        self.client
+            .admission
+            .get_or_init(|| (realm.clone(), auth.removal_count(&realm)));
+        (self.realm, self.role) = (realm, Some(role));
     }
 
     pub(super) async fn authorize(&mut self, event: &str) -> Result<()> {
@@ -74,6 +81,10 @@ impl Session {
             "CONSUMER" | "SUBSCRIBE" | "UNSUBSCRIBE" | "ACK" => Role::Consumer,
             _ => return Ok(()),
         };
+        if self.client.realm_was_removed(&*self.broker.local_auth()?) {
+            self.rejected = true;
+            return Err(Error::new(401, "The realm was removed or renamed"));
+        }
         match self.role {
             Some(role) if role.includes(wanted) => {}
             Some(role) => {
@@ -90,7 +101,11 @@ impl Session {
                 if auth.enabled && auth.admit(&self.realm, wanted, None).is_err() {
                     return Err(Error::new(401, format!("Authentication required before {event}")));
                 }
-                self.role = Some(if auth.enabled { wanted } else { Role::Both });
+                if auth.enabled {
+                    self.admit(&auth, self.realm.clone(), wanted);
+                } else {
+                    self.admit(&auth, DEFAULT_REALM.to_owned(), Role::Both);
+                }
             }
         }
         Ok(())

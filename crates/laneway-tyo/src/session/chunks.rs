@@ -59,3 +59,57 @@ impl Assembler {
             .map_err(|_| Error::invalid("The chunks do not form valid text"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::seeded::Seeded;
+
+    fn chunk(id: usize, index: &str, total: &str, data: &str) -> Fields {
+        Fields::parse(&format!(
+            r#"{{"transferId":"{id}","index":{index},"total":{total},"data":{data}}}"#
+        ))
+        .unwrap()
+    }
+
+    #[test]
+    fn any_split_in_any_order_restores_the_text() {
+        for seed in 0..300 {
+            let (mut random, mut assembler) = (Seeded(seed), Assembler::default());
+            let text = random.pick(&["a", "\"", "\\", "\n", "é", "😀"], 30).concat();
+            let units: Vec<_> = text
+                .encode_utf16()
+                .map(|unit| match u8::try_from(unit) {
+                    Ok(byte) if byte.is_ascii() => byte.escape_ascii().to_string(),
+                    _ => format!("\\u{unit:04x}"),
+                })
+                .collect();
+            let mut parts: Vec<_> = units.chunks(1 + random.below(7)).enumerate().collect();
+            let total = parts.len().to_string();
+            while !parts.is_empty() {
+                let (index, data) = parts.swap_remove(random.below(parts.len()));
+                let next = chunk(0, &index.to_string(), &total, &format!("\"{}\"", data.concat()));
+                assert_eq!(
+                    assembler.add(&next).unwrap(),
+                    parts.is_empty().then(|| text.clone()),
+                    "seed {seed}"
+                );
+            }
+            assert!(assembler.0.is_empty());
+        }
+    }
+
+    #[test]
+    fn malformed_chunks_drop_their_transfer_and_stay_within_the_limit() {
+        let (mut random, mut assembler) = (Seeded(0), Assembler::default());
+        for _ in 0..5_000 {
+            let numbers = ["0", "1", "2", "3", "1024", "1025", "-1", "1e99", "null"];
+            let [index, total] = [(); 2].map(|()| random.pick(&numbers, 1)[0]);
+            let data = random.pick(&[r#""""#, r#""a""#, r#""\ud83d""#, "[]"], 1)[0];
+            let id = random.below(200);
+            let is_pending = matches!(assembler.add(&chunk(id, index, total, data)), Ok(None));
+            assert_eq!(assembler.0.contains_key(&id.to_string()), is_pending);
+            assert!(assembler.0.len() <= TRANSFERS_MAX);
+        }
+    }
+}

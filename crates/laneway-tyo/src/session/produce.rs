@@ -1,6 +1,6 @@
 //! PRODUCE. Consecutive messages share one log entry per queue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,13 +143,8 @@ impl Session {
                 format!("CONSUME-tyo-mq-all-{lower}"),
                 format!("CONSUME-{from}-TM-ALL"),
             ];
-            let sockets: BTreeSet<_> = realm
-                .producers
-                .values()
-                .chain(realm.consumers.values())
-                .flat_map(BTreeMap::keys)
-                .collect();
-            sockets
+            realm
+                .sockets()
                 .into_iter()
                 .map(|socket| (socket.clone(), events.clone()))
                 .collect()
