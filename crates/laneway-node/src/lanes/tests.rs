@@ -475,3 +475,27 @@ async fn reads_that_walk_lanes_release_the_actor_between_steps() {
     assert!(waits(node.busiest_lanes(None, 1)).await >= 15);
     node.shutdown().await;
 }
+
+#[tokio::test]
+async fn lease_expires_without_any_request() {
+    let (node, _dir) = start().await;
+    push(&node, &["a"]).await;
+    let request = PopRequest {
+        lease_ms: Some(300),
+        ..pop_of("g")
+    };
+    let mut reply = node.pop(request).await.unwrap();
+    reply.delivered();
+    assert_eq!(reply.lanes.len(), 1);
+    let partition = &node.inner.replicas.partitions[0];
+    let deadline = Instant::now() + SOON;
+    while partition
+        .look(|running| running.machine.next_lease_deadline().is_some())
+        .await
+        .unwrap()
+    {
+        assert!(Instant::now() < deadline, "the lease is still live");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    node.shutdown().await;
+}

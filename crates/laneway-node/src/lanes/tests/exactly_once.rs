@@ -44,16 +44,21 @@ async fn concurrent_pushes_of_one_transaction_id_store_one_message() {
 async fn push_retried_after_an_unknown_outcome_is_stored_once() {
     let (node, _dir) = start().await;
     push(&node, &["a"]).await;
-    let mut pushing = pin!(node.push(request("")));
+    let mut pushing = pin!(futures_util::future::maybe_done(node.push(request(""))));
     assert!(pushing.as_mut().now_or_never().is_none());
-    // After two round trips through the mailbox the push is proposed. Its timeout then fires before the disk has synced.
+    // After two round trips through the mailbox the push is proposed. Both of its timeouts then fire before the disk has synced.
     for _ in 0..2 {
         node.inner.replicas.partitions[0].look(|_| ()).await.unwrap();
     }
     tokio::time::pause();
-    tokio::time::advance(Duration::from_millis(NodeLimits::default().outcome_wait_ms + 10)).await;
+    let limits = NodeLimits::default();
+    for wait_ms in [limits.leader_wait_ms, limits.outcome_wait_ms] {
+        tokio::time::advance(Duration::from_millis(wait_ms + 10)).await;
+        pushing.as_mut().now_or_never();
+    }
     tokio::time::resume();
-    pushing.await.unwrap();
+    pushing.as_mut().await;
+    pushing.take_output().unwrap().unwrap();
     assert_eq!(stored(&node).await, 2);
     node.shutdown().await;
 }
