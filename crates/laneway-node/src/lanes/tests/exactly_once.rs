@@ -44,7 +44,9 @@ async fn concurrent_pushes_of_one_transaction_id_store_one_message() {
 async fn push_retried_after_an_unknown_outcome_is_stored_once() {
     let (node, _dir) = start().await;
     push(&node, &["a"]).await;
-    let mut pushing = pin!(futures_util::future::maybe_done(node.push(request(""))));
+    let mut slow_to_sync = request("");
+    slow_to_sync.items[0].payload = vec![b'1'; 16 << 20].into();
+    let mut pushing = pin!(futures_util::future::maybe_done(node.push(slow_to_sync)));
     assert!(pushing.as_mut().now_or_never().is_none());
     // After two round trips through the mailbox the push is proposed. Both of its timeouts then fire before the disk has synced.
     for _ in 0..2 {
