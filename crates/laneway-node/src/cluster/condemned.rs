@@ -26,6 +26,9 @@ const REASON_BYTES_MAX: usize = 4_096;
 /// Longest wait for a node to hear that its data is condemned; it is told again.
 const TELL_MAX: Duration = Duration::from_secs(2);
 
+/// Covers a start of at least a minute.
+const TELL_ATTEMPTS_MAX: u32 = 300;
+
 /// Between two looks at how far the log is applied.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -83,10 +86,15 @@ impl Cluster {
         let mut body = vec![Condemn::NUMBER];
         body.extend_from_slice(&raft_id.to_le_bytes());
         body.extend_from_slice(reason.as_bytes());
-        let told = peers.call_small(node_number(raft_id), TELL_MAX, vec![body.into()]);
-        if let Err(error) = told.await {
-            tracing::debug!(%error, "cannot notify a node that its data was rolled back");
+        let (node, body) = (node_number(raft_id), Bytes::from(body));
+        // A starting node replicates before it accepts calls, and once it has caught up the rollback cannot be seen again.
+        for _ in 0..TELL_ATTEMPTS_MAX {
+            if peers.call(node, TELL_MAX, vec![body.clone()]).await.is_ok() {
+                return;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
         }
+        tracing::warn!(node, "cannot tell a node that its data was rolled back");
     }
 
     /// A leader says so of the data here.
