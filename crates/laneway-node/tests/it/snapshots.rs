@@ -56,6 +56,17 @@ async fn fill(node: &Node, rounds: std::ops::Range<usize>) {
     }
 }
 
+/// Waits until these nodes have purged the start of their logs, which a fast `fill` outruns.
+async fn purged(cluster: &Cluster, nodes: [usize; 2]) {
+    let deadline = Instant::now() + PATIENCE;
+    for at in nodes {
+        while cluster.node(at).status().await.storage.wal_bytes > 1 << 20 {
+            assert!(Instant::now() < deadline, "the log is not purged");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
 /// Waits until all replicas have applied the same, and it is the same.
 async fn alike(cluster: &Cluster) {
     let deadline = Instant::now() + PATIENCE;
@@ -148,6 +159,7 @@ async fn follower_behind_the_purged_log_comes_back_by_snapshot() {
     cluster.stop_node(2).await;
     cluster.ready().await;
     fill(cluster.node(0), 10..120).await;
+    purged(&cluster, [0, 1]).await;
     let led_by_others = applied(cluster.node(0)).await;
     cluster.start_node(2).await;
     cluster.ready().await;
@@ -187,6 +199,7 @@ async fn wiped_node_comes_back_with_everything() {
         removed.unwrap();
     }
     fill(cluster.node(0), 90..100).await;
+    purged(&cluster, [0, 2]).await;
     cluster.start_node(1).await;
     fill(cluster.node(2), 100..110).await;
     alike(&cluster).await;

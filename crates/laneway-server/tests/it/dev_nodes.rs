@@ -87,6 +87,13 @@ impl Parent {
         assert_eq!(self.until_logged("reloaded keys and log level"), node);
     }
 
+    /// Consumes the log up to its next error, which must contain `text`.
+    pub(crate) fn expect_error(&self, text: &str) {
+        let mut events = std::iter::from_fn(|| self.logged.recv_timeout(WAIT_MAX).ok());
+        let error = events.find(|event| event["level"] == "ERROR").unwrap();
+        assert!(error.to_string().contains(text), "{error}");
+    }
+
     /// SIGSTOP to a node: it hangs.
     pub(crate) fn freeze(&self, node: u64) {
         signal("-STOP", self.pids[&node]);

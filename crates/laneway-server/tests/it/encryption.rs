@@ -64,6 +64,8 @@ async fn node_with_the_wrong_key_is_not_ready_until_it_reloads() {
         .until(200, "early", "GET /api/v1/pop/queue/q?autoAck=true")
         .await;
 
+    parent.expect_error("does not have");
+
     // The start of a rotation: node 3 prefers a key that the others do not have yet.
     fs::write(&file, format!("{new}\n{old}")).unwrap();
     parent.reload(3);
