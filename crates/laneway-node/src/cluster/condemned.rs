@@ -89,7 +89,7 @@ impl Cluster {
         let (node, body) = (node_number(raft_id), Bytes::from(body));
         // A starting node replicates before it accepts calls, and once it has caught up the rollback cannot be seen again.
         for _ in 0..TELL_ATTEMPTS_MAX {
-            if peers.call(node, TELL_MAX, vec![body.clone()]).await.is_ok() {
+            if peers.call_small(node, TELL_MAX, vec![body.clone()]).await.is_ok() {
                 return;
             }
             tokio::time::sleep(LOOK_EVERY).await;
