@@ -68,8 +68,11 @@ impl Lanes {
 
     /// Starts the background tasks that finish abandoned transactions.
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
-        let spawn = |partition| tokio::spawn(overdue::end_overdue_bundles(self.clone(), partition));
-        self.replicas.partitions.iter().cloned().map(spawn).collect()
+        let lanes = self.clone();
+        vec![
+            self.replicas
+                .spawn_per_partition(move |partition| overdue::end_overdue_bundles(lanes.clone(), partition)),
+        ]
     }
 
     /// The queue's row as known here, if it is listed.

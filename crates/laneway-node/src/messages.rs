@@ -68,8 +68,9 @@ impl Messages {
     }
 
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
-        let upkeep = |partition| tokio::spawn(upkeep::run(Arc::clone(&self.replicas), partition));
-        let mut tasks: Vec<_> = self.replicas.partitions.iter().cloned().map(upkeep).collect();
+        let replicas = Arc::clone(&self.replicas);
+        let upkeep = move |partition| upkeep::run(Arc::clone(&replicas), partition);
+        let mut tasks = vec![self.replicas.spawn_per_partition(upkeep)];
         tasks.push(tokio::spawn(self.clone().coordinate_redrives()));
         tasks
     }

@@ -153,7 +153,7 @@ impl Node {
     /// What the replica of `partition` here has applied and answered so far, if `debug_journal_bytes_max` is set. Blocking, as is
     /// all reading of it.
     pub fn journal(&self, partition: u16) -> Result<Journal, JournalError> {
-        let partitions = self.inner.replicas.partitions.len();
+        let partitions = usize::from(self.inner.replicas.partition_count());
         if usize::from(partition) >= partitions {
             return Err(JournalError::NoPartition {
                 partition,

@@ -43,8 +43,7 @@ pub(crate) struct Router {
 impl Router {
     /// The partition that owns `slot`: slot modulo partitions.
     pub(crate) fn partition_of_slot(&self, slot: Slot) -> PartitionId {
-        let partitions = &self.replicas.partitions;
-        partitions[usize::from(slot.0) % partitions.len()].id
+        PartitionId(slot.0 % self.replicas.partition_count())
     }
 
     pub(crate) fn partition_of_lane(&self, lane: LaneId) -> PartitionId {
@@ -53,7 +52,7 @@ impl Router {
 
     /// All partitions of the cluster, in order.
     pub(crate) fn partition_ids(&self) -> impl ExactSizeIterator<Item = PartitionId> + '_ {
-        self.replicas.partitions.iter().map(|partition| partition.id)
+        (0..self.replicas.partition_count()).map(PartitionId)
     }
 
     /// `id`, if the cluster has such a partition. For ids that come from clients.

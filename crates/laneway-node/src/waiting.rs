@@ -90,13 +90,12 @@ impl Waiters {
     }
 
     pub(crate) fn spawn_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        let probes = self
-            .router
-            .partition_ids()
-            .map(|id| tokio::spawn(Arc::clone(self).probe_leader(id)));
-        probes
-            .chain([tokio::spawn(Arc::clone(self).watch_catalog())])
-            .collect()
+        let waiters = Arc::clone(self);
+        vec![
+            self.replicas
+                .spawn_per_partition(move |partition| Arc::clone(&waiters).probe_leader(partition.id)),
+            tokio::spawn(Arc::clone(self).watch_catalog()),
+        ]
     }
 
     /// Registers a request. It is told of later catalog changes only, so read the catalog again before sleeping.

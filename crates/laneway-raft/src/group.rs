@@ -233,7 +233,7 @@ impl Group {
             log.unsynced().durable(),
             snapshots.clone(),
         );
-        let timers = Timers::new(options);
+        let timers = Timers::new(options, peers.as_ref());
         let network = PeerNetwork::new(
             options.partition,
             peers.clone(),

@@ -479,7 +479,7 @@ mod tests {
             peer: 2,
             peers: None,
             snapshots: None,
-            timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1)),
+            timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1), None),
         };
         let pipeline = Pipeline {
             link,

@@ -5,12 +5,14 @@
 //! connection introduce themselves first, and one that does not belong is refused with the reason on both sides.
 
 mod admission;
+mod book;
 mod check;
 mod frame;
 mod handshake;
 mod link;
 mod matched;
 mod message;
+mod moves;
 mod room;
 mod serve;
 mod transport;
@@ -46,7 +48,7 @@ pub(crate) use message::{
     decode_append_response, decode_appended, decode_snapshot_answer, decode_voted, encode_append,
     encode_snapshot_offer, encode_snapshot_part, encode_snapshot_question, encode_transfer, encode_vote,
 };
-use room::{Room, RoomLimits};
+
 pub use transport::{PeerListener, PeerStream, PeerTransport, TcpTransport};
 pub use wire::PeerCallError;
 pub(crate) use wire::WireStream;
@@ -119,12 +121,11 @@ struct Inner {
     transport: Arc<dyn PeerTransport>,
     introduction: Mutex<NodeIntroduction>,
     takeover: Duration,
-    links: BTreeMap<(u16, Class), Arc<Link>>,
-    views: BTreeMap<u16, watch::Sender<PeerView>>,
+    book: book::Book,
+    moves: moves::Moves,
     callers: Mutex<HashMap<u16, Caller>>,
     /// The last incoming connection of each node and class; dropping it ends that one.
     newest: Mutex<HashMap<(u16, Class), oneshot::Sender<()>>>,
-    rooms: BTreeMap<(u16, Class), Arc<Room>>,
     groups: RwLock<HashMap<PartitionId, Member>>,
     service: Arc<dyn PeerService>,
     log_limit: LogLimit,
@@ -140,47 +141,34 @@ impl Peers {
         service: Arc<dyn PeerService>,
     ) -> io::Result<Self> {
         let listener = transport.listen(&options.listen).await?;
-        let mut links = BTreeMap::new();
-        let mut rooms = BTreeMap::new();
-        let mut views = BTreeMap::new();
-        for (node, address) in options.addresses {
-            views.insert(node, watch::Sender::new(PeerView::default()));
-            for class in Class::ALL {
-                links.insert((node, class), Arc::new(Link::new(node, class, address.clone())));
-                rooms.insert((node, class), Room::new(RoomLimits::of(class)));
-            }
-        }
         let inner = Arc::new(Inner {
             transport,
             introduction: Mutex::new(options.introduction),
             takeover: options.takeover,
-            links,
-            views,
+            book: book::Book::default(),
+            moves: moves::Moves::default(),
             callers: Mutex::default(),
             newest: Mutex::default(),
-            rooms,
             groups: RwLock::default(),
             service,
             log_limit: LogLimit::default(),
             matched: Matched::default(),
             stopping: Stopping::default(),
         });
-        for link in inner.links.values() {
-            tokio::spawn(Arc::clone(link).run(Arc::clone(&inner)));
-        }
+        inner.set_addresses(&options.addresses);
         tokio::spawn(accept(Arc::clone(&inner), listener));
         Ok(Self { inner })
     }
 
     /// Numbers of all peers.
     pub fn nodes(&self) -> impl Iterator<Item = u16> + '_ {
-        self.inner.views.keys().copied()
+        self.inner.book.nodes().into_iter()
     }
 
     /// What is known of `node`, now and later; `None` when it is no peer.
     #[must_use]
     pub fn view(&self, node: u16) -> Option<watch::Receiver<PeerView>> {
-        self.inner.views.get(&node).map(watch::Sender::subscribe)
+        self.inner.book.view(node).map(|view| view.subscribe())
     }
 
     /// Whether a process with this raft id is kept out, for other data of its node is there, or was less than
@@ -367,8 +355,8 @@ impl Inner {
         lock(&self.introduction).clone()
     }
 
-    fn link(&self, key: (u16, Class)) -> Result<&Arc<Link>, PeerCallError> {
-        self.links.get(&key).ok_or_else(|| PeerCallError::NotConnected {
+    fn link(&self, key: (u16, Class)) -> Result<Arc<Link>, PeerCallError> {
+        self.book.link(key).ok_or_else(|| PeerCallError::NotConnected {
             node: key.0,
             reason: "it is not in the cluster file".to_owned(),
         })
@@ -382,7 +370,8 @@ impl Inner {
         within: Duration,
         body: Vec<Bytes>,
     ) -> Answer {
-        let call = self.link(key)?.call(raft_id, partition, body);
+        let link = self.link(key)?;
+        let call = link.call(raft_id, partition, body);
         tokio::time::timeout(within, call).await.unwrap_or_else(|_| {
             Err(PeerCallError::NoAnswer {
                 node: key.0,
@@ -396,25 +385,22 @@ impl Inner {
         groups.get(&partition).cloned()
     }
 
-    fn groups(&self) -> Vec<(PartitionId, Raft)> {
+    fn groups(&self) -> Vec<(PartitionId, Member)> {
         let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
-        groups
-            .iter()
-            .map(|(id, member)| (*id, member.raft.clone()))
-            .collect()
+        groups.iter().map(|(id, member)| (*id, member.clone())).collect()
     }
 
     /// A peer has called: it is there.
     fn poke(&self, node: u16) {
         for class in Class::ALL {
-            if let Some(link) = self.links.get(&(node, class)) {
+            if let Some(link) = self.book.link((node, class)) {
                 link.poke();
             }
         }
     }
 
     fn peer_up(&self, node: u16, welcome: &NodeIntroduction) {
-        if let Some(view) = self.views.get(&node) {
+        if let Some(view) = self.book.view(node) {
             view.send_replace(PeerView {
                 peer: Some(welcome.clone()),
                 ..PeerView::default()
@@ -423,7 +409,7 @@ impl Inner {
         let raft_id = welcome.raft_id;
         let groups = self.groups();
         tokio::spawn(async move {
-            for (_, raft) in groups {
+            for (_, Member { raft, .. }) in groups {
                 // A group that ended needs none.
                 let _ = raft.trigger().reset_backoff([raft_id]).await;
             }
@@ -431,13 +417,13 @@ impl Inner {
     }
 
     fn peer_down(self: &Arc<Self>, node: u16, gone: bool, refusal: Option<String>) {
-        let Some(view) = self.views.get(&node) else { return };
+        let Some(view) = self.book.view(node) else { return };
         let peer = None;
         let before = view.send_replace(PeerView { peer, gone, refusal });
         let known = before.peer.as_ref().map(|peer| peer.raft_id);
         if gone && !before.gone {
-            for (partition, raft) in self.groups() {
-                tokio::spawn(stand_for_dead_leader(partition, raft, node));
+            for (partition, member) in self.groups() {
+                tokio::spawn(stand_for_dead_leader(partition, member, node));
             }
         }
         tracing::debug!(node, gone, ?known, "peer is down");
@@ -490,7 +476,11 @@ async fn accept(inner: Arc<Inner>, listener: Box<dyn PeerListener>) {
 
 /// The process of a group's leader is gone for certain, so its lease protects nobody: one survivor after the other stands
 /// for election at once, in an order that spreads the partitions.
-async fn stand_for_dead_leader(partition: PartitionId, raft: Raft, dead: u16) {
+async fn stand_for_dead_leader(partition: PartitionId, member: Member, dead: u16) {
+    let Member { raft, timers, .. } = member;
+    if !timers.may_campaign(&raft).await {
+        return;
+    }
     let us = *raft.node_id();
     let (vote, rank) = {
         let metrics = raft.metrics();

@@ -4,6 +4,7 @@
 //! out slow links. It therefore gets long timeouts with its timers off, and this module runs them at the configured pace.
 //! Only availability depends on this: reads are confirmed by a quorum, never by a lease.
 
+mod floor;
 mod leader;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use self::leader::CommitWatch;
 use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
+use crate::peer::Peers;
 use crate::types::{LogId, Types, Vote};
 
 /// No replica has this id: node numbers start at 1.
@@ -27,6 +29,8 @@ const NO_NODE: u64 = 0;
 /// The timers of one replica, and what the peer transport reports to them.
 pub(crate) struct Timers {
     options: GroupOptions,
+    /// See [`Peers::set_vote_floor`].
+    floor: Option<LogId>,
     state: Mutex<State>,
 }
 
@@ -69,13 +73,20 @@ impl Status {
 }
 
 impl Timers {
-    pub(crate) fn new(options: GroupOptions) -> Arc<Self> {
+    pub(crate) fn new(options: GroupOptions, peers: Option<&Peers>) -> Arc<Self> {
+        let floor = peers
+            .and_then(|peers| peers.vote_floor(options.partition))
+            .map(crate::format::log_id);
         let state = Mutex::new(State {
             started: Instant::now(),
             deferred_until: Instant::now(),
             failing: BTreeSet::new(),
         });
-        Arc::new(Self { options, state })
+        Arc::new(Self {
+            options,
+            floor,
+            state,
+        })
     }
 
     pub(crate) fn heartbeat(&self) -> Duration {
@@ -131,6 +142,9 @@ impl Timers {
         raft: &Raft,
         request: &VoteRequest<Types>,
     ) -> Result<Option<VoteResponse<Types>>, Fatal<Types>> {
+        if let Some(rejection) = self.reject_below_floor(raft, request).await? {
+            return Ok(Some(rejection));
+        }
         if request.leadership_transfer {
             return Ok(None);
         }
@@ -148,7 +162,7 @@ impl Timers {
         self.defer_election(Duration::ZERO);
         let mut timeout = self.random_timeout();
         let mut commits = CommitWatch::new();
-        if Status::of(&raft).await?.is_only_voter {
+        if Status::of(&raft).await?.is_only_voter && self.may_campaign(&raft).await {
             raft.trigger().elect(false).await?;
         }
         loop {
@@ -168,7 +182,9 @@ impl Timers {
             let left = due.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 end_openraft_lease(&raft, status.vote).await?;
-                raft.trigger().elect(true).await?;
+                if self.may_campaign(&raft).await {
+                    raft.trigger().elect(true).await?;
+                }
                 // The core may be syncing a vote, which must not count against the next timeout.
                 Status::of(&raft).await?;
                 self.defer_election(Duration::ZERO);

@@ -30,4 +30,4 @@ pub mod span_cache;
 mod supervisor;
 
 pub use maintenance::{Disk, IDENTITY_FILE};
-pub use replicas::{Replicas, Setup, StartError};
+pub use replicas::{Remote, Replicas, Setup, StartError};

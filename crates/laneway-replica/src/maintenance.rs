@@ -28,6 +28,7 @@ use crate::catalog::CatalogHandle;
 use crate::options::StorageOptions;
 use crate::partition::{PartitionHandle, PartitionMsg, Stores};
 use crate::replica::ReplicaContext;
+use crate::replicas::PartitionTable;
 use crate::snapshot::{MakeSnapshot, SnapshotHub};
 
 /// The file that marks a data directory. If it disappears, the directory was removed under the running node.
@@ -115,6 +116,8 @@ pub(crate) struct Work {
     pub data_dir: std::path::PathBuf,
     pub storage: Arc<StorageOptions>,
     pub catalog: (Arc<CatalogHandle>, ReplicaContext),
+    pub(crate) table: Arc<PartitionTable>,
+    /// The hosted partitions, as of the start of the round.
     pub partitions: Vec<(Arc<PartitionHandle>, ReplicaContext)>,
     pub runtime: tokio::runtime::Handle,
     /// Bytes of checkpoint files, for status.
@@ -252,8 +255,29 @@ impl Round {
         }
     }
 
+    fn refresh_partitions(&mut self) {
+        let work = &mut self.work;
+        let hosted = work.table.hosted();
+        if hosted
+            .iter()
+            .map(|handle| handle.id)
+            .eq(work.partitions.iter().map(|(handle, _)| handle.id))
+        {
+            return;
+        }
+        let with_context =
+            |handle: &Arc<PartitionHandle>| (Arc::clone(handle), work.catalog.1.for_partition(handle.id));
+        work.partitions = hosted.iter().map(with_context).collect();
+        let is_hosted = |id| id == PartitionId::CATALOG || work.table.get(id).is_some();
+        self.checkpoint_bytes.retain(|id, _| is_hosted(*id));
+        self.scrubs.retain(is_hosted);
+        work.checkpoint_bytes
+            .store(self.checkpoint_bytes.values().sum(), Ordering::Relaxed);
+    }
+
     /// One round.
     async fn step(&mut self) {
+        self.refresh_partitions();
         if self.last_retain.elapsed() >= RETAIN_EVERY {
             self.last_retain = Instant::now();
             self.work
@@ -351,12 +375,7 @@ impl Round {
 
     /// Moves what lives in the oldest segments to backlog files, until the log is small again.
     async fn recycle(&mut self) {
-        let partitions: Vec<_> = self
-            .work
-            .partitions
-            .iter()
-            .map(|(partition, _)| Arc::clone(partition))
-            .collect();
+        let partitions = self.work.table.hosted();
         let mut disks = Vec::with_capacity(partitions.len());
         for partition in &partitions {
             disks.push(partition.disk().lock().await);

@@ -17,6 +17,10 @@ pub struct NodeSettings {
     pub master_key: Option<MasterKey>,
     /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
     pub messages_in_flight_max: u64,
+    /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
+    pub replicas: Option<u16>,
+    /// This node's failure domain. The replicas of a partition are spread over zones.
+    pub zone: Option<String>,
 }
 
 impl Default for NodeSettings {
@@ -26,6 +30,8 @@ impl Default for NodeSettings {
             clock_jump_ms_max: 72 * 3_600_000,
             master_key: None,
             messages_in_flight_max: 1_000_000,
+            replicas: None,
+            zone: None,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, RegisterGroup};
-use laneway_core::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::MessageCommand;
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
@@ -206,15 +206,16 @@ fn internal(error: impl std::fmt::Display) -> RequestError {
 }
 
 /// Has the catalog forget deleted incarnations that every partition has dropped. Bounds its memory.
-pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: Vec<Arc<PartitionHandle>>) {
+pub(crate) async fn forget_tombstones(replicas: Arc<crate::Replicas>) {
+    let catalog = &replicas.catalog;
     let mut version = catalog.version.subscribe();
     while version.changed().await.is_ok() {
         if !catalog.serving.load(Ordering::Acquire) {
             continue;
         }
-        let everywhere = partitions
-            .iter()
-            .map(|partition| *partition.catalog_version.borrow())
+        let everywhere = (0..replicas.partition_count())
+            .filter_map(|id| replicas.handle(PartitionId(id)))
+            .map(|partition| partition.known_catalog_version())
             .min()
             .unwrap_or(0);
         let up_to = CatalogVersion(everywhere);

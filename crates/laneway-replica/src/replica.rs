@@ -48,6 +48,15 @@ pub(crate) struct ReplicaContext {
     pub(crate) voters: Vec<u64>,
 }
 
+impl ReplicaContext {
+    pub(crate) fn for_partition(&self, id: PartitionId) -> Self {
+        Self {
+            dir: self.data_dir.join("partitions").join(format!("{:04}", id.0)),
+            ..self.clone()
+        }
+    }
+}
+
 /// What a replica was found to live on.
 pub(crate) struct Found {
     /// The folder of its files now.

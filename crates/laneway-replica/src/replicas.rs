@@ -1,10 +1,12 @@
 //! All replicas of one node.
 
+mod hosting;
 mod start;
+mod table;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use laneway_core::ids::PartitionId;
 use laneway_core::partition::Totals;
@@ -22,9 +24,12 @@ use crate::maintenance::{Disk, Maintenance};
 use crate::metrics::NodeCounters;
 use crate::options::{NodeLimits, NodeSettings};
 use crate::partition::PartitionHandle;
+use crate::replica::ReplicaContext;
 use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, let_end};
 
 pub use start::{Setup, StartError};
+pub(crate) use table::PartitionTable;
+pub use table::Remote;
 
 /// The catalog and partition replicas of one node, and what they share.
 #[derive(Debug)]
@@ -34,7 +39,6 @@ pub struct Replicas {
     pub clock: Arc<ClusterClock>,
     pub counters: Arc<NodeCounters>,
     pub catalog: Arc<CatalogHandle>,
-    pub partitions: Vec<Arc<PartitionHandle>>,
     pub disk: Arc<Disk>,
     pub wal: Wal,
     pub vfs: Arc<dyn Vfs>,
@@ -42,19 +46,40 @@ pub struct Replicas {
     pub checkpoint_bytes: Arc<AtomicU64>,
     supervisor: ActorRef<SupervisorMsg>,
     maintenance: Maintenance,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: OnceLock<Vec<JoinHandle<()>>>,
+    table: Arc<PartitionTable>,
+    initial_partitions: u16,
+    context: ReplicaContext,
+    /// Held while a replica is opened or dropped. True once the node is shutting down.
+    hosting: tokio::sync::Mutex<bool>,
 }
 
 impl Replicas {
+    /// The partition, if this node has a replica of it.
     pub fn partition(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
-        self.partitions.get(usize::from(id.0))
+        self.table.get(id)
+    }
+
+    /// The partitions that this node has a replica of, in order.
+    pub fn partitions(&self) -> Vec<Arc<PartitionHandle>> {
+        self.table.hosted()
+    }
+
+    /// The partition's handle, with or without a replica here.
+    pub fn handle(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+        self.table.handle(id)
+    }
+
+    /// The number of partitions in the cluster. Their ids count from 0.
+    pub fn partition_count(&self) -> u16 {
+        self.initial_partitions
     }
 
     /// The partition on this node, whose leader it is asked to be.
     pub fn own_partition(&self, id: PartitionId) -> Result<&Arc<PartitionHandle>, RequestError> {
         self.partition(id).ok_or_else(|| {
-            let message = format!("internal error: there is no partition {id}");
-            RequestError::of(ErrorClass::Internal, ErrorCode::Internal, message)
+            let message = format!("this node has no replica of partition {id}; retry after a moment");
+            RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
         })
     }
 
@@ -69,7 +94,7 @@ impl Replicas {
 
     /// All groups that are open here: the partitions', then the catalog's.
     pub fn groups(&self) -> impl Iterator<Item = Group> + '_ {
-        let partitions = self.partitions.iter().map(|partition| partition.group());
+        let partitions = self.partitions().into_iter().map(|partition| partition.group());
         partitions.chain([self.catalog.group()]).flatten()
     }
 
@@ -102,19 +127,19 @@ impl Replicas {
 
     /// Files found damaged that are still needed, by who needs them.
     pub fn damaged_files(&self) -> impl Iterator<Item = (PartitionId, DamagedFile)> {
-        self.partitions.iter().flat_map(|partition| {
+        self.partitions().into_iter().flat_map(|partition| {
             let damaged = partition.stores().map(|stores| stores.damaged());
             damaged
                 .unwrap_or_default()
                 .into_iter()
-                .map(|damaged| (partition.id, damaged))
+                .map(move |damaged| (partition.id, damaged))
         })
     }
 
     /// What the replicas here have counted, all together.
     pub async fn totals(&self) -> Totals {
         let mut sum = Totals::default();
-        for partition in &self.partitions {
+        for partition in self.partitions() {
             if let Ok(totals) = partition.look(|running| running.machine.totals()).await {
                 sum += totals;
             }
@@ -124,8 +149,9 @@ impl Replicas {
 
     /// First step of a shutdown: actors that end are no longer restarted. The groups still run, so leadership can be transferred.
     pub async fn begin_shutdown(&self) {
+        *self.hosting.lock().await = true;
         let_end(&self.supervisor).await;
-        self.tasks.iter().for_each(JoinHandle::abort);
+        self.tasks.get().into_iter().flatten().for_each(JoinHandle::abort);
     }
 
     /// Second step: stops maintenance and the Raft groups.

@@ -52,6 +52,11 @@ impl ReplicaDisk {
         Arc::clone(&self.lock).lock_owned().await
     }
 
+    /// Rejects further writes until the replica is opened again. Under the lock.
+    pub(crate) fn supersede(&self) {
+        self.superseded.store(true, Ordering::Release);
+    }
+
     /// To be asked under the lock.
     pub(crate) fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Acquire)
@@ -167,6 +172,11 @@ impl SnapshotHub {
         let slot = slots.get(&partition)?;
         let held = slot.held.as_ref().map(|held| held.index());
         slot.making.into_iter().chain(held).min()
+    }
+
+    /// The replica was deleted, and its snapshots with it.
+    pub(crate) fn forget(&self, partition: PartitionId) {
+        self.slots().remove(&partition);
     }
 
     /// Whether the log of any partition is held.

@@ -1,6 +1,6 @@
 //! Keeps the actors of a node alive: a panic in one of them restarts that one from disk and leaves the others alone.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -74,6 +74,8 @@ pub(crate) enum SupervisorMsg {
     Started(ActorId, Replica),
     /// Open this replica again now; so many attempts in a row have failed.
     Restart(Replica, u32),
+    /// Stop watching a replica, so that the caller can close it. The reply is false unless it is fully open.
+    Release(Arc<PartitionHandle>, RpcReplyPort<bool>),
     /// The node stops: let actors end. Answered when that holds.
     Stopping(RpcReplyPort<()>),
 }
@@ -98,6 +100,8 @@ pub(crate) struct Watch {
     ended_early: HashMap<ActorId, String>,
     /// Panics in a row at one applied index.
     panics: HashMap<PartitionId, (u64, u32)>,
+    /// Actors that are being closed on purpose.
+    released: HashSet<ActorId>,
     stopping: bool,
 }
 
@@ -127,6 +131,15 @@ impl Actor for NodeSupervisor {
                 tokio::spawn(restart(myself, replica, failures));
             }
             SupervisorMsg::Restart(..) => {}
+            SupervisorMsg::Release(handle, reply) => {
+                let actor = handle
+                    .group()
+                    .and_then(|_| handle.actor())
+                    .map(|actor| actor.get_id());
+                let released = actor.filter(|actor| watch.replicas.remove(actor).is_some());
+                watch.released.extend(released);
+                drop(reply.send(released.is_some()));
+            }
             SupervisorMsg::Stopping(known) => {
                 watch.stopping = true;
                 drop(known.send(()));
@@ -159,7 +172,9 @@ impl Actor for NodeSupervisor {
 impl Watch {
     fn ended(&mut self, myself: &ActorRef<SupervisorMsg>, actor: ActorId, reason: &str) {
         let Some(replica) = self.replicas.remove(&actor) else {
-            self.ended_early.insert(actor, reason.to_owned());
+            if !self.released.remove(&actor) {
+                self.ended_early.insert(actor, reason.to_owned());
+            }
             return;
         };
         if self.stopping {

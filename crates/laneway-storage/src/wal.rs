@@ -23,6 +23,7 @@ mod queue;
 mod reader;
 mod recover;
 mod replay;
+mod reset;
 mod roll;
 mod shared;
 mod stats;

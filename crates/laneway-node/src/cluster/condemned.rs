@@ -45,7 +45,7 @@ pub(crate) fn reason(vfs: &dyn Vfs, dir: &Path) -> std::io::Result<Option<String
 
 /// Looks at every gap that the start found. Ends when all are judged.
 pub(super) async fn judge_gaps(cluster: Arc<Cluster>) {
-    for partition in cluster.replicas.partitions.clone() {
+    for partition in cluster.replicas.partitions() {
         if let Some(reason) = judge(&cluster, &partition).await {
             return cluster.condemn(reason).await;
         }

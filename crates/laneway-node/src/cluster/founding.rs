@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use laneway_core::ids::PartitionId;
 use laneway_raft::{NodeIntroduction, PeerView, Peers, run_blocking};
 use tokio::sync::watch;
 
@@ -61,7 +62,11 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
         .map(|peer| announce(&peers, peer, identity.cluster_id));
     futures_util::future::join_all(announcements).await;
     let voters: std::collections::BTreeSet<u64> = identity.voters.iter().copied().collect();
-    for group in cluster.replicas.groups() {
+    // Later partitions get their members from a split. A replica that was deleted keeps its vote, so it is not initialized again.
+    let initial = (0..identity.partitions)
+        .map(PartitionId)
+        .chain([PartitionId::CATALOG]);
+    for group in initial.filter_map(|id| cluster.replicas.group(id)) {
         if let Err(error) = group.initialize(voters.clone()).await {
             tracing::error!(%error, "cannot bootstrap a group");
         }

@@ -68,6 +68,11 @@ pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn
         mender.look(&tender.cluster).await;
         let groups: Vec<PartitionId> = tender.cluster.router.group_ids().collect();
         for id in groups {
+            if id != PartitionId::CATALOG
+                && let Err(error) = tender.cluster.replicas.open_empty(id).await
+            {
+                tracing::debug!(partition = %id, %error, "cannot open a replica yet");
+            }
             tender.tend_group(id).await;
         }
     }
@@ -226,7 +231,7 @@ impl Tender {
         }
         let members = group.members();
         let place = if id == PartitionId::CATALOG {
-            self.cluster.replicas.partitions.len()
+            usize::from(self.cluster.replicas.partition_count())
         } else {
             usize::from(id.0)
         };

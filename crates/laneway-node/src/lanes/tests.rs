@@ -119,7 +119,14 @@ async fn claim_that_nobody_heard_of_is_given_back() {
     push(&node, &["a", "b"]).await;
     let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
     let unheard = Ask::Claim(claim(&queue, QUEUE_MODE_GROUP, 7));
-    let claimed = node.inner.replicas.partitions[0].ask(unheard, 0).await.unwrap();
+    let claimed = node
+        .inner
+        .replicas
+        .partition(PartitionId(0))
+        .unwrap()
+        .ask(unheard, 0)
+        .await
+        .unwrap();
     assert!(matches!(claimed.answer, Reply::Claimed(claimed) if claimed.lanes.len() == 2));
     assert!(node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap().lanes.is_empty());
     super::Lanes::clone(&node.inner.lanes)
@@ -142,7 +149,7 @@ async fn request_that_reaches_a_former_leader_is_refused_at_once() {
         now.leader = now.leader.map(|leader| leader + 1);
         now.is_self = false;
     };
-    let partition = &node.inner.replicas.partitions[0];
+    let partition = node.inner.replicas.partition(PartitionId(0)).unwrap();
     partition.leadership.send_modify(handed_over);
     let waits_at_most = Duration::from_millis(node.inner.replicas.limits.leader_wait_ms) / 2;
     let asked = partition.ask(Ask::Claim(claim(&queue, "g", 7)), 0);
@@ -209,7 +216,10 @@ async fn replica_that_lags_wakes_no_waiting_read() {
         lane: "a".into(),
         seen: Offset(3),
     };
-    let mut growing = std::pin::pin!(grows(&node.inner.replicas.partitions[0], Arc::from([tail])));
+    let mut growing = std::pin::pin!(grows(
+        node.inner.replicas.partition(PartitionId(0)).unwrap(),
+        Arc::from([tail])
+    ));
     for _ in 0..2 {
         tokio::select! {
             biased;
@@ -343,7 +353,7 @@ async fn parts_of_transactions_are_carried_out_in_the_order_in_which_they_were_p
     push(&node, &["a"]).await;
     let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
     let queue = Arc::new(queue);
-    let partition = &node.inner.replicas.partitions[0];
+    let partition = node.inner.replicas.partition(PartitionId(0)).unwrap();
     let bundle = async |prepare, payload: &'static str| {
         let items = [PushItem {
             queue: "q".into(),
@@ -487,7 +497,7 @@ async fn lease_expires_without_any_request() {
     let mut reply = node.pop(request).await.unwrap();
     reply.delivered();
     assert_eq!(reply.lanes.len(), 1);
-    let partition = &node.inner.replicas.partitions[0];
+    let partition = node.inner.replicas.partition(PartitionId(0)).unwrap();
     let deadline = Instant::now() + SOON;
     while partition
         .look(|running| running.machine.next_lease_deadline().is_some())

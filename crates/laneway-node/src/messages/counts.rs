@@ -38,7 +38,7 @@ impl Messages {
     pub async fn local_counts(&self) -> Vec<(Arc<Queue>, QueueCounts)> {
         let queues: Vec<_> = self.catalog(|catalog| catalog.queues().cloned().collect());
         let (ids, mut shares) = (ids(&queues), Vec::new());
-        for partition in &self.replicas.partitions {
+        for partition in &self.replicas.partitions() {
             if self.replicas.leads(partition.id)
                 && let Ok(leader) = Leader::new(&self.replicas, partition)
             {

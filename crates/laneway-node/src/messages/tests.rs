@@ -114,7 +114,12 @@ impl Fixture {
     /// Dedup rows are dropped at checkpoints.
     async fn checkpoint(&self) {
         self.send(NewMessage::default(), None).await;
-        let partition = &self.node.inner.replicas.partitions[0];
+        let partition = self
+            .node
+            .inner
+            .replicas
+            .partition(laneway_core::ids::PartitionId(0))
+            .unwrap();
         let applied = partition.look(|running| running.position().index).await.unwrap();
         until(async || partition.checkpoint_index.load(Ordering::Acquire) >= applied).await;
     }

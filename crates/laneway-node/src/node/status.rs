@@ -20,12 +20,7 @@ impl Node {
     /// Damaged files are among the reasons, but do not make it unready: nearly everything is served, and a balancer that
     /// took the node away for one bad block would take all the rest away, too.
     pub fn readiness(&self) -> Readiness {
-        let partitions = self
-            .inner
-            .replicas
-            .partitions
-            .iter()
-            .map(|partition| partition.id);
+        let partitions = self.inner.router.partition_ids();
         let groups = [PartitionId::CATALOG].into_iter().chain(partitions);
         let mut reasons: Vec<String> = self.inner.router.apart().into_iter().collect();
         // Else that is one reason for all.
@@ -78,7 +73,7 @@ impl Node {
         groups.extend(
             inner
                 .replicas
-                .partitions
+                .partitions()
                 .iter()
                 .map(|partition| partition_status(partition)),
         );
@@ -132,7 +127,7 @@ impl Node {
         let mut damaged = BTreeSet::new();
         for stores in inner
             .replicas
-            .partitions
+            .partitions()
             .iter()
             .filter_map(|partition| partition.stores().ok())
         {
@@ -159,7 +154,7 @@ impl Node {
             }
         };
         let mut digests = vec![catalog];
-        for partition in &self.inner.replicas.partitions {
+        for partition in &self.inner.replicas.partitions() {
             let digest = partition.look(|running| GroupDigest {
                 partition: running.id,
                 applied_index: running.applied.map_or(0, |applied| applied.index),

@@ -83,8 +83,8 @@ impl Router {
         leader_by: Option<Instant>,
     ) -> Option<&Arc<PartitionHandle>> {
         let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-        for partition in &self.replicas.partitions {
-            if *partition.catalog_version.borrow() >= version {
+        for partition in self.partition_ids().filter_map(|id| self.replicas.handle(id)) {
+            if partition.known_catalog_version() >= version {
                 continue;
             }
             let mut seen = partition.catalog_version.subscribe();

@@ -24,7 +24,34 @@ pub struct Members {
     pub joint: bool,
 }
 
+impl Members {
+    /// Whether the replica is a voter or a learner.
+    #[must_use]
+    pub fn contains(&self, raft_id: u64) -> bool {
+        self.voters.contains(&raft_id) || self.learners.contains(&raft_id)
+    }
+}
+
 impl Group {
+    /// Whether neither the committed membership nor a pending one includes the replica. Only a leader that a quorum
+    /// confirms can tell; all others return false.
+    pub async fn has_removed(&self, raft_id: u64) -> bool {
+        if self.read_index().await.is_err() {
+            return false;
+        }
+        let removed = self.inner.raft.with_raft_state(move |state| {
+            let known = [
+                state.membership_state.committed(),
+                state.membership_state.effective(),
+            ];
+            state.server_state.is_leader()
+                && known
+                    .iter()
+                    .all(|stored| stored.membership().get_node(&raft_id).is_none())
+        });
+        removed.await.unwrap_or(false)
+    }
+
     /// The newest membership that this replica knows. Does not wait; empty before the group was initialized, or joined.
     #[must_use]
     pub fn members(&self) -> Members {
@@ -53,6 +80,12 @@ impl Group {
     /// Durability: after `Ok` a quorum has it. Errors: [`ChangeError`] says for each kind whether it is definite. Cancel safety:
     /// the change may come about all the same.
     pub async fn add_learner(&self, raft_id: u64) -> Result<(), ChangeError> {
+        if !self.members().contains(raft_id)
+            && let Ok(registration) = self.inner.registration.lock()
+            && let Some(registration) = &*registration
+        {
+            registration.forget_progress(raft_id);
+        }
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(raft_id, ())])))
             .await
     }
@@ -93,11 +126,21 @@ impl Group {
         }
     }
 
+    /// Like [`Group::set_voters`], but the former voters stay as learners.
+    pub async fn set_voters_and_demote(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
+        self.change_with(ChangeMembers::ReplaceAllVoters(voters), true)
+            .await
+    }
+
     async fn change(&self, change: ChangeMembers<u64, ()>) -> Result<(), ChangeError> {
+        self.change_with(change, false).await
+    }
+
+    async fn change_with(&self, change: ChangeMembers<u64, ()>, demote: bool) -> Result<(), ChangeError> {
         if let Some(leader) = self.leader_when_removed() {
             return Err(ChangeError::NotLeader { leader });
         }
-        match Box::pin(self.inner.raft.change_membership(change, false)).await {
+        match Box::pin(self.inner.raft.change_membership(change, demote)).await {
             Ok(_) => Ok(()),
             Err(error) => Err(change_error(error)),
         }

@@ -68,12 +68,12 @@ impl Inner {
             let theirs = theirs.raft_id;
             return Err(Refused::Twin { node, ours, theirs });
         }
-        let Some(room) = self.rooms.get(&(node, class)) else {
+        let Some(room) = self.book.room((node, class)) else {
             return Err(Refused::NotAPeer { node });
         };
         let callers = lock(&self.callers);
         let Some(known) = callers.get(&node) else {
-            return Ok(Arc::clone(room));
+            return Ok(room);
         };
         // One whose connections are about to be seen to end is let in at its next attempt.
         let is_there = known.process != theirs.process && known.connections > 0;
@@ -90,7 +90,7 @@ impl Inner {
                 takeover_ms,
             });
         }
-        Ok(Arc::clone(room))
+        Ok(room)
     }
 
     /// Whether other data of the node was heard of so recently that this one is not let in.

@@ -88,6 +88,14 @@ impl Link {
         self.wire(Some(raft_id))?.open(partition)
     }
 
+    /// Fails the calls in flight, after the link's task was aborted.
+    pub(super) fn close(&self, reason: &str) {
+        let state = std::mem::replace(&mut *self.state(), State::Down(reason.to_owned()));
+        if let State::Up(wire) = state {
+            wire.close(reason);
+        }
+    }
+
     /// Tries again at once.
     pub(super) fn poke(&self) {
         self.poked.notify_one();

@@ -27,6 +27,10 @@ impl Matched {
         };
     }
 
+    pub(super) fn forget(&self, partition: PartitionId, raft_id: u64) {
+        lock(&self.0).remove(&(partition, raft_id));
+    }
+
     /// The replica says that it has no such entry at `index`. The index up to which it had confirmed, if that was in the same term
     /// and not before `index`.
     pub(super) fn lost(&self, partition: PartitionId, raft_id: u64, term: u64, index: u64) -> Option<u64> {

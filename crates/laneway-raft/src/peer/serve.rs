@@ -387,6 +387,9 @@ async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes
         }
         Verb::TransferLeader => {
             let request = message::decode_transfer(&body).map_err(malformed)?;
+            if !timers.may_campaign(raft).await {
+                return Err("this replica is still catching up".to_owned());
+            }
             timers.expect_leader();
             let taken = raft.handle_transfer_leader(request).await;
             return match taken {

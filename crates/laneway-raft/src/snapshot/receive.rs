@@ -100,6 +100,13 @@ impl Receiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn progress(&self) -> Option<u64> {
+        match &*self.state() {
+            State::Receiving { bytes, .. } => Some(bytes.load(Ordering::Relaxed)),
+            _ => None,
+        }
+    }
+
     /// Stops receiving; what came stays for the next time.
     pub(crate) fn close(&self) {
         if let State::Receiving { task, .. } = std::mem::replace(&mut *self.state(), State::Closed) {
@@ -245,14 +252,17 @@ impl Receiver {
         })
         .await??;
         bytes.store(held.iter().sum(), Ordering::Relaxed);
-        let id = incoming.offer().id;
+        let (id, total) = (incoming.offer().id, incoming.offer().bytes());
         let lengths: Vec<u64> = incoming.offer().files.iter().map(|file| file.bytes).collect();
         let parts = (0u32..)
             .zip(held.into_iter().zip(lengths))
             .flat_map(|(file, (held, length))| parts_of(id, file, held, length));
         // In order, so that each write follows the one before.
         let mut chunks = stream::iter(parts)
-            .map(|part| async move { (part, self.fetch(from, part).await) })
+            .map(|part| async move {
+                self.peers.throttle_snapshot(part.bytes, total).await;
+                (part, self.fetch(from, part).await)
+            })
             .buffered(CHUNKS_IN_FLIGHT);
         while let Some((part, chunk)) = chunks.next().await {
             let chunk = chunk?;

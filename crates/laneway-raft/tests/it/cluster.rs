@@ -1,5 +1,8 @@
 //! Three nodes in one process, connected over TCP on loopback.
 
+#[cfg(test)]
+mod returning;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;

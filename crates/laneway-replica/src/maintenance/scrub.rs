@@ -50,6 +50,11 @@ impl Scrub {
 }
 
 impl Scrubs {
+    /// Releases the open files of replicas that are gone.
+    pub(super) fn retain(&mut self, is_hosted: impl Fn(PartitionId) -> bool) {
+        self.scrubs.retain(|id, _| is_hosted(*id));
+    }
+
     /// One round: reads on, and tells of what was found since the last one, by the scrub or by a request.
     pub(super) fn round<'a>(&mut self, partitions: impl Iterator<Item = &'a Arc<PartitionHandle>>) {
         let mut left = SCRUB_ROUND_BYTES_MAX;

@@ -137,6 +137,9 @@ impl Stores {
 pub struct PartitionHandle {
     pub id: PartitionId,
     pub(crate) admission: Admission,
+    /// This node has a replica. Otherwise only `remote` is in use.
+    pub(crate) hosted: AtomicBool,
+    pub remote: crate::Remote,
     /// Catalog changes up to this version are applied here.
     pub catalog_version: watch::Sender<u64>,
     /// Who leads, as this replica sees it.
@@ -176,6 +179,8 @@ impl PartitionHandle {
         Arc::new(Self {
             id,
             admission: Admission::new(limits),
+            hosted: AtomicBool::new(false),
+            remote: crate::Remote::default(),
             catalog_version: watch::Sender::new(0),
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),

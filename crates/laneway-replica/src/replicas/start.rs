@@ -10,7 +10,7 @@ use laneway_storage::rows::RowStore;
 use laneway_storage::wal::Wal;
 use ractor::{Actor, ActorRef};
 
-use super::Replicas;
+use super::{PartitionTable, Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::maintenance::{Disk, Maintenance, Work};
@@ -98,37 +98,41 @@ impl Replicas {
         };
         let (limits, data_dir) = (&context.limits, &context.data_dir);
         let catalog = (CatalogHandle::new(limits), in_dir(data_dir.join("catalog")));
-        let partitions = (0..count).map(|number| {
-            let dir = data_dir.join("partitions").join(format!("{number:04}"));
-            (PartitionHandle::new(PartitionId(number), limits), in_dir(dir))
-        });
-        let partitions: Vec<_> = partitions.collect();
+        let table = Arc::new(PartitionTable::new(Arc::clone(limits)));
+        let ids = hosting::find_hosted(&context, count).await?;
+        let handles = ids.into_iter().filter_map(|id| table.host(id));
+        let partitions: Vec<_> = handles
+            .map(|handle| (Arc::clone(handle), context.for_partition(handle.id)))
+            .collect();
         let supervisor = bring_up(&catalog, &partitions).await?;
         let disk = Arc::new(Disk::new(limits.disk_free_bytes_min));
         disk.look(&*context.vfs, data_dir, &context.wal);
         let checkpoint_bytes = Arc::default();
-        let handles: Vec<_> = partitions.iter().map(|(handle, _)| Arc::clone(handle)).collect();
         let catalog_handle = Arc::clone(&catalog.0);
         let maintenance = Maintenance::start(Work {
             vfs: Arc::clone(&context.vfs),
             wal: context.wal.clone(),
             disk: Arc::clone(&disk),
             data_dir: data_dir.clone(),
-            storage: context.storage,
+            storage: Arc::clone(&context.storage),
+            table: Arc::clone(&table),
             catalog,
             partitions,
             runtime: tokio::runtime::Handle::current(),
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })
         .map_err(|source| StartError::Io("starting a thread", source))?;
-        Ok(Arc::new(Self {
-            tasks: background(&catalog_handle, &handles, &context.clock),
+        let replicas = Arc::new(Self {
+            tasks: std::sync::OnceLock::new(),
+            context: context.clone(),
+            hosting: false.into(),
             limits: context.limits,
             settings: context.settings,
             clock: context.clock,
             counters: context.counters,
             catalog: catalog_handle,
-            partitions: handles,
+            table,
+            initial_partitions: count,
             disk,
             wal: context.wal,
             vfs: context.vfs,
@@ -136,7 +140,9 @@ impl Replicas {
             checkpoint_bytes,
             supervisor,
             maintenance,
-        }))
+        });
+        replicas.tasks.get_or_init(|| background(&replicas));
+        Ok(replicas)
     }
 }
 
@@ -215,17 +221,14 @@ async fn abandon(
     supervisor.stop(None);
 }
 
-fn background(
-    catalog: &Arc<CatalogHandle>,
-    partitions: &[Arc<PartitionHandle>],
-    clock: &Arc<ClusterClock>,
-) -> Vec<tokio::task::JoinHandle<()>> {
-    let mut tasks: Vec<_> = partitions
-        .iter()
-        .map(|partition| tokio::spawn(propagator::propagate(Arc::clone(catalog), Arc::clone(partition))))
-        .collect();
-    let forget = propagator::forget_tombstones(Arc::clone(catalog), partitions.to_vec());
-    tasks.push(tokio::spawn(forget));
-    tasks.push(tokio::spawn(expiry::run(Arc::clone(catalog), Arc::clone(clock))));
-    tasks
+fn background(replicas: &Arc<Replicas>) -> Vec<tokio::task::JoinHandle<()>> {
+    let catalog = Arc::clone(&replicas.catalog);
+    vec![
+        replicas.spawn_per_partition(move |partition| propagator::propagate(Arc::clone(&catalog), partition)),
+        tokio::spawn(propagator::forget_tombstones(Arc::clone(replicas))),
+        tokio::spawn(expiry::run(
+            Arc::clone(&replicas.catalog),
+            Arc::clone(&replicas.clock),
+        )),
+    ]
 }

@@ -163,7 +163,7 @@ async fn damaged_data_is_sent_only_when_no_whole_data_came_for_long() {
 async fn damage_that_nobody_has_met_is_found_before_it_is_sent() {
     let dir = tempfile::tempdir().unwrap();
     let replicas = start_with_small_wal(dir.path().join("data")).await;
-    let partition = &replicas.partitions[0];
+    let partition = replicas.partition(PartitionId(0)).unwrap();
     partition.until_serving().await.unwrap();
     let stores = partition.stores().unwrap();
     while stores.payloads.stats().backlog_bytes == 0 {

@@ -118,7 +118,7 @@ pub(crate) enum RecordKind {
     Truncate = 4,
     /// The entries up to an index are no longer needed.
     Purge = 5,
-    /// All small facts of all partitions as of the start of a segment.
+    /// All small facts of all partitions as of the start of a segment, or of one partition whose log is reset.
     State = 6,
 }
 

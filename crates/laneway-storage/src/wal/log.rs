@@ -201,6 +201,17 @@ impl LogState {
         unneeded
     }
 
+    /// Drops all entries, cached bodies and the purge position.
+    pub(crate) fn reset(&mut self, id: PartitionId) -> Unneeded {
+        let unneeded = self.truncate_after(id, None);
+        if let Some(mut log) = self.partitions.remove(&id) {
+            for cached in &log.cached {
+                uncache(cached, &mut log.cached_bytes, &mut self.hot);
+            }
+        }
+        unneeded
+    }
+
     /// Takes back entries that were queued and will never be written.
     pub(crate) fn drop_pending(&mut self, id: PartitionId) {
         let Self { partitions, hot, .. } = self;

@@ -29,6 +29,10 @@ pub(crate) enum Op {
         upto: LogPosition,
         unneeded: Unneeded,
     },
+    Reset {
+        partition: PartitionId,
+        unneeded: Unneeded,
+    },
     /// Nothing; done when all before it is.
     Barrier,
 }

@@ -170,6 +170,18 @@ impl WalWriter {
                 );
                 self.defer(sequence, unneeded);
             }
+            Op::Reset { partition, unneeded } => {
+                let vote = self.facts.get(partition).and_then(|facts| facts.vote.clone());
+                let facts = Facts {
+                    vote,
+                    ..Facts::default()
+                };
+                let state = Bytes::from(encode_state([(partition, &facts)].into_iter()));
+                self.make_small_room(state.len())?;
+                self.facts.insert(*partition, facts);
+                self.push(RecordHeader::new(RecordKind::State, *partition, &state), &state);
+                self.defer(sequence, unneeded);
+            }
             Op::Barrier => {}
         }
         Ok(())

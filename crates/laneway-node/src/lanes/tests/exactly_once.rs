@@ -50,7 +50,13 @@ async fn push_retried_after_an_unknown_outcome_is_stored_once() {
     assert!(pushing.as_mut().now_or_never().is_none());
     // After two round trips through the mailbox the push is proposed. Both of its timeouts then fire before the disk has synced.
     for _ in 0..2 {
-        node.inner.replicas.partitions[0].look(|_| ()).await.unwrap();
+        node.inner
+            .replicas
+            .partition(laneway_core::ids::PartitionId(0))
+            .unwrap()
+            .look(|_| ())
+            .await
+            .unwrap();
     }
     tokio::time::pause();
     let limits = NodeLimits::default();
@@ -75,7 +81,7 @@ async fn abandoned_participant_follows_the_coordinators_commit() {
     push(&node, &["a"]).await;
     let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
     let at = usize::from(node.inner.router.partition_of_slot(Slot::of(queue.id, "a")).0);
-    let partitions = &node.inner.replicas.partitions;
+    let partitions = &node.inner.replicas.partitions();
     let (participant, coordinator) = (&partitions[at], &partitions[1 - at]);
     let prepare = |id, pushes| {
         Ask::Bundle(BundleAsk {

@@ -58,7 +58,10 @@ async fn start(dir: &Path, clock: Arc<Calendar>) -> Node {
 }
 
 fn partition(node: &Node) -> &PartitionHandle {
-    &node.inner.replicas.partitions[0]
+    node.inner
+        .replicas
+        .partition(laneway_core::ids::PartitionId(0))
+        .unwrap()
 }
 
 /// Pushes a message and returns the day of its stamp.

@@ -430,3 +430,28 @@ fn group_that_starts_anew_in_the_process_goes_on_from_what_is_queued() {
     node.writer.step();
     assert_eq!(node.reopen(SMALL).unwrap().wal.recovered(P0), now);
 }
+
+#[test]
+fn reset_keeps_only_the_vote_and_lets_the_log_start_again() {
+    let mut node = Node::new(SMALL);
+    node.append(P1, vec![entry(0, 1, 10)]);
+    for index in 0..40 {
+        node.append(P0, vec![entry(index, 1, 3000)]);
+    }
+    node.vote(P0, b"vote").unwrap();
+    node.purge(P0, 1).unwrap();
+    node.wal.save_committed(P0, Bytes::from_static(b"c"));
+    let (done, answer) = callback();
+    node.wal.reset(P0, done);
+    node.writer.step();
+    assert!(answer.is_ok());
+    assert!(node.release_all() > 0);
+    node.append(P0, vec![entry(0, 2, 10)]);
+
+    let node = node.reopen(SMALL).unwrap();
+    let p0 = &node.recovery.partitions[&P0];
+    assert_eq!(p0.vote.as_deref(), Some(&b"vote"[..]));
+    assert_eq!((p0.purged, &p0.committed), (None, &None));
+    assert_eq!(node.dump()[&P0].entries, [entry(0, 2, 10)]);
+    assert_eq!(node.dump()[&P1].entries, [entry(0, 1, 10)]);
+}

@@ -1,0 +1,95 @@
+//! What moving replicas between nodes needs from the transport: vote floors, a bandwidth limit and progress.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_storage::wal::LogPosition;
+use tokio::time::Instant;
+
+use super::{Peers, Registration, lock};
+
+/// The limit never stretches one snapshot beyond this: its sender cannot purge the log meanwhile, and gives up in the end.
+const THROTTLED_SECONDS_MAX: u64 = 600;
+
+#[derive(Default)]
+pub(super) struct Moves {
+    floors: Mutex<BTreeMap<PartitionId, LogPosition>>,
+    bytes_per_second: AtomicU64,
+    /// When the bytes received so far are paid for.
+    busy_until: Mutex<Option<Instant>>,
+}
+
+impl Peers {
+    /// Declares that this node deleted a log of `partition` that ended at `last`. Call it before opening the group.
+    ///
+    /// Stale members may still count on the deleted entries. So the new replica votes as if it held them, and does not
+    /// campaign until it does.
+    pub fn set_vote_floor(&self, partition: PartitionId, last: LogPosition) {
+        lock(&self.inner.moves.floors).insert(partition, last);
+    }
+
+    pub(crate) fn vote_floor(&self, partition: PartitionId) -> Option<LogPosition> {
+        lock(&self.inner.moves.floors).get(&partition).copied()
+    }
+
+    /// Limits the rate at which this node receives snapshots, over all partitions. 0 means no limit.
+    pub fn limit_snapshots(&self, bytes_per_second: u64) {
+        self.inner
+            .moves
+            .bytes_per_second
+            .store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    /// The bytes received so far, while a snapshot of `partition` is arriving.
+    pub fn snapshot_progress(&self, partition: PartitionId) -> Option<u64> {
+        self.inner.group(partition)?.receiver?.progress()
+    }
+
+    pub(crate) async fn throttle_snapshot(&self, chunk_bytes: u32, snapshot_bytes: u64) {
+        if let Some(until) = self
+            .inner
+            .moves
+            .reserve(Instant::now(), chunk_bytes, snapshot_bytes)
+        {
+            tokio::time::sleep_until(until).await;
+        }
+    }
+}
+
+impl Moves {
+    fn reserve(&self, now: Instant, chunk_bytes: u32, snapshot_bytes: u64) -> Option<Instant> {
+        let limit = Some(self.bytes_per_second.load(Ordering::Relaxed)).filter(|limit| *limit > 0)?;
+        let rate = limit.max(snapshot_bytes / THROTTLED_SECONDS_MAX);
+        let cost = Duration::from_micros(u64::from(chunk_bytes) * 1_000_000 / rate);
+        let mut busy_until = lock(&self.busy_until);
+        *busy_until = Some(busy_until.unwrap_or(now).max(now) + cost);
+        *busy_until
+    }
+}
+
+impl Registration {
+    /// A former member may have deleted its replica, which must not be taken for a rollback when it is added again.
+    pub(crate) fn forget_progress(&self, raft_id: u64) {
+        self.peers.inner.matched.forget(self.partition, raft_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_share_one_limit_which_yields_to_huge_snapshots() {
+        let (moves, start) = (Moves::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert_eq!(moves.reserve(start, 1_000, 5_000), None);
+        moves.bytes_per_second.store(500, Ordering::Relaxed);
+        assert_eq!(moves.reserve(start, 1_000, 5_000), Some(at(2)));
+        assert_eq!(moves.reserve(start, 500, 9_000), Some(at(3)));
+        assert_eq!(moves.reserve(at(60), 500, 9_000), Some(at(61)));
+        assert_eq!(moves.reserve(at(70), 1_000, 600_000), Some(at(71)));
+    }
+}

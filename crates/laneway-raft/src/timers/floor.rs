@@ -1,0 +1,33 @@
+//! Keeps a replica whose log was deleted from electing a leader that lacks the deleted entries.
+
+use openraft::errors::Fatal;
+use openraft::raft::{VoteRequest, VoteResponse};
+
+use super::{Status, Timers};
+use crate::group::Raft;
+use crate::types::Types;
+
+impl Timers {
+    /// While it catches up, the replica passes through old memberships in which it was a voter.
+    pub(crate) async fn may_campaign(&self, raft: &Raft) -> bool {
+        self.floor.is_none()
+            || Status::of(raft)
+                .await
+                .is_ok_and(|status| status.last_log_id >= self.floor)
+    }
+
+    pub(super) async fn reject_below_floor(
+        &self,
+        raft: &Raft,
+        request: &VoteRequest<Types>,
+    ) -> Result<Option<VoteResponse<Types>>, Fatal<Types>> {
+        if request.last_log_id >= self.floor {
+            return Ok(None);
+        }
+        Ok(Some(VoteResponse::new(
+            Status::of(raft).await?.vote,
+            self.floor,
+            false,
+        )))
+    }
+}

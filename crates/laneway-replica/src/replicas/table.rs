@@ -1,0 +1,114 @@
+//! The handles of all partitions. A handle is created on first use and outlives the replicas that come and go behind it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use laneway_core::ids::PartitionId;
+use laneway_raft::Leadership;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+
+use super::Replicas;
+use crate::options::NodeLimits;
+use crate::partition::PartitionHandle;
+
+/// One partition per slot.
+pub(super) const PARTITIONS_MAX: u16 = 1024;
+
+#[derive(Debug)]
+pub(crate) struct PartitionTable {
+    handles: Box<[OnceLock<Arc<PartitionHandle>>]>,
+    /// In order of creation.
+    created: watch::Sender<Vec<Arc<PartitionHandle>>>,
+    limits: Arc<NodeLimits>,
+}
+
+/// What other nodes report about a partition.
+#[derive(Debug, Default)]
+pub struct Remote {
+    pub leadership: watch::Sender<Leadership>,
+    pub catalog_version: AtomicU64,
+}
+
+impl PartitionHandle {
+    /// The newest catalog version that the partition is known to have applied, here or at its leader.
+    pub fn known_catalog_version(&self) -> u64 {
+        self.remote
+            .catalog_version
+            .load(Ordering::Acquire)
+            .max(*self.catalog_version.borrow())
+    }
+
+    fn is_hosted(&self) -> bool {
+        self.hosted.load(Ordering::Acquire)
+    }
+}
+
+impl PartitionTable {
+    pub(super) fn new(limits: Arc<NodeLimits>) -> Self {
+        Self {
+            handles: vec![OnceLock::new(); PARTITIONS_MAX.into()].into(),
+            created: watch::Sender::default(),
+            limits,
+        }
+    }
+
+    pub(super) fn handle(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+        Some(self.handles.get(usize::from(id.0))?.get_or_init(|| {
+            let handle = PartitionHandle::new(id, &self.limits);
+            self.created
+                .send_modify(|created| created.push(Arc::clone(&handle)));
+            handle
+        }))
+    }
+
+    pub(super) fn host(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+        self.handle(id)
+            .inspect(|handle| handle.hosted.store(true, Ordering::Release))
+    }
+
+    /// The partition, if it is hosted.
+    pub(crate) fn get(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+        self.handles
+            .get(usize::from(id.0))?
+            .get()
+            .filter(|handle| handle.is_hosted())
+    }
+
+    pub(crate) fn hosted(&self) -> Vec<Arc<PartitionHandle>> {
+        let mut hosted: Vec<_> = self
+            .created
+            .borrow()
+            .iter()
+            .filter(|handle| handle.is_hosted())
+            .cloned()
+            .collect();
+        hosted.sort_by_key(|handle| handle.id);
+        hosted
+    }
+}
+
+impl Replicas {
+    /// Runs `task` once for every present and future handle, hosted or not. Aborting the result aborts them all.
+    pub fn spawn_per_partition<F>(
+        &self,
+        task: impl Fn(Arc<PartitionHandle>) -> F + Send + 'static,
+    ) -> JoinHandle<()>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut created = self.table.created.subscribe();
+        tokio::spawn(async move {
+            let mut tasks = JoinSet::new();
+            loop {
+                let new = created.borrow_and_update()[tasks.len()..].to_vec();
+                for handle in new {
+                    tasks.spawn(task(handle));
+                }
+                if created.changed().await.is_err() {
+                    return;
+                }
+            }
+        })
+    }
+}
