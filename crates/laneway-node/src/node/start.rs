@@ -1,6 +1,7 @@
 //! Opens a data directory and starts everything on it, or says why not.
 
 pub(super) mod aside;
+mod election;
 mod outcome;
 mod upgrade;
 
@@ -282,6 +283,7 @@ impl Foundation {
         service.serve(&node.inner);
         node.note_history().await;
         node.run_tasks();
+        election::wait_if_alone(&node.inner.router).await;
         Ok((node, recovered))
     }
 }

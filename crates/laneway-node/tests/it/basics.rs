@@ -520,3 +520,13 @@ async fn end_of_the_wait_is_not_the_end_of_the_pop() {
     assert!(none.unwrap().unwrap().lanes.is_empty());
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_peers_is_ready_when_it_has_started() {
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let (node, _) = Node::start(options(dir.path())).await.unwrap();
+        assert_eq!(node.readiness().reasons, Vec::<String>::new());
+        node.shutdown().await;
+    }
+}

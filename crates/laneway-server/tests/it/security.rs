@@ -163,7 +163,7 @@ async fn sighup_reloads_the_jwt_key_and_the_log_level() {
     broker.hang_up();
     broker.wait_for_log("reload failed; keeping the current settings");
     assert_eq!(status_with(&broker, "k").await, 200);
-    assert!(broker.logged_at("DEBUG"));
+    crate::broker::eventually(|| broker.logged_at("DEBUG").then_some(()));
 }
 
 #[test]
