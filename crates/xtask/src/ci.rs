@@ -17,9 +17,10 @@ use self::Program::{Cargo, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
-const STEPS: [Step; 11] = [
+const STEPS: &[Step] = &[
     Step::new("tidy", Source, Xtask("tidy")),
     Step::new("scripts", Source, Xtask("lint-scripts")),
+    Step::new("licenses", Source, Xtask("licenses")),
     // Packages and features must match those of `test`, or cargo compiles again.
     Step::new(
         "build",
@@ -31,6 +32,7 @@ const STEPS: [Step; 11] = [
         Foreground,
         Cargo("test --workspace --features failpoints --no-fail-fast"),
     ),
+    Step::new("dist", Foreground, Xtask("dist --check")),
     Step::new("walkthrough", Foreground, Xtask("walkthrough")),
     Step::new("clients", Foreground, Xtask("clients --nodes 1")),
     Step::new("chaos", Foreground, Xtask("chaos --smoke")),
@@ -57,7 +59,7 @@ const STEPS: [Step; 11] = [
 #[derive(Args, Debug)]
 pub(crate) struct CiArgs {
     /// Only these steps, and `build` if they need it.
-    #[arg(value_parser = PossibleValuesParser::new(STEPS.map(|step| step.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(STEPS.iter().map(|step| step.name)))]
     steps: Vec<String>,
     /// Run one step at a time.
     #[arg(long)]
@@ -135,7 +137,7 @@ fn chosen(names: &[String]) -> Vec<Step> {
     let is_named = |step: &Step| names.is_empty() || names.iter().any(|name| name == step.name);
     let needs_build = STEPS.iter().any(|step| is_named(step) && step.needs_build());
     let is_chosen = |step: &Step| is_named(step) || (needs_build && step.phase == Build);
-    STEPS.into_iter().filter(is_chosen).collect()
+    STEPS.iter().copied().filter(is_chosen).collect()
 }
 
 fn summarize(reports: &[Report], started: Instant) -> Result<()> {

@@ -14,7 +14,9 @@ mod ci;
 mod clients;
 mod cluster;
 mod config_reference;
+mod dist;
 mod fuzz;
+mod licenses;
 mod lint_scripts;
 mod mutants;
 mod repo;
@@ -37,6 +39,10 @@ enum Task {
     Tidy,
     /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under `target/`.
     LintScripts,
+    /// Checks the licence of every crate that the broker is built from.
+    Licenses,
+    /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip` and `dpkg-dev`.
+    Dist(dist::DistArgs),
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
     /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort ends the run with exit
@@ -78,6 +84,8 @@ enum Task {
 fn main() -> ExitCode {
     let result = match Args::parse().task {
         Task::Tidy => tidy::run(),
+        Task::Licenses => licenses::check(),
+        Task::Dist(args) => dist::run(&args),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
         Task::Chaos(args) => chaos::run_all(&args),
