@@ -16,6 +16,7 @@ mod extend;
 mod journal;
 mod message_queue;
 mod path;
+mod placement;
 mod pop;
 mod push;
 mod queue;

@@ -5,5 +5,6 @@ pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
+pub(crate) mod placement;
 mod series;
 pub(crate) mod status;

@@ -3,6 +3,7 @@
 mod cluster;
 mod lanes;
 mod observe;
+mod placement;
 mod traces;
 
 use std::sync::Arc;
@@ -27,6 +28,10 @@ pub use observe::{
     BusyLane, Counts, GroupDepth, GroupDigest, GroupInfo, GroupLane, GroupStatus, LaneInfo, MessageFilter,
     MessageGroup, MessageInfo, MessageStatus, Metrics, NodeStatus, QueueInfo, QueueMetrics, Readiness,
     Sample, StorageStatus,
+};
+pub use placement::{
+    GroupPlacement, MovePhase, NodeHealth, NodePlacement, NodeState, Placement, PlacementChange, ReplicaMove,
+    is_peer_address,
 };
 pub use traces::{Trace, TraceFilter, TraceName, TracePage};
 

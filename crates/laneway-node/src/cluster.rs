@@ -8,8 +8,10 @@ mod founding;
 mod mend;
 mod outside;
 mod pace;
+pub(crate) mod placement;
 mod pulse;
 mod tend;
+pub(crate) mod totals;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -61,6 +63,8 @@ pub(crate) struct Cluster {
     addresses: BTreeMap<u16, String>,
     takeover: Duration,
     disk_pace: DiskPace,
+    placement: placement::State,
+    last_totals: totals::LastTotals,
     pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
     /// Why the data must not be used any more.
@@ -73,12 +77,15 @@ impl Cluster {
         net: Option<PeerNetOptions>,
         clock_guard: Arc<ClockGuard>,
     ) -> Self {
+        router.refresh_layout();
         Self {
             replicas: Arc::clone(&router.replicas),
             router,
             takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
             addresses: net.map(|net| net.addresses).unwrap_or_default(),
             disk_pace: DiskPace::default(),
+            placement: placement::State::default(),
+            last_totals: totals::LastTotals::default(),
             clock_guard,
             catch_up: CatchUp::default(),
             condemned: OnceLock::new(),
@@ -102,6 +109,7 @@ impl Cluster {
             )),
             tokio::spawn(async move { cluster.disk_pace.watch(&cluster.replicas.wal).await }),
             tokio::spawn(pulse::feel_pulses(Arc::clone(self), peers.clone())),
+            tokio::spawn(Arc::clone(self).run_placement(peers.clone())),
             tokio::spawn(condemned::judge_gaps(Arc::clone(self))),
         ]
     }
@@ -140,7 +148,7 @@ impl Cluster {
         let trouble = self.router.trouble_with(node);
         ClusterNode {
             node,
-            address: self.addresses.get(&node).cloned(),
+            address: self.address_of(self.router.layout().as_deref(), node),
             connected: raft_id.is_some() && trouble.is_none(),
             generation: raft_id.map(generation),
             trouble,
@@ -209,6 +217,11 @@ impl Cluster {
     }
 
     async fn change_groups(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
+        if let Some(layout) = self.router.refresh_layout().layout
+            && let Some(changed) = self.change_through_layout(&layout, change).await?
+        {
+            return Ok(changed);
+        }
         let only = match change {
             ClusterChange::AddNode(_) | ClusterChange::RemoveNode(_) => None,
             ClusterChange::TransferLeader(only, _) => only,
@@ -228,7 +241,15 @@ impl Cluster {
         let mut changed = Vec::new();
         // The catalog is last: what it knows of is everywhere before it counts on the node.
         for group in self.router.group_ids() {
-            if only.is_none_or(|only| only == group) && self.have_changed(group, member).await? {
+            let is_elsewhere = self
+                .router
+                .layout()
+                .is_some_and(|layout| layout.excludes(group, change.node()));
+            let is_meant = only.map_or(
+                !is_elsewhere || !matches!(member, ChangeMember::Lead(_)),
+                |only| only == group,
+            );
+            if is_meant && self.have_changed(group, member).await? {
                 changed.push(group);
             }
         }
@@ -287,7 +308,7 @@ impl Cluster {
     fn check_change(&self, change: ClusterChange, node: u16) -> Result<(), RequestError> {
         let refused = |class, code, message| Err(RequestError::of(class, code, message));
         if let ClusterChange::TransferLeader(Some(group), _) = change
-            && self.replicas.group(group).is_none()
+            && !self.router.group_ids().any(|id| id == group)
         {
             let message = format!("there is no partition {group}: see laneway ctl cluster status");
             return refused(ErrorClass::NotFound, ErrorCode::NotFound, message);
@@ -295,7 +316,7 @@ impl Cluster {
         if matches!(change, ClusterChange::AddNode(_)) && !self.addresses.contains_key(&node) {
             let message = if self.router.peers.is_some() {
                 format!(
-                    "node {node} is not in the cluster file of this node: add it under [[nodes]] there, restart the nodes one by one, then retry"
+                    "node {node} is not in the cluster file of this node: it is not under [[nodes]], so give its address with --peer HOST:PORT"
                 )
             } else {
                 "this node runs by itself: docs/operations.md, \"Growing one node to three\", says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()

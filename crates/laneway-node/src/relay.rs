@@ -46,6 +46,14 @@ impl Relay {
         self.router.peers.iter().flat_map(Peers::nodes).collect()
     }
 
+    /// Runs `task` for every present and future peer, and aborts it when that peer is removed. Never returns.
+    pub async fn for_each_peer<F: Future<Output = ()> + Send + 'static>(&self, task: impl Fn(u16) -> F) {
+        match &self.router.peers {
+            Some(peers) => peers.for_each_node(task).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Whether this node has a connection to the peer.
     pub fn is_connected(&self, peer: u16) -> bool {
         self.router.raft_id_of(peer).is_some()

@@ -5,6 +5,8 @@
 mod call;
 pub(crate) mod catalog;
 mod errors;
+pub(crate) mod hints;
+pub(crate) mod layout;
 pub(crate) mod liveness;
 pub(crate) mod membership;
 mod retry;
@@ -37,6 +39,7 @@ pub(crate) struct Router {
     pub(crate) standing: Arc<Standing>,
     pub(crate) peers: Option<Peers>,
     pub(crate) pulses: Pulses,
+    pub(crate) known_layout: tokio::sync::watch::Sender<layout::KnownLayout>,
     pub(crate) quorum_lost_after: Duration,
 }
 

@@ -2,10 +2,12 @@
 //!
 //! The local replicas publish their readiness to the [`Board`]. A request registers a [`Waiter`], takes a ticket for a partition
 //! with work and claims there, or sleeps until there is one. The board holds state, not events, so no wake-up can be lost.
-//! A [`Probe`] asks the leaders, in case a local replica lags.
+//! A [`Probe`] asks the leaders, in case a local replica lags. For a partition without a local replica, its leader's [`Feed`] publishes.
 
 mod board;
+mod feed;
 mod probe;
+mod remote;
 #[cfg(test)]
 mod tests;
 mod waiter;
@@ -17,18 +19,22 @@ use laneway_core::catalog::CatalogMachine;
 use laneway_core::ids::{CatalogVersion, QueueId, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::Router;
 
 pub(crate) use board::Board;
+pub(crate) use feed::{Feed, ReadyUpdates, Subscribe};
 pub(crate) use probe::Probe;
 pub(crate) use waiter::Waiter;
 
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);
+
+/// A consumer with its queue, or `None` for several queues.
+type Query = (Consumer, Option<QueueId>);
 
 /// What a request waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,17 +81,21 @@ pub(crate) struct Waiters {
     replicas: Arc<Replicas>,
     board: Arc<Board>,
     slots: Semaphore,
+    feed: Arc<Feed>,
+    recent: watch::Sender<remote::Recent>,
 }
 
 impl Waiters {
-    pub(crate) fn new(router: Arc<Router>, board: Arc<Board>) -> Self {
+    pub(crate) fn new(router: Arc<Router>, feed: Arc<Feed>) -> Self {
         let replicas = Arc::clone(&router.replicas);
         let slots = Semaphore::new(replicas.limits.parked_pops_max as usize);
         Self {
             router,
             replicas,
-            board,
+            board: Arc::clone(&feed.board),
             slots,
+            feed,
+            recent: watch::Sender::default(),
         }
     }
 
@@ -93,8 +103,9 @@ impl Waiters {
         let waiters = Arc::clone(self);
         vec![
             self.replicas
-                .spawn_per_partition(move |partition| Arc::clone(&waiters).probe_leader(partition.id)),
+                .spawn_per_partition(move |partition| Arc::clone(&waiters).probe_leader(partition)),
             tokio::spawn(Arc::clone(self).watch_catalog()),
+            tokio::spawn(Arc::clone(self).feed_peers()),
         ]
     }
 
@@ -102,6 +113,10 @@ impl Waiters {
     pub(crate) fn wait_for(&self, interest: Interest) -> Waiter<'_> {
         let waiter = Waiter::new(&self.board, interest);
         let interest = waiter.interest();
+        if self.router.layout().is_some() {
+            self.recent
+                .send_if_modified(|recent| recent.touch((interest.consumer.clone(), interest.only_queue())));
+        }
         if let (Consumer::Lane { lane, .. }, Some(queue)) = (&interest.consumer, interest.only_queue()) {
             // Single lanes are tracked only while someone waits, so a new waiter starts with one claim.
             let key = ReadyKey {
@@ -128,6 +143,14 @@ impl Waiters {
     /// How many requests sleep until there is work.
     pub(crate) fn parked(&self) -> u64 {
         self.board.lock().sleeping() as u64
+    }
+
+    async fn feed_peers(self: Arc<Self>) {
+        if let Some(peers) = &self.router.peers {
+            peers
+                .for_each_node(|node| Arc::clone(&self.feed).send_to(peers.clone(), node))
+                .await;
+        }
     }
 
     async fn watch_catalog(self: Arc<Self>) {

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use laneway_core::ids::PartitionId;
-use laneway_core::partition::Totals;
+
 use laneway_raft::{Group, run_blocking};
 use laneway_storage::DamagedFile;
 use laneway_storage::vfs::Vfs;
@@ -134,17 +134,6 @@ impl Replicas {
                 .into_iter()
                 .map(move |damaged| (partition.id, damaged))
         })
-    }
-
-    /// What the replicas here have counted, all together.
-    pub async fn totals(&self) -> Totals {
-        let mut sum = Totals::default();
-        for partition in self.partitions() {
-            if let Ok(totals) = partition.look(|running| running.machine.totals()).await {
-                sum += totals;
-            }
-        }
-        sum
     }
 
     /// First step of a shutdown: actors that end are no longer restarted. The groups still run, so leadership can be transferred.

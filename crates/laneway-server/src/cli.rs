@@ -49,6 +49,9 @@ struct DevArgs {
     /// --data. A node that exits is restarted after 2 s.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(DEV_NODES_MAX)))]
     nodes: Option<u16>,
+    /// Replicas of each partition, unless the cluster has a replication factor already [default: one on every node].
+    #[arg(long, value_name = "R", requires = "nodes", value_parser = clap::value_parser!(u16).range(1..=9))]
+    replicas: Option<u16>,
     /// Data directory, created if missing.
     #[arg(long, value_name = "DIR", default_value = DATA_DIR_DEFAULT, value_parser = flags::path())]
     data: PathBuf,
@@ -116,6 +119,7 @@ pub fn run(cli: Cli) -> Result<()> {
 fn dev(args: DevArgs) -> Result<()> {
     let DevArgs {
         nodes,
+        replicas,
         data,
         partitions,
         listen,
@@ -132,7 +136,7 @@ fn dev(args: DevArgs) -> Result<()> {
             partitions,
             log_format,
         };
-        return dev::run_with(&options, tyo.as_ref());
+        return dev::run_with(&options, replicas, tyo.as_ref());
     }
     dev::refuse_data_of_several(&data)?;
     logging::install(log_format)?;

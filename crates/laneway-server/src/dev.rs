@@ -89,12 +89,17 @@ impl Stopping {
 ///
 /// Errors: one line that says why nothing was started and what to do.
 pub fn run(options: &DevNodes) -> Result<()> {
-    run_with(options, None)
+    run_with(options, None, None)
 }
 
-pub(crate) fn run_with(options: &DevNodes, tyo: Option<&TyoSetup>) -> Result<()> {
+pub(crate) fn run_with(options: &DevNodes, replicas: Option<u16>, tyo: Option<&TyoSetup>) -> Result<()> {
     raise_open_files(OPEN_FILES_WANTED);
+    anyhow::ensure!(
+        replicas <= Some(options.nodes),
+        "--replicas must not exceed --nodes"
+    );
     let mut plan = Plan::new(options)?;
+    plan.replicas = replicas;
     if let Some(tyo) = tyo {
         plan.add_tyo(tyo)?;
     }

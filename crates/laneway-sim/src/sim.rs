@@ -10,6 +10,8 @@ mod entropy;
 mod faults;
 mod load;
 mod machine;
+#[cfg(test)]
+mod moves;
 mod net;
 mod options;
 mod report;

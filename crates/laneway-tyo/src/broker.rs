@@ -43,7 +43,7 @@ pub(crate) struct Broker {
     pub(crate) store: Store,
     pub(crate) metrics: Metrics,
     pub(crate) started: Instant,
-    pub(crate) outboxes: BTreeMap<u16, Outbox>,
+    pub(crate) outboxes: Mutex<BTreeMap<u16, Arc<Outbox>>>,
     pub(crate) clients: Mutex<HashMap<String, Arc<Client>>>,
     /// For each message that awaits an ACK, its client's id and its delivery task.
     pub(crate) unacked: Mutex<HashMap<String, (String, Commands)>>,
@@ -61,12 +61,7 @@ impl Broker {
             node_id: node.relay().node_id(),
             auth: Mutex::new((0, Arc::new(options.auth.clone()))),
             store: Store::new(&node),
-            outboxes: node
-                .relay()
-                .peers()
-                .into_iter()
-                .map(|peer| (peer, Outbox::default()))
-                .collect(),
+            outboxes: Mutex::default(),
             node,
             options,
             metrics: Metrics::default(),

@@ -74,7 +74,9 @@ impl Broker {
     pub(crate) fn announce(&self, directory: &mut Directory, address: &Address, change: Change) {
         apply_change(directory, address, &change);
         let update = Update::Change(address.clone(), change);
-        self.outboxes.values().for_each(|outbox| outbox.push(&update));
+        lock(&self.outboxes)
+            .values()
+            .for_each(|outbox| outbox.push(&update));
     }
 
     pub(crate) fn deliver(&self, mut targets: Vec<(Address, Vec<String>)>, envelope: &Json) {
@@ -98,8 +100,7 @@ impl Broker {
     }
 
     pub(crate) async fn wait_for_outboxes(&self) {
-        while self
-            .outboxes
+        while lock(&self.outboxes)
             .values()
             .any(|outbox| lock(&outbox.queue).1 > OUTBOX_BYTES_HIGH)
         {
@@ -108,9 +109,10 @@ impl Broker {
     }
 
     fn send_to(&self, node: u16, update: Update) {
-        match self.outboxes.get(&node) {
-            Some(outbox) => outbox.push(&update),
-            None => self.apply(update),
+        if node == self.node_id {
+            self.apply(update);
+        } else if let Some(outbox) = lock(&self.outboxes).get(&node) {
+            outbox.push(&update);
         }
     }
 
@@ -136,20 +138,29 @@ impl Broker {
         }
     }
 
-    pub(crate) async fn stream_to(self: Arc<Self>, peer: u16) {
+    pub(crate) async fn stream_to_peers(self: Arc<Self>) {
+        self.node
+            .relay()
+            .for_each_peer(|peer| Arc::clone(&self).stream_to(peer))
+            .await;
+    }
+
+    async fn stream_to(self: Arc<Self>, peer: u16) {
+        let outbox = Arc::clone(lock(&self.outboxes).entry(peer).or_default());
+        let _forget = ForgetPeer(&self, peer);
         let mut in_sync = false;
         loop {
-            let request = self.next_batch(peer, in_sync);
+            let request = self.next_batch(peer, &outbox, in_sync);
             in_sync = self.node.relay().call(peer, PEER_TIMEOUT, request).await.is_ok();
             if in_sync {
-                let _ = timeout(HEARTBEAT, self.outboxes[&peer].filled.notified()).await;
+                let _ = timeout(HEARTBEAT, outbox.filled.notified()).await;
             } else {
                 sleep(HEARTBEAT).await;
             }
         }
     }
 
-    fn next_batch(&self, peer: u16, in_sync: bool) -> Bytes {
+    fn next_batch(&self, peer: u16, outbox: &Outbox, in_sync: bool) -> Bytes {
         let connected = self.node.relay().is_connected(peer);
         let mut directory = self.directory();
         if directory
@@ -170,10 +181,20 @@ impl Broker {
                     .collect()
             }),
             connections,
-            updates: std::mem::take(&mut *lock(&self.outboxes[&peer].queue)).0,
+            updates: std::mem::take(&mut *lock(&outbox.queue)).0,
         };
         drop(directory);
         serde_json::to_vec(&batch).expect("a batch has no maps").into()
+    }
+}
+
+/// Frees the outbox and the names of a node that was removed from the cluster.
+struct ForgetPeer<'a>(&'a Broker, u16);
+
+impl Drop for ForgetPeer<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.outboxes).remove(&self.1);
+        self.0.directory().forget_node(self.1);
     }
 }
 

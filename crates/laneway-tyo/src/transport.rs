@@ -43,9 +43,7 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
     let broker = Arc::new(Broker::new(node, options));
     broker.node.relay().set_handler(Arc::<Broker>::downgrade(&broker));
     let mut tasks = JoinSet::new();
-    for peer in broker.outboxes.keys() {
-        tasks.spawn(Arc::clone(&broker).stream_to(*peer));
-    }
+    tasks.spawn(Arc::clone(&broker).stream_to_peers());
     let (sockets, io) = SocketIo::builder()
         .ping_interval(Duration::from_secs(5))
         .ping_timeout(Duration::from_secs(10))

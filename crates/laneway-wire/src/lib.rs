@@ -22,6 +22,7 @@ pub mod limits;
 mod message;
 mod metrics;
 mod openapi;
+pub mod placement;
 mod pop;
 mod push;
 mod queue;

@@ -68,10 +68,11 @@ pub(crate) async fn negotiated(gateway: Gateway, request: Request) -> Result<Res
 }
 
 pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let scrape = Scrape::of(&gateway.node).await;
+    let (scrape, placement) = tokio::join!(Scrape::of(&gateway.node), gateway.node.placement());
     let mut page = Page::default();
     series::node(&mut page, &scrape.status, &scrape.metrics);
     series::cluster(&mut page, &scrape.cluster);
+    super::placement::metrics(&mut page, &placement);
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     if scrape.counts_known {

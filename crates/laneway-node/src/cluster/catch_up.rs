@@ -6,7 +6,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::node_number;
 
 use super::change::CAUGHT_UP_LAG_MAX;
 use super::{Cluster, DescribeGroup};
@@ -109,16 +108,23 @@ pub(super) async fn watch(cluster: &Cluster) {
 
 /// How far the replica is; `None` when nobody tells who knows.
 async fn look(cluster: &Cluster, id: PartitionId, before: Option<Progress>) -> Option<Progress> {
-    let group = cluster.replicas.group(id)?;
-    let leadership = group.leadership();
-    if leadership.is_self {
+    if cluster.replicas.leads(id) {
         return Some(Progress::Done);
     }
-    let leader = node_number(leadership.leader?);
+    let leader = cluster.router.leader_of(id)?;
     let described = cluster
         .router
         .ask_peer(leader, id, DescribeGroup, WORD_WAIT)
         .await?;
+    let us = cluster.router.standing.identity().node;
+    let counts_on_us = described
+        .members
+        .iter()
+        .any(|member| member.node == us && member.voter);
+    if !counts_on_us && id != PartitionId::CATALOG && cluster.router.layout().is_some() {
+        return Some(Progress::Done);
+    }
+    let group = cluster.replicas.group(id)?;
     let member = described.members.iter().find(|member| member.node == leader)?;
     Some(Progress::next(before, group.metrics().applied, member.matched))
 }

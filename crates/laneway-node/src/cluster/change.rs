@@ -47,6 +47,14 @@ impl AtLeader<Cluster> for ChangeMember {
     type Answer = bool;
 
     async fn run(self, cluster: &Cluster, group: PartitionId) -> Result<bool, RequestError> {
+        if !matches!(self, Self::Lead(_)) && cluster.router.refresh_layout().layout.is_some() {
+            let message = "the cluster has just started to manage replica placement; retry the change";
+            return Err(RequestError::of(
+                ErrorClass::Unavailable,
+                ErrorCode::Retry,
+                message,
+            ));
+        }
         let Some(open) = cluster.replicas.group(group) else {
             return Err(no_leader(&format!("partition {group} is not open here")));
         };
@@ -230,7 +238,12 @@ impl Change<'_> {
             let node = node_number(**id);
             !self.cluster.is_node(node) && self.cluster.router.raft_id_of(node) == Some(**id)
         });
-        let Some(best) = there.max_by_key(|id| matched.get(id).copied().flatten()) else {
+        let Some(best) = there.max_by_key(|id| {
+            (
+                self.cluster.may_lead(node_number(**id)),
+                matched.get(id).copied().flatten(),
+            )
+        }) else {
             return Err(conflict(&format!(
                 "no other node of partition {} can be reached to take over as leader",
                 self.id

@@ -40,7 +40,7 @@ impl Cluster {
     /// Every group has so many voters that the next start moves the data aside, is led by another one, and all others answer and are whole.
     fn others_can_do_without(&self) -> bool {
         let us = self.router.standing.identity().raft_id();
-        self.router.group_ids().all(|id| {
+        self.hosted_groups().all(|id| {
             let Some(group) = self.replicas.group(id) else {
                 return false;
             };

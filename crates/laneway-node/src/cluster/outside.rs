@@ -69,7 +69,13 @@ async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
     let us = cluster.router.standing.identity();
     let generation = format!("{:012x}", us.generation);
     let (mut answered, mut is_rejoining) = (false, false);
-    for group in cluster.router.group_ids() {
+    // With a layout, every member is in the catalog's group, and perhaps in no other.
+    let has_layout = cluster.router.layout().is_some();
+    for group in cluster
+        .router
+        .group_ids()
+        .filter(|group| !has_layout || *group == PartitionId::CATALOG)
+    {
         let asked = peers
             .nodes()
             .map(|peer| cluster.router.ask_peer(peer, group, DescribeGroup, WORD_WAIT));
@@ -82,6 +88,14 @@ async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
             }
             answered = true;
         }
+    }
+    // An interrupted demotion takes a member out of the catalog's group for a moment.
+    let is_listed = cluster
+        .router
+        .layout()
+        .is_some_and(|layout| layout.nodes.contains_key(&us.node));
+    if is_listed && !is_rejoining {
+        return None;
     }
     let has_log = cluster
         .replicas

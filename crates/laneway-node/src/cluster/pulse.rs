@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_raft::Peers;
 use laneway_replica::clock::Clock;
+use laneway_storage::codec;
 
 use super::{Cluster, catch_up, outside};
 use crate::routing::Verb;
+use crate::routing::hints::Led;
 use crate::routing::liveness::{Fitness, SILENT_AFTER};
 
 /// Between two questions to a peer that answers.
@@ -17,10 +19,12 @@ const ASK_EVERY: Duration = Duration::from_millis(300);
 /// The same to one that does not: its first answer is waited for.
 const TRY_EVERY: Duration = Duration::from_millis(50);
 
+/// The same while a request waits for a leader hint.
+const TRIGGERED_EVERY: Duration = Duration::from_millis(20);
+
 /// Asks every peer again and again, also whether they count on this node and what it lacks. Runs until the task is aborted.
 pub(crate) async fn feel_pulses(cluster: Arc<Cluster>, peers: Peers) {
-    let asking = peers.nodes().map(|peer| ask(&cluster, &peers, peer));
-    let asking = futures_util::future::join_all(asking);
+    let asking = peers.for_each_node(|peer| ask(Arc::clone(&cluster), peers.clone(), peer));
     futures_util::future::join3(
         asking,
         outside::watch(&cluster, &peers),
@@ -29,7 +33,9 @@ pub(crate) async fn feel_pulses(cluster: Arc<Cluster>, peers: Peers) {
     .await;
 }
 
-async fn ask(cluster: &Cluster, peers: &Peers, peer: u16) {
+async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
+    let (trigger, mut led) = (cluster.router.pulses.ping_trigger(peer), Led::new());
+    cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;
     loop {
         let question = vec![Bytes::from_static(&[Pong::NUMBER])];
@@ -42,16 +48,23 @@ async fn ask(cluster: &Cluster, peers: &Peers, peer: u16) {
         clock.heard(peer, pong.wall_us, asked);
         cluster.router.pulses.heard(peer, pong.fitness);
         cluster.clock_guard.on_peer_time(pong.wall_us).await;
-        tokio::time::sleep(ASK_EVERY).await;
+        cluster.placement.mark_alive(peer);
+        cluster.router.record_hints(peer, &led, &pong.led);
+        led = pong.led;
+        cluster.fetch_layout(&peers, peer, pong.layout_revision).await;
+        tokio::time::sleep(TRIGGERED_EVERY).await;
+        let _ = tokio::time::timeout(ASK_EVERY - TRIGGERED_EVERY, trigger.notified()).await;
     }
 }
 
-/// The answer to a ping: `fitness u8 ‖ wall clock in µs, u64 LE`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The answer to a ping: `fitness u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pong {
     fitness: Fitness,
     /// What the machine believes.
     wall_us: u64,
+    layout_revision: u64,
+    led: Led,
 }
 
 impl Cluster {
@@ -59,23 +72,30 @@ impl Cluster {
         let pong = Pong {
             fitness: self.fitness(),
             wall_us: self.replicas.clock.own_wall_us(),
+            led: self.router.led_partitions(),
+            layout_revision: self.router.known_layout.borrow().revision,
         };
         Ok(vec![pong.encode()])
     }
 }
 
 impl Pong {
-    pub(crate) fn encode(self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = vec![self.fitness as u8];
         bytes.extend_from_slice(&self.wall_us.to_le_bytes());
+        bytes.extend(codec::encode(&(self.layout_revision, &self.led)));
         bytes.into()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (fitness, wall_us) = bytes.split_first()?;
+        let (fitness, rest) = bytes.split_first()?;
+        let (wall_us, rest) = rest.split_first_chunk()?;
+        let (layout_revision, led) = codec::decode(rest).ok()?;
         Some(Self {
             fitness: Fitness::of(*fitness),
-            wall_us: u64::from_le_bytes(wall_us.try_into().ok()?),
+            wall_us: u64::from_le_bytes(*wall_us),
+            layout_revision,
+            led,
         })
     }
 }
@@ -89,9 +109,11 @@ mod tests {
         let pong = Pong {
             fitness: Fitness::Impaired,
             wall_us: 0x0102_0304_0506_0708,
+            layout_revision: 9,
+            led: vec![(laneway_core::ids::PartitionId(3), 4)],
         };
         let bytes = pong.encode();
-        assert_eq!(&bytes[..], [1, 8, 7, 6, 5, 4, 3, 2, 1]);
+        assert_eq!(&bytes[..], [1, 8, 7, 6, 5, 4, 3, 2, 1, 9, 1, 3, 4]);
         assert_eq!(Pong::decode(&bytes), Some(pong));
         for end in 0..bytes.len() {
             assert_eq!(Pong::decode(&bytes[..end]), None);

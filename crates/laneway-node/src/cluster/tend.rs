@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::change::Change;
 use super::mend::Mender;
+use super::placement::Mover;
 use crate::identity::write_whole;
 use crate::routing::liveness::Fitness;
 
@@ -59,6 +60,7 @@ pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn
         voters_noted: None,
     };
     let mut mender = Mender::default();
+    let mut mover = Mover::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -66,9 +68,14 @@ pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn
         tender.look_at_peers();
         tender.note_voters().await;
         mender.look(&tender.cluster).await;
+        let layout = tender.cluster.router.refresh_layout().layout;
+        if let Some(layout) = &layout {
+            mover.round(&tender.cluster, layout, &tender.seen).await;
+        }
         let groups: Vec<PartitionId> = tender.cluster.router.group_ids().collect();
         for id in groups {
-            if id != PartitionId::CATALOG
+            if layout.is_none()
+                && id != PartitionId::CATALOG
                 && let Err(error) = tender.cluster.replicas.open_empty(id).await
             {
                 tracing::debug!(partition = %id, %error, "cannot open a replica yet");
@@ -102,14 +109,26 @@ impl Tender {
         let us = self.cluster.router.standing.identity().raft_id();
         let members = self
             .cluster
-            .router
-            .group_ids()
+            .hosted_groups()
             .map(|id| Some(self.cluster.replicas.group(id)?.members().voters));
         let Some(members) = members.collect::<Option<Vec<_>>>() else {
             // A replica is being opened.
             return;
         };
-        let votes_in = |voters: &BTreeSet<u64>| if voters.contains(&us) { voters.len() } else { 0 };
+        // With a layout, a node need not vote in every group, and the others can do without a replica that does not.
+        let is_listed = self
+            .cluster
+            .router
+            .layout()
+            .is_some_and(|layout| layout.nodes.contains_key(&node_number(us)));
+        let without_vote = if is_listed { super::VOTERS_MIN } else { 0 };
+        let votes_in = |voters: &BTreeSet<u64>| {
+            if voters.contains(&us) {
+                voters.len()
+            } else {
+                without_vote
+            }
+        };
         let fewest = members.iter().map(votes_in).min().unwrap_or(0);
         if self.voters_noted == Some(fewest) {
             return;
@@ -138,7 +157,10 @@ impl Tender {
         if self.not_before.get(&id).is_some_and(|at| Instant::now() < *at) {
             return;
         }
-        let mut outcome = self.replace(id, &group).await;
+        let mut outcome = match self.cluster.router.layout() {
+            Some(_) => Ok(()),
+            None => self.replace(id, &group).await,
+        };
         let fitness = self.cluster.fitness();
         if outcome.is_ok() && fitness != Fitness::Whole {
             outcome = self.give_away(id, &group, fitness).await;
@@ -200,6 +222,7 @@ impl Tender {
 
     fn is_whole(&self, voter: u64) -> bool {
         self.cluster.router.pulses.fitness(node_number(voter)) == Some(Fitness::Whole)
+            && self.cluster.may_lead(node_number(voter))
     }
 
     /// Another node leads, if there is one that can do better.
@@ -220,7 +243,7 @@ impl Tender {
         change.hand_over(&voters).await.map_err(|error| error.message)
     }
 
-    /// The groups' leads go round the voters in the order of their numbers.
+    /// The groups' leads go round the voters in the order of their numbers, unless the layout assigns them.
     async fn spread(&self, id: PartitionId, group: &Group) -> Result<(), String> {
         let long_led = self
             .led
@@ -235,7 +258,20 @@ impl Tender {
         } else {
             usize::from(id.0)
         };
-        let Some(wanted) = members.voters.iter().nth(place % members.voters.len().max(1)) else {
+        let wanted = match self.cluster.router.layout() {
+            Some(layout) => {
+                let leader = layout
+                    .assignments
+                    .get(&id)
+                    .and_then(|assignment| assignment.leader);
+                members
+                    .voters
+                    .iter()
+                    .find(|voter| Some(node_number(**voter)) == leader)
+            }
+            None => members.voters.iter().nth(place % members.voters.len().max(1)),
+        };
+        let Some(wanted) = wanted else {
             return Ok(());
         };
         let long_there = self

@@ -19,10 +19,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 impl Keyring {
     pub(crate) fn spawn_tasks(self: &Arc<Self>, peers: Option<&Peers>) -> Vec<JoinHandle<()>> {
         let Some(peers) = peers else { return Vec::new() };
-        peers
-            .nodes()
-            .map(|peer| tokio::spawn(Arc::clone(self).exchange_with(peers.clone(), peer)))
-            .collect()
+        let (keyring, peers) = (Arc::clone(self), peers.clone());
+        vec![tokio::spawn(async move {
+            peers
+                .for_each_node(|peer| Arc::clone(&keyring).exchange_with(peers.clone(), peer))
+                .await
+        })]
     }
 
     /// Takes a peer's key ids and responds with this node's.
@@ -32,6 +34,7 @@ impl Keyring {
     }
 
     async fn exchange_with(self: Arc<Self>, peers: Peers, peer: u16) {
+        let _forget = ForgetPeer(&self, peer);
         let Some(mut connection) = peers.view(peer) else {
             return;
         };
@@ -61,5 +64,14 @@ impl Keyring {
 
     fn record_peer(&self, peer: u16, ids: KeyIds) {
         self.update(|state| drop(state.inventory.peers.insert(peer, ids)));
+    }
+}
+
+/// Takes a removed node out of the inventory, where it would block key rotation.
+struct ForgetPeer<'a>(&'a Keyring, u16);
+
+impl Drop for ForgetPeer<'_> {
+    fn drop(&mut self) {
+        self.0.update(|state| drop(state.inventory.peers.remove(&self.1)));
     }
 }

@@ -32,6 +32,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(5);
 /// Pause when the replica here cannot say whether anything came.
 const BLIND_PAUSE: Duration = Duration::from_millis(100);
 
+/// How often a waiting fetch asks the leader of a partition that has no replica here.
+const REMOTE_POLL: Duration = Duration::from_millis(100);
+
 impl Lanes {
     /// Reads lanes, in the order asked. Waits until there is enough, a read is refused, or `stop_waiting` resolves.
     pub(crate) async fn fetch(
@@ -152,7 +155,19 @@ impl Lanes {
             Some(grows(partition, tails.collect()))
         });
         let mut waits: FuturesUnordered<_> = waits.collect();
-        waits.next().await;
+        let remote_is_due = async {
+            loop {
+                tokio::time::sleep(REMOTE_POLL).await;
+                if !parts.keys().all(|partition| self.router.is_local(*partition)) {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            Some(()) = waits.next() => {}
+            () = remote_is_due => {}
+        }
     }
 }
 

@@ -99,7 +99,7 @@ impl Lanes {
         if request.items.is_empty() {
             return Ok(Vec::new());
         }
-        self.replicas.check_disk()?;
+        self.router.check_gateway_disk()?;
         let queues = self.queues_for_push(&request.items).await?;
         let parts = split(&request.items);
         let id = request.request_id.as_ref();

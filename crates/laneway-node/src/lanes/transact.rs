@@ -84,7 +84,7 @@ impl Lanes {
             self.check_transaction_id(&item.transaction_id)?;
         }
         if !request.pushes.is_empty() {
-            self.replicas.check_disk()?;
+            self.router.check_gateway_disk()?;
         }
         let mut id = BundleId(rand::random());
         let rolled_back = |id, rollback| TransactReply {

@@ -57,7 +57,7 @@ impl Messages {
                 format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
             return Err(Error::new(ErrorCode::MessageTooLarge, text));
         }
-        self.replicas.check_disk()?;
+        self.router.check_gateway_disk()?;
         self.on_queue(queue, |queue| self.send_to(queue, &messages, key))
             .await
     }

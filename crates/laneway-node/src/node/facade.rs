@@ -330,6 +330,20 @@ impl Node {
         Box::pin(self.inner.cluster.hand_over())
     }
 
+    /// Where the replicas are and should be, as far as the reachable nodes report it.
+    pub fn placement(&self) -> BoxFuture<'_, crate::api::Placement> {
+        Box::pin(self.inner.cluster.placement())
+    }
+
+    /// Starts a change and returns its plan. A dry run checks and plans it, and changes nothing.
+    pub fn change_placement(
+        &self,
+        change: crate::api::PlacementChange,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<crate::api::Placement, RequestError>> {
+        Box::pin(self.inner.cluster.change_placement(change, dry_run))
+    }
+
     /// Whether the cluster file of this node lists `node`.
     #[must_use]
     pub fn knows_node(&self, node: u16) -> bool {

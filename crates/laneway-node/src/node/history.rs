@@ -34,6 +34,10 @@ impl Node {
     /// Keeps what the counters are now.
     pub(crate) async fn note_history(&self) {
         let sample = self.sample().await;
+        // A sample that lacks partitions would show as a burst of traffic in the next one.
+        if !self.inner.cluster.knows_all_totals() {
+            return;
+        }
         let kept = self.inner.history.0.lock();
         let mut kept = kept.unwrap_or_else(PoisonError::into_inner);
         if kept.len() == SAMPLES_MAX {
@@ -44,7 +48,7 @@ impl Node {
 
     fn sample(&self) -> BoxFuture<'_, Sample> {
         Box::pin(async move {
-            let totals = self.inner.replicas.totals().await;
+            let totals = self.inner.cluster.totals().await;
             Sample {
                 at: WallTime(self.inner.replicas.clock.wall_us()),
                 pushed: totals.pushed,

@@ -34,7 +34,7 @@ use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Pulses;
 use crate::standing::Standing;
-use crate::waiting::{Board, Waiters};
+use crate::waiting::{Feed, Waiters};
 
 pub use outcome::{Recovered, StartError};
 
@@ -211,7 +211,7 @@ impl Foundation {
         &self,
         settings: NodeSettings,
         peers: Option<&Peers>,
-        board: Arc<Board>,
+        feed: Arc<Feed>,
     ) -> Result<Arc<Replicas>, StartError> {
         let setup = Setup {
             raft_id: self.identity.raft_id(),
@@ -221,7 +221,7 @@ impl Foundation {
             wal: self.wal.clone(),
             rows: Arc::clone(&self.rows),
             peers: peers.cloned(),
-            ready: board,
+            ready: feed,
             limits: self.options.limits.clone(),
             settings,
             storage: self.options.storage.clone(),
@@ -241,9 +241,9 @@ impl Foundation {
         let standing = self.standing();
         let service = Arc::new(NodeService::default());
         let peers = self.start_peers(&standing, Arc::clone(&service)).await?;
-        let board = Arc::new(Board::default());
+        let feed = Arc::new(Feed::default());
         let replicas = self
-            .start_replicas(settings, peers.as_ref(), Arc::clone(&board))
+            .start_replicas(settings, peers.as_ref(), Arc::clone(&feed))
             .await?;
         let recovered = self.recovered(started);
         let router = Arc::new(Router {
@@ -251,9 +251,10 @@ impl Foundation {
             standing,
             peers,
             pulses: Pulses::default(),
+            known_layout: tokio::sync::watch::Sender::default(),
             quorum_lost_after: self.options.raft.quorum_lost_after(),
         });
-        let waiters = Arc::new(Waiters::new(Arc::clone(&router), board));
+        let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();
         let keyring =
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));

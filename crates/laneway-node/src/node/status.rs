@@ -165,7 +165,7 @@ impl Node {
         Ok(digests)
     }
 
-    /// Figures for monitoring. Totals are of the replicas here: the same on every node, but for what a replica has yet to
+    /// Figures for monitoring. Totals are of the cluster: the same on every node, but for what a replica has yet to
     /// receive. Queues are left out while a partition has no leader.
     pub async fn metrics(&self) -> Metrics {
         let inner = &self.inner;
@@ -177,7 +177,7 @@ impl Node {
             cpu_seconds: process::cpu_seconds(),
             ..Metrics::default()
         };
-        let totals = self.inner.replicas.totals().await;
+        let totals = self.inner.cluster.totals().await;
         metrics.pushed = totals.pushed;
         metrics.delivered = totals.delivered;
         metrics.settled = totals.settled;

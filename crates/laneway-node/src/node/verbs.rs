@@ -82,6 +82,11 @@ verbs! {
         67: messages::redrive::Progress => replicas,
         68: messages::redrive_step::Step => messages,
         80: registry::Revision => replicas,
+        130: routing::catalog::AwaitCatalog => replicas,
+        131: waiting::Subscribe => waiters,
+        132: cluster::placement::ChangeLayout => cluster,
+        133: cluster::placement::IsRemoved => replicas,
+        134: cluster::totals::ReadTotals => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
@@ -89,6 +94,10 @@ verbs! {
         22: cluster::condemned::Condemn => cluster.condemned_by,
         50: encryption::KeyIds => keyring.exchange,
         81: relay::Relay => relay.serve,
+        140: waiting::ReadyUpdates => waiters.receive_updates,
+        141: routing::layout::KnownLayout => cluster.send_layout,
+        142: cluster::placement::NodeReport => cluster.send_report,
+        143: cluster::placement::OpenReplica => cluster.open_replica,
     }
 }
 

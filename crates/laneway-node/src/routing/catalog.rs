@@ -1,6 +1,7 @@
 //! The catalog as gateways use it: changes go to its leader, reads to the replica here.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
@@ -15,6 +16,9 @@ use tokio::time::Instant;
 use super::Router;
 use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, Patience};
+
+/// One wait for a partition to apply a catalog change. Its replicas may move between two.
+const PROPAGATION_WAIT: Duration = Duration::from_millis(200);
 
 impl Router {
     /// Has a change of the catalog committed, and says at which version it then is. One that only adds something is sent again
@@ -75,6 +79,22 @@ impl Router {
         }
     }
 
+    async fn partition_reaches(&self, partition: &PartitionHandle, version: u64) {
+        let mut local = partition.catalog_version.subscribe();
+        while partition.known_catalog_version() < version {
+            if !self.is_local(partition.id)
+                && let Ok(applied) = self.at_leader(partition.id, AwaitCatalog(version)).await
+            {
+                partition
+                    .remote
+                    .catalog_version
+                    .fetch_max(applied, Ordering::AcqRel);
+            } else {
+                let _ = tokio::time::timeout(PROPAGATION_WAIT, local.changed()).await;
+            }
+        }
+    }
+
     /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one without a leader is
     /// waited for no longer than until `leader_by`.
     pub(crate) async fn lacking(
@@ -87,15 +107,16 @@ impl Router {
             if partition.known_catalog_version() >= version {
                 continue;
             }
-            let mut seen = partition.catalog_version.subscribe();
             let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
-            let mut taken = tokio::time::timeout_at(first, seen.wait_for(|seen| *seen >= version))
-                .await
-                .is_ok_and(|seen| seen.is_ok());
-            if !taken && first < deadline && self.lack_of(partition.id).is_none() {
-                taken = tokio::time::timeout_at(deadline, seen.wait_for(|seen| *seen >= version))
+            let mut taken =
+                tokio::time::timeout_at(first, Box::pin(self.partition_reaches(partition, version)))
                     .await
-                    .is_ok_and(|seen| seen.is_ok());
+                    .is_ok();
+            if !taken && first < deadline && self.lack_of(partition.id).is_none() {
+                taken =
+                    tokio::time::timeout_at(deadline, Box::pin(self.partition_reaches(partition, version)))
+                        .await
+                        .is_ok();
             }
             if !taken {
                 return Some(partition);
@@ -139,5 +160,20 @@ impl AtLeader for CatalogVersion {
         let catalog = &replicas.catalog;
         catalog.read_index().await?;
         Ok(catalog.version().0)
+    }
+}
+
+/// Waits briefly for a partition to apply this catalog version, and returns the one that it has.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AwaitCatalog(u64);
+
+impl AtLeader for AwaitCatalog {
+    const WRITES: bool = false;
+    type Answer = u64;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<u64, RequestError> {
+        let mut applied = replicas.own_partition(group)?.catalog_version.subscribe();
+        drop(tokio::time::timeout(PROPAGATION_WAIT, applied.wait_for(|applied| *applied >= self.0)).await);
+        Ok(*applied.borrow())
     }
 }

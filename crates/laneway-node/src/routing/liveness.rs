@@ -1,9 +1,10 @@
 //! Which peers respond, and how healthy they report themselves.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::routing::membership::Part;
@@ -40,9 +41,16 @@ pub(crate) struct Pulses {
     /// When each peer last answered, and how it was then.
     heard: Mutex<HashMap<u16, (Instant, Fitness)>>,
     part: Mutex<Part>,
+    ping_triggers: Mutex<HashMap<u16, Arc<Notify>>>,
 }
 
 impl Pulses {
+    /// Notifying it brings the next ping of `peer` forward.
+    pub(crate) fn ping_trigger(&self, peer: u16) -> Arc<Notify> {
+        let mut triggers = self.ping_triggers.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(triggers.entry(peer).or_default())
+    }
+
     pub(crate) fn heard(&self, peer: u16, fitness: Fitness) {
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.insert(peer, (Instant::now(), fitness));

@@ -139,6 +139,9 @@ impl Router {
 
     /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here nothing is known.
     fn is_outsider(&self, node: u16) -> bool {
+        if let Some(layout) = self.layout() {
+            return !layout.nodes.contains_key(&node);
+        }
         let is_without = |group: PartitionId| {
             let members = self.replicas.group(group).map(|group| group.members());
             let ids = members.map(|members| members.voters.into_iter().chain(members.learners));

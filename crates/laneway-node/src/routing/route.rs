@@ -25,6 +25,7 @@ const QUORUM_LOOK: Duration = Duration::from_millis(200);
 /// A group as one who asks its leader sees it.
 struct Place<'a> {
     leadership: watch::Receiver<Leadership>,
+    hint: Option<&'a watch::Sender<Leadership>>,
     serving: bool,
     whose: &'a dyn WhoseOutcome,
     group: Option<Group>,
@@ -33,6 +34,12 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    fn seen(&self) -> Leadership {
+        let local = *self.leadership.borrow();
+        self.hint
+            .map_or(local, |hint| super::hints::newest(local, *hint.borrow()))
+    }
+
     /// Leads in name only: what it would propose could wait for ever. A lone voter is its own quorum.
     fn quorum_is_lost(&self) -> bool {
         self.group.as_ref().is_some_and(|group| {
@@ -57,6 +64,7 @@ impl Router {
             let catalog = &self.replicas.catalog;
             return Some(Place {
                 leadership: catalog.leadership.subscribe(),
+                hint: None,
                 serving: catalog.serving.load(Ordering::Acquire),
                 whose: &**catalog,
                 group: catalog.group(),
@@ -64,9 +72,10 @@ impl Router {
                 stopped: catalog.stopped(),
             });
         }
-        let partition = self.replicas.partition(group)?;
+        let partition = self.replicas.handle(group)?;
         Some(Place {
             leadership: partition.leadership.subscribe(),
+            hint: Some(&partition.remote.leadership),
             serving: partition.serving.load(Ordering::Acquire),
             whose: &**partition,
             group: partition.group(),
@@ -77,8 +86,11 @@ impl Router {
 
     /// Whether anybody leads the group, as far as this node knows.
     pub(crate) fn hears_of_leader(&self, group: PartitionId) -> bool {
-        let place = self.place(group);
-        place.is_some_and(|place| place.leadership.borrow().leader.is_some())
+        self.leader_of(group).is_some()
+    }
+
+    pub(crate) fn leader_of(&self, group: PartitionId) -> Option<u16> {
+        self.place(group)?.seen().leader.map(node_number)
     }
 
     /// The answer of `peer` if it leads the group, else nothing; for questions only.
@@ -104,7 +116,7 @@ impl Router {
         if let Some(why) = &place.stopped {
             return Some(format!("{name} is stopped: {why}"));
         }
-        let seen = *place.leadership.borrow();
+        let seen = place.seen();
         let Some(leader) = seen.leader else {
             if let Some(why) = self.apart() {
                 return Some(format!("{name} is not served here: {why}"));
@@ -114,7 +126,7 @@ impl Router {
                 let members = group.members();
                 members.voters.contains(&us.raft_id()) || members.learners.contains(&us.raft_id())
             });
-            return Some(if is_member {
+            return Some(if is_member || self.layout().is_some() {
                 let refused = self.refusals().map(|refused| format!("; {refused}"));
                 format!("{name} has no leader{}", refused.unwrap_or_default())
             } else {
@@ -205,7 +217,8 @@ impl Router {
             ));
         };
         loop {
-            let seen = *place.leadership.borrow_and_update();
+            place.leadership.mark_unchanged();
+            let seen = place.seen();
             // Even with a leader in sight: one that was removed knows only who led at that time.
             if let Some(refusal) = self.outsider_refusal() {
                 return Err(refusal);
@@ -218,6 +231,7 @@ impl Router {
             };
             match outcome {
                 Err(error) if error.is_no_leader() => {
+                    self.refresh_hint(group);
                     if Instant::now() >= leader_by || place.stopped.is_some() {
                         return Err(self.with_reason(group, error));
                     }
@@ -281,14 +295,28 @@ impl Router {
         let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
         let sent = peers.call(node, within, call.encode(group));
-        let leader = place.leadership.borrow().leader;
+        let term = place.seen().term;
+        let is_another = |seen: &Leadership| {
+            seen.term >= term && seen.leader.is_some_and(|leader| node_number(leader) != node)
+        };
         let waiting = Instant::now();
         let another_leads = async {
-            // The sender outlives this node.
-            let _ = place
-                .leadership
-                .wait_for(|seen| seen.leader.is_some() && seen.leader != leader)
-                .await;
+            let hinted = async {
+                match place.hint {
+                    Some(hint) => drop(
+                        hint.subscribe()
+                            .wait_for(|hint| hint.term > term && is_another(hint))
+                            .await,
+                    ),
+                    None => std::future::pending().await,
+                }
+            };
+            // The senders outlive this node.
+            tokio::select! {
+                biased;
+                _ = place.leadership.wait_for(is_another) => {}
+                () = hinted => {}
+            }
             tokio::time::sleep(OLD_LEADER_GRACE).await;
         };
         let silent = async {

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
+use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_replica::position::At;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use serde::{Deserialize, Serialize};
 
-use super::Waiters;
+use super::{Query, Waiters};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
 
 /// Between two probes while the local replica keeps up.
-const PERIOD: Duration = Duration::from_millis(700);
+pub(super) const PERIOD: Duration = Duration::from_millis(700);
 
 /// A replica that is further behind lags, and its leader is probed at this rate instead.
 const LAG_MAX: Duration = Duration::from_millis(50);
@@ -59,34 +59,41 @@ impl AtLeader for Probe {
 
 impl Waiters {
     /// Keeps the board current when the local replica does not, and retries work whose claim failed. Runs until aborted.
-    pub(super) async fn probe_leader(self: Arc<Self>, partition: PartitionId) {
+    pub(super) async fn probe_leader(self: Arc<Self>, handle: Arc<PartitionHandle>) {
+        let partition = handle.id;
         loop {
+            while !self.router.is_local(partition) {
+                self.follow_remote(&handle).await;
+            }
             tokio::time::sleep(PERIOD).await;
             while let Some(leader_index) = self.probe_once(partition).await {
                 tokio::time::sleep(LAG_MAX).await;
                 let local = self.replicas.partition(partition);
-                if local.is_some_and(|local| local.applied_index.load(Ordering::Acquire) >= leader_index) {
+                if local.is_none_or(|local| local.applied_index.load(Ordering::Acquire) >= leader_index) {
                     break;
                 }
             }
         }
     }
 
-    /// Returns the leader's applied index, unless nobody waits or the leader cannot be reached.
-    async fn probe_once(&self, partition: PartitionId) -> Option<u64> {
-        let is_here = |query: &(&Consumer, Option<QueueId>)| match query {
+    pub(super) fn concerns(&self, query: &Query, partition: PartitionId) -> bool {
+        match query {
             (Consumer::Lane { lane, .. }, Some(queue)) => {
                 self.router.partition_of_slot(Slot::of(*queue, lane)) == partition
             }
             _ => true,
-        };
-        let queries: Vec<_> = self
-            .board
-            .lock()
-            .watched()
-            .filter(is_here)
-            .map(|(consumer, queue)| (consumer.clone(), queue))
-            .collect();
+        }
+    }
+
+    pub(super) fn watched_in(&self, partition: PartitionId) -> Vec<Query> {
+        let board = self.board.lock();
+        let queries = board.watched().map(|(consumer, queue)| (consumer.clone(), queue));
+        queries.filter(|query| self.concerns(query, partition)).collect()
+    }
+
+    /// Returns the leader's applied index, unless nobody waits or the leader cannot be reached.
+    async fn probe_once(&self, partition: PartitionId) -> Option<u64> {
+        let queries = self.watched_in(partition);
         if queries.is_empty() {
             return None;
         }

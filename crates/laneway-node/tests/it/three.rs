@@ -1,5 +1,8 @@
 //! Three nodes, or more, in one process, over loopback.
 
+#[cfg(test)]
+mod placement;
+
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

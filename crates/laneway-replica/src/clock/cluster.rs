@@ -1,7 +1,7 @@
 //! The time of day that the nodes of a cluster agree on: one wrong clock among them is outvoted.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{CLOCK_OFF_MAX_US, Clock};
@@ -20,7 +20,7 @@ const ROUND_TRIP_MAX_US: u64 = 500_000;
 #[derive(Debug)]
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
-    others: usize,
+    others: AtomicUsize,
     /// How far each other node's wall clock is ahead of the own monotonic one, which nobody sets, in µs.
     offsets: Mutex<BTreeMap<u16, i64>>,
     /// The median's offset from the monotonic clock while the own wall clock is outvoted, else 0. An offset from the wall
@@ -35,12 +35,19 @@ impl ClusterClock {
     pub(crate) fn new(own: Arc<dyn Clock>, others: usize) -> Self {
         Self {
             own,
-            others,
+            others: others.into(),
             offsets: Mutex::default(),
             median_offset: AtomicI64::new(0),
             settled: AtomicBool::new(others == 0),
             warned: AtomicBool::new(false),
         }
+    }
+
+    /// The cluster's nodes changed: only the clocks of `peers` count from now on.
+    pub fn set_peers(&self, peers: &[u16]) {
+        let mut offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
+        offsets.retain(|peer, _| peers.contains(peer));
+        self.others.store(peers.len(), Ordering::Relaxed);
     }
 
     /// What this machine believes, whatever the others say: it is for them to compare.
@@ -51,7 +58,7 @@ impl ClusterClock {
     /// Whether every other node has said what its clock shows.
     pub fn has_heard_all(&self) -> bool {
         let offsets = self.offsets.lock().unwrap_or_else(PoisonError::into_inner);
-        offsets.len() >= self.others
+        offsets.len() >= self.others.load(Ordering::Relaxed)
     }
 
     /// A peer that was asked at `asked`, by the own monotonic clock, answered just now that its wall clock shows `wall_us`.
@@ -80,8 +87,8 @@ impl ClusterClock {
             median
         };
         let agree = clocks[clocks.len() - 1] - clocks[0] <= AGREE_WITHIN_US;
-        let quorum = clocks.len() > self.others.div_ceil(2);
-        let settled = offsets.len() >= self.others || quorum && agree;
+        let quorum = clocks.len() > self.others.load(Ordering::Relaxed).div_ceil(2);
+        let settled = offsets.len() >= self.others.load(Ordering::Relaxed) || quorum && agree;
         let median_offset = if correction == 0 {
             0
         } else {

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv6Addr};
 
-use laneway_node::PeerNetOptions;
+use laneway_node::{PeerNetOptions, is_peer_address};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::{Checker, quoted};
@@ -13,9 +12,6 @@ use super::{ConfigError, RawCluster, RawClusterLimits, RawNode, RawRaft};
 
 /// Most nodes of a cluster: each has a replica of every partition, and every write waits for more than half of them.
 const NODES_MAX: usize = 16;
-
-/// Longest host name of DNS, in bytes.
-const HOST_BYTES_MAX: usize = 253;
 
 /// First line of what is hashed. Another number means that the rest is written another way.
 const CANONICAL_HEADER: &str = "laneway-cluster 1";
@@ -89,30 +85,6 @@ fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, St
         }
     }
     Ok(by_node)
-}
-
-/// `host:port` that others can connect to.
-fn is_peer_address(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else {
-        return false;
-    };
-    // No sign, no blanks: `u16::from_str` takes a plus.
-    let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits || !port.parse::<u16>().is_ok_and(|port| port != 0) {
-        return false;
-    }
-    if let Some(bracketed) = host.strip_prefix('[') {
-        let address = bracketed.strip_suffix(']').map(str::parse::<Ipv6Addr>);
-        return matches!(address, Some(Ok(address)) if !address.is_unspecified());
-    }
-    if let Ok(address) = host.parse::<IpAddr>() {
-        // An IPv6 address wants brackets.
-        return address.is_ipv4() && !address.is_unspecified();
-    }
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    // Digits and dots that are no address are a mistyped one, not a name.
-    let name = host.chars().any(|c| c.is_ascii_alphabetic());
-    name && host.len() <= HOST_BYTES_MAX && host.chars().all(plain)
 }
 
 /// Hash of every value that all nodes must have alike: all of the cluster file but the list of nodes, which may change from

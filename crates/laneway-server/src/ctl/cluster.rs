@@ -1,5 +1,7 @@
 //! `laneway ctl cluster`: nodes and their replicas.
 
+mod placement;
+
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
@@ -30,22 +32,29 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(1);
 pub(super) enum ClusterCommand {
     /// Show nodes and replicas as this node sees them. Exits 1 if a partition is unavailable.
     Status,
-    /// Add a node, and wait until it has caught up and is a voter in every partition.
-    ///
-    /// The node must be running and listed in every node's cluster file. Safe to retry.
+    /// Add a node, and wait until it has its replicas. Safe to retry.
     AddNode {
         /// Node number.
         #[arg(value_name = "NODE", value_parser = number())]
         node: u16,
+        /// The node's peer address. Without it, the node must be in every node's cluster file.
+        #[arg(long, value_name = "HOST:PORT")]
+        peer: Option<String>,
+        #[command(flatten)]
+        mode: placement::Mode,
     },
-    /// Remove a node, running or not.
+    /// Remove a node, running or not, after moving its replicas to the others.
     ///
     /// Rejected if the remaining nodes would have no quorum. Safe to retry.
     RemoveNode {
         /// Node number.
         #[arg(value_name = "NODE", value_parser = number())]
         node: u16,
+        #[command(flatten)]
+        mode: placement::Mode,
     },
+    #[command(flatten)]
+    Placement(placement::Command),
     /// Confirm that this node's system clock is right after a long shutdown or a large jump.
     ///
     /// Cannot be undone: timestamps move forward on all nodes, and retention deletes what is too old by them.
@@ -83,8 +92,19 @@ pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool
                 format!("{}\n", masked(done.note.as_deref().unwrap_or_default()))
             });
         }
-        ClusterCommand::AddNode { node } => ClusterChange::AddNode(*node),
-        ClusterCommand::RemoveNode { node } => ClusterChange::RemoveNode(*node),
+        ClusterCommand::Placement(command) => return placement::run(client, command, json).await,
+        ClusterCommand::AddNode { node, peer, mode } if peer.is_some() || mode.uses_layout(client).await => {
+            return mode
+                .change(client, placement::request("add-node", *node, peer.as_ref()), json)
+                .await;
+        }
+        ClusterCommand::RemoveNode { node, mode } if mode.uses_layout(client).await => {
+            return mode
+                .change(client, placement::request("remove-node", *node, None), json)
+                .await;
+        }
+        ClusterCommand::AddNode { node, .. } => ClusterChange::AddNode(*node),
+        ClusterCommand::RemoveNode { node, .. } => ClusterChange::RemoveNode(*node),
         ClusterCommand::TransferLeader { partition, to } => {
             ClusterChange::TransferLeader(partition.clone(), *to)
         }

@@ -43,6 +43,7 @@ pub(super) struct PlannedNode {
 pub(super) struct Plan {
     data: PathBuf,
     partitions: Option<u16>,
+    pub(super) replicas: Option<u16>,
     pub(super) nodes: Vec<PlannedNode>,
 }
 
@@ -61,6 +62,7 @@ impl Plan {
         Ok(Self {
             nodes: nodes.collect(),
             partitions: options.partitions,
+            replicas: None,
             data,
         })
     }
@@ -165,6 +167,9 @@ impl Plan {
 
     fn cluster_text(&self, partitions: u16) -> String {
         let mut text = format!("{MADE_HERE}name = \"{CLUSTER}\"\npartitions = {partitions}\n");
+        if let Some(replicas) = self.replicas {
+            let _ = writeln!(text, "replicas = {replicas}");
+        }
         for PlannedNode { number, peer, .. } in &self.nodes {
             let _ = write!(text, "\n[[nodes]]\nnode = {number}\npeer = \"{peer}\"\n");
         }

@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::Kind::Number;
 use super::{Operation, describe, doc};
+use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, HealthResponse,
     MetricsReport, ReadyResponse, StatusResponse,
@@ -37,6 +38,11 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
     get "/admin/v1/cluster" => admin::cluster::status, Cluster, "cluster",
         doc("Get nodes, groups and replicas (local callers only)").json::<ClusterResponse>();
+    get "/api/v1/cluster/placement" => admin::placement::show, Monitor, "cluster",
+        doc("Get replica placement and the progress of moves").json::<PlacementResponse>();
+    post "/admin/v1/cluster/placement" => admin::placement::change, Cluster, "cluster",
+        doc("Add, replace, remove or drain a node, or configure replication (local callers only)")
+            .body::<PlacementRequest>().json::<PlacementResponse>();
     post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
         doc("Add or remove a node, or transfer leadership (local callers only)")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();

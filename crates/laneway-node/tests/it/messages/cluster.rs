@@ -180,3 +180,23 @@ async fn every_node_sees_every_acknowledged_request() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_crosses_partitions_that_share_no_node() {
+    let cluster = Cluster::start().await;
+    cluster.set_replicas(1).await;
+    let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
+    let other = Client::create(cluster.node(1), "other", QueueType::Fifo, QueuePatch::default()).await;
+    q.send((0..60).map(|n| grouped(n, 20))).await;
+    q.via(cluster.node(2)).drain(nack).await;
+    let new = NewRedrive {
+        destination: Some(other.queue.key.clone()),
+        ..NewRedrive::default()
+    };
+    let id = dlq.start_redrive(new).await.id;
+    assert_eq!(dlq.await_redrive(id, finished).await.counts.moved, 60);
+    let deliveries = other.drain(ack).await;
+    assert_group_order(&deliveries);
+    assert_eq!(sorted(&deliveries), Vec::from_iter(0..60));
+    cluster.stop().await;
+}

@@ -1,0 +1,130 @@
+//! Replica placement.
+//!
+//! The catalog leader surveys the nodes (`survey`), plans (`planner`) and commits the layout (`coordinator`). Each group's
+//! leader moves its membership towards the layout (`mover`), and each node opens and deletes its replicas (`hosting`).
+//! Every step is derived from the layout and the Raft membership alone, so work resumes after any crash.
+
+mod coordinator;
+mod hosting;
+mod leaders;
+mod mover;
+mod operations;
+mod planner;
+mod progress;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::ids::PartitionId;
+use laneway_raft::Peers;
+use laneway_storage::codec;
+use tokio::time::Instant;
+
+use super::Cluster;
+use crate::api::NodeState;
+use crate::routing::Verb;
+use crate::routing::layout::{KnownLayout, Layout};
+
+pub(crate) use coordinator::ChangeLayout;
+pub(crate) use hosting::{IsRemoved, OpenReplica};
+pub(super) use mover::Mover;
+pub(crate) use survey::NodeReport;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// When each peer last responded, or else became a peer.
+    last_alive: Mutex<BTreeMap<u16, Instant>>,
+    /// The replicas being copied here, and when their leaders last said so.
+    incoming: Mutex<BTreeMap<PartitionId, Instant>>,
+}
+
+impl State {
+    pub(super) fn mark_alive(&self, peer: u16) {
+        self.last_alive
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(peer, Instant::now());
+    }
+}
+
+impl Cluster {
+    /// Runs until aborted.
+    pub(super) async fn run_placement(self: Arc<Self>, peers: Peers) {
+        futures_util::future::join3(
+            self.follow_layout(&peers),
+            Box::pin(self.coordinate()),
+            Box::pin(self.drop_moved_replicas()),
+        )
+        .await;
+    }
+
+    async fn follow_layout(&self, peers: &Peers) {
+        let us = self.router.standing.identity().node;
+        let mut known = self.router.known_layout.subscribe();
+        loop {
+            let layout = known.borrow_and_update().layout.clone();
+            let listed = layout.iter().flat_map(|layout| layout.nodes.keys());
+            let others = self.addresses.keys().chain(listed).filter(|node| **node != us);
+            peers.set_addresses(
+                &others
+                    .filter_map(|node| Some((*node, self.address_of(layout.as_deref(), *node)?)))
+                    .collect(),
+            );
+            peers.limit_snapshots(layout.map_or(0, |layout| layout.move_bytes_per_second));
+            self.replicas.clock.set_peers(&peers.nodes().collect::<Vec<_>>());
+            if known.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn address_of(&self, layout: Option<&Layout>, node: u16) -> Option<String> {
+        let in_file = self.addresses.get(&node);
+        let entry = layout.and_then(|layout| layout.nodes.get(&node));
+        let entry =
+            entry.filter(|entry| !entry.address.is_empty() && (entry.overrides_file || in_file.is_none()));
+        entry.map(|entry| &entry.address).or(in_file).cloned()
+    }
+
+    /// Gets a newer layout from a peer. A new or long absent node needs it to reach the catalog's leader at all.
+    pub(super) async fn fetch_layout(&self, peers: &Peers, peer: u16, revision: u64) {
+        if revision > self.router.refresh_layout().revision
+            && let Ok(response) = peers
+                .call(
+                    peer,
+                    CALL_TIMEOUT,
+                    vec![Bytes::from_static(&[KnownLayout::NUMBER])],
+                )
+                .await
+            && let Ok(layout) = codec::decode(&response)
+        {
+            self.router.adopt_layout(layout);
+        }
+    }
+
+    pub(crate) async fn send_layout(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.router.refresh_layout()).into()])
+    }
+
+    pub(super) fn may_lead(&self, node: u16) -> bool {
+        self.router
+            .layout()
+            .is_none_or(|layout| layout.state(node) == NodeState::Active)
+    }
+
+    /// The groups that have a replica here.
+    pub(super) fn hosted_groups(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        self.replicas
+            .partitions()
+            .into_iter()
+            .map(|partition| partition.id)
+            .chain([PartitionId::CATALOG])
+    }
+}

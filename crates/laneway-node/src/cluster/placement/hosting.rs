@@ -1,0 +1,125 @@
+//! Opens the replicas that move to this node, and deletes those that moved away.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::ids::PartitionId;
+use laneway_replica::Replicas;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{CALL_TIMEOUT, Cluster};
+use crate::api::RequestError;
+use crate::routing::{AtLeader, Verb};
+
+/// Replicas that are copied to one node at a time.
+const INCOMING_MAX: usize = 2;
+
+/// A copy whose leader has been silent for this long no longer counts.
+const INCOMING_TTL: Duration = Duration::from_secs(5);
+
+const DROP_ROUND: Duration = Duration::from_secs(1);
+
+/// A leader asks a node to open a replica, and repeats it until that replica has caught up.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct OpenReplica {
+    pub(super) partition: PartitionId,
+    /// Members do not queue behind other copies.
+    pub(super) is_member: bool,
+}
+
+/// Whether the group has committed a membership without this Raft id, and is not adding it again.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct IsRemoved(u64);
+
+impl AtLeader for IsRemoved {
+    const WRITES: bool = false;
+    type Answer = bool;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<bool, RequestError> {
+        let Some(group) = replicas.group(group) else {
+            return Ok(false);
+        };
+        Ok(!group.members().contains(self.0) && group.has_removed(self.0).await)
+    }
+}
+
+impl Cluster {
+    /// Returns whether the replica is open there.
+    pub(super) async fn open_at(&self, node: u16, request: OpenReplica) -> bool {
+        let Some(peers) = &self.router.peers else {
+            return false;
+        };
+        let body = vec![
+            Bytes::from_static(&[OpenReplica::NUMBER]),
+            codec::encode(&request).into(),
+        ];
+        request.partition == PartitionId::CATALOG || peers.call(node, CALL_TIMEOUT, body).await.is_ok()
+    }
+
+    pub(crate) async fn open_replica(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let OpenReplica { partition, is_member } = codec::decode(body).map_err(|error| error.to_string())?;
+        let us = self.router.standing.identity().node;
+        let is_assigned = self
+            .router
+            .refresh_layout()
+            .layout
+            .is_some_and(|layout| !layout.excludes(partition, us));
+        {
+            let mut incoming = self
+                .placement
+                .incoming
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            incoming.retain(|id, asked| {
+                *id != partition && asked.elapsed() < INCOMING_TTL && !self.router.is_local(*id)
+            });
+            let has_room = incoming.len() < INCOMING_MAX && !self.replicas.disk.is_low();
+            if !(is_member || is_assigned && has_room) {
+                return Err("this node cannot take the replica yet".to_owned());
+            }
+            incoming.insert(partition, Instant::now());
+        }
+        self.replicas
+            .open_empty(partition)
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(Vec::new())
+    }
+
+    /// Runs until aborted.
+    pub(super) async fn drop_moved_replicas(&self) {
+        let us = self.router.standing.identity();
+        loop {
+            tokio::time::sleep(DROP_ROUND).await;
+            for partition in self.replicas.partitions() {
+                let id = partition.id;
+                let is_removed = || async {
+                    self.router
+                        .at_leader_by(Instant::now(), id, IsRemoved(us.raft_id()))
+                        .await
+                        == Ok(true)
+                };
+                if partition.group().is_none()
+                    || !self
+                        .router
+                        .layout()
+                        .is_some_and(|layout| layout.excludes(id, us.node))
+                    || !is_removed().await
+                {
+                    continue;
+                }
+                tracing::info!(partition = %id, "closing a replica that is placed elsewhere");
+                match self.replicas.drop_partition(id, is_removed()).await {
+                    Ok(true) => tracing::info!(partition = %id, "deleted a replica"),
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(partition = %id, %error, "cannot delete a replica, will retry at the next start")
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The actual state of the cluster, collected from its nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Peers, node_number};
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::{CALL_TIMEOUT, Cluster};
+use crate::api::NodeHealth;
+use crate::routing::Verb;
+use crate::routing::layout::Layout;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeReport {
+    pub(super) raft_id: u64,
+    pub(super) zone: Option<String>,
+    pub(super) free_bytes: u64,
+    /// Free bytes above the node's reserve.
+    pub(super) spare_bytes: u64,
+    /// Bytes received of each arriving snapshot.
+    pub(super) receiving: BTreeMap<PartitionId, u64>,
+    pub(super) led: Vec<(PartitionId, GroupReport)>,
+}
+
+/// A group as its leader sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct GroupReport {
+    pub(super) leader: u16,
+    pub(super) term: u64,
+    pub(super) voters: BTreeSet<u64>,
+    pub(super) learners: BTreeSet<u64>,
+    pub(super) bytes: u64,
+    pub(super) catalog_version: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    /// The nodes that responded.
+    pub(super) nodes: BTreeMap<u16, NodeReport>,
+    pub(super) silent_seconds: BTreeMap<u16, u64>,
+    /// The groups that have a leader with a quorum.
+    pub(super) groups: BTreeMap<PartitionId, GroupReport>,
+    pub(super) leaderless: Vec<PartitionId>,
+}
+
+impl GroupReport {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = u16> + '_ {
+        self.voters.iter().chain(&self.learners).copied().map(node_number)
+    }
+
+    pub(super) fn has_voter(&self, node: u16) -> bool {
+        self.voters.iter().any(|voter| node_number(*voter) == node)
+    }
+}
+
+impl Survey {
+    pub(super) fn is_up(&self, node: u16) -> bool {
+        self.nodes.contains_key(&node)
+    }
+
+    pub(super) fn health(&self, layout: &Layout, node: u16) -> NodeHealth {
+        let limit = u64::from(layout.rebuild_after_seconds);
+        if self.is_up(node) {
+            NodeHealth::Up
+        } else if limit > 0
+            && self
+                .silent_seconds
+                .get(&node)
+                .is_some_and(|silent| *silent >= limit)
+        {
+            NodeHealth::Dead
+        } else {
+            NodeHealth::Down
+        }
+    }
+
+    /// The nodes of these replicas, except those that now run on another data directory.
+    pub(super) fn holders(&self, raft_ids: &BTreeSet<u64>) -> Vec<u16> {
+        let is_current = |id: &u64| {
+            self.nodes
+                .get(&node_number(*id))
+                .is_none_or(|node| node.raft_id == *id)
+        };
+        raft_ids
+            .iter()
+            .copied()
+            .filter(is_current)
+            .map(node_number)
+            .collect()
+    }
+}
+
+impl Cluster {
+    pub(super) async fn survey(&self) -> Survey {
+        let peers = self.router.peers.as_ref();
+        let ask = |node| async move {
+            let response = peers?
+                .call(
+                    node,
+                    CALL_TIMEOUT,
+                    vec![Bytes::from_static(&[NodeReport::NUMBER])],
+                )
+                .await;
+            codec::decode::<NodeReport>(&response.ok()?).ok()
+        };
+        let alive: Vec<_> = peers
+            .into_iter()
+            .flat_map(Peers::nodes)
+            .filter(|node| self.router.pulses.answers(*node))
+            .collect();
+        let reports = join_all(alive.into_iter().map(ask)).await;
+        let mut survey = Survey::default();
+        for mut report in reports.into_iter().flatten().chain([self.report()]) {
+            for (id, group) in report.led.drain(..) {
+                // The catalog forgets a deletion only once every partition is known to have applied it.
+                if let Some(handle) = self.replicas.handle(id) {
+                    handle
+                        .remote
+                        .catalog_version
+                        .fetch_max(group.catalog_version, Ordering::AcqRel);
+                }
+                if survey.groups.get(&id).is_none_or(|known| known.term < group.term) {
+                    survey.groups.insert(id, group);
+                }
+            }
+            survey.nodes.insert(node_number(report.raft_id), report);
+        }
+        survey.leaderless = self
+            .router
+            .group_ids()
+            .filter(|id| !survey.groups.contains_key(id))
+            .collect();
+        let last_alive = self
+            .placement
+            .last_alive
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        survey.silent_seconds = last_alive
+            .iter()
+            .map(|(node, at)| (*node, at.elapsed().as_secs()))
+            .collect();
+        survey
+    }
+
+    pub(crate) async fn send_report(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.report()).into()])
+    }
+
+    fn report(&self) -> NodeReport {
+        let free_bytes = self.replicas.disk.free_bytes();
+        let progress = |id| Some((id, self.router.peers.as_ref()?.snapshot_progress(id)?));
+        let led = self.router.group_ids().filter(|id| self.router.serves(*id));
+        NodeReport {
+            raft_id: self.router.standing.identity().raft_id(),
+            zone: self.replicas.settings.zone.clone(),
+            free_bytes,
+            spare_bytes: free_bytes.saturating_sub(self.replicas.limits.disk_free_bytes_min),
+            receiving: self.hosted_groups().filter_map(progress).collect(),
+            led: led.filter_map(|id| Some((id, self.report_group(id)?))).collect(),
+        }
+    }
+
+    fn report_group(&self, id: PartitionId) -> Option<GroupReport> {
+        let (group, partition) = (self.replicas.group(id)?, self.replicas.partition(id));
+        let (members, leadership) = (group.members(), group.leadership());
+        let bytes = partition
+            .and_then(|partition| partition.stores().ok())
+            .map_or(0, |stores| {
+                let payloads = stores.payloads.stats();
+                payloads.backlog_bytes + payloads.wal_live_bytes + stores.dedup.stats().file_bytes
+            });
+        Some(GroupReport {
+            leader: node_number(leadership.leader?),
+            term: leadership.term,
+            voters: members.voters,
+            learners: members.learners,
+            bytes,
+            catalog_version: partition.map_or(0, |partition| partition.known_catalog_version()),
+        })
+    }
+}
