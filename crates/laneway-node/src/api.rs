@@ -1,6 +1,7 @@
 //! What a gateway asks of a node and what it gets back. Plain data; [`crate::Node`] has one async method for each request.
 
 mod cluster;
+mod features;
 mod lanes;
 mod observe;
 mod placement;
@@ -19,6 +20,7 @@ use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::{ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus};
+pub use features::FeatureSupport;
 pub use lanes::{
     FetchRead, FetchRefusal, FetchRequest, Fetched, LaneListing, LanePage, WrittenLane, WrittenLanes,
 };

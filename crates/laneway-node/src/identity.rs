@@ -13,7 +13,7 @@ pub(crate) const LOCK_FILE: &str = "lock";
 
 const HEADER_PREFIX: &str = "laneway-identity ";
 
-/// The format version of the whole data directory. Raise it in each release that stores anything the one before cannot read.
+/// The format version of this file. Raising it prevents rollback, so new data formats take a feature level instead.
 ///
 /// Version 1 has no voters: its cluster is this one node. Version 3 has the same fields as 2.
 const VERSION: u32 = 3;

@@ -23,6 +23,7 @@ mod encryption;
 mod hash;
 mod identity;
 mod lanes;
+mod level_file;
 pub mod messages;
 mod node;
 mod options;
@@ -36,7 +37,10 @@ mod waiting;
 pub use api::*;
 pub use identity::Resident;
 pub use lanes::PopReply;
-pub use laneway_raft::{offload, offload_future};
+pub use laneway_raft::{
+    FeatureLevel, PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport, offload,
+    offload_future,
+};
 #[cfg(feature = "test-util")]
 pub use laneway_replica::clock::Clock;
 pub use laneway_replica::journal::{Journal, JournalError, Records, read_journal};

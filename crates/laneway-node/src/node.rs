@@ -2,6 +2,7 @@
 
 mod clock;
 mod facade;
+mod features;
 mod history;
 mod start;
 mod status;
@@ -73,7 +74,11 @@ impl Node {
         options: NodeOptions,
         settings: NodeSettings,
     ) -> Result<(Self, Recovered), StartError> {
-        start::start_node(options, settings, Seams::machine()).await
+        let mut seams = Seams::machine();
+        if let Some(transport) = &settings.peer_transport {
+            seams.transport = Arc::clone(transport);
+        }
+        start::start_node(options, settings, seams).await
     }
 
     /// Like [`Node::start`], on another disk, clock and network than the machine's.
@@ -117,6 +122,7 @@ impl Node {
         tasks.extend(inner.cluster.spawn_tasks());
         tasks.extend(inner.waiters.spawn_tasks());
         tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));
+        tasks.push(tokio::spawn(Arc::clone(&inner.router).follow_level()));
         tasks.push(tokio::spawn(keep_history(self.clone())));
     }
 
@@ -173,6 +179,13 @@ impl Node {
         if let Some(reason) = self.inner.cluster.condemned.get() {
             return Some(format!(
                 "{reason}: restart the node to move its data aside and replicate from its peers"
+            ));
+        }
+        // Restored data has its level in the catalog alone.
+        if self.feature_level() > self.feature_level_max() {
+            return Some(format!(
+                "the cluster is at feature level {}: upgrade this node, or remove its feature_level_max",
+                self.feature_level()
             ));
         }
         if self.inner.replicas.disk.is_removed() {

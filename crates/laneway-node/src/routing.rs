@@ -5,6 +5,7 @@
 mod call;
 pub(crate) mod catalog;
 mod errors;
+pub(crate) mod features;
 pub(crate) mod hints;
 pub(crate) mod layout;
 pub(crate) mod liveness;

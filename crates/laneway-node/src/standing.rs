@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use laneway_raft::{NodeIntroduction, Peers};
+use laneway_raft::{FeatureLevel, NodeIntroduction, Peers};
 use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 
@@ -13,6 +13,8 @@ use crate::identity::{Identity, IdentityError, write_whole};
 #[derive(Debug)]
 pub(crate) struct Standing {
     identity: Mutex<Identity>,
+    /// Serializes writes of the feature level.
+    pinning: Mutex<()>,
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     fingerprint: u64,
@@ -31,6 +33,7 @@ impl Standing {
     ) -> Self {
         Self {
             identity: Mutex::new(identity),
+            pinning: Mutex::default(),
             vfs,
             dir,
             fingerprint,
@@ -75,6 +78,12 @@ impl Standing {
         // One at a time: two leaders may condemn the data at once.
         let _writing = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         write_whole(&*self.vfs, &self.dir, &self.dir.join(file), bytes, steps)
+    }
+
+    /// See [`crate::level_file::raise`]. Blocking.
+    pub(crate) fn pin_level(&self, level: FeatureLevel) -> std::io::Result<FeatureLevel> {
+        let _writing = self.pinning.lock().unwrap_or_else(PoisonError::into_inner);
+        crate::level_file::raise(&*self.vfs, &self.dir, level)
     }
 
     /// Belongs to `cluster_id` from now on, durably; as its founder with these voters. False: it belongs to another.

@@ -44,7 +44,7 @@ pub use group::{
 pub use node_id::{GENERATION_MAX, node_id, node_number};
 pub use offload::{offload, offload_future};
 pub use peer::{
-    GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerListener, PeerOptions, PeerService, PeerStream,
-    PeerTransport, PeerView, Peers, TcpTransport, check_peer_bytes,
+    FeatureLevel, GENERATION_TAKEOVER, NodeIntroduction, PeerCallError, PeerListener, PeerOptions,
+    PeerService, PeerStream, PeerTransport, PeerView, Peers, SecuredStream, TcpTransport, check_peer_bytes,
 };
 pub use snapshot::{SNAPSHOT_CHUNK_BYTES_MAX, SnapshotPart, SnapshotStore};

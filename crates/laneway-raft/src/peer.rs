@@ -7,12 +7,14 @@
 mod admission;
 mod book;
 mod check;
+mod connect;
 mod frame;
 mod handshake;
 mod link;
 mod matched;
 mod message;
 mod moves;
+mod offer;
 mod room;
 mod serve;
 mod transport;
@@ -21,6 +23,7 @@ mod wire;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -49,7 +52,9 @@ pub(crate) use message::{
     encode_snapshot_offer, encode_snapshot_part, encode_snapshot_question, encode_transfer, encode_vote,
 };
 
-pub use transport::{PeerListener, PeerStream, PeerTransport, TcpTransport};
+pub use offer::FeatureLevel;
+use offer::Offer;
+pub use transport::{PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport};
 pub use wire::PeerCallError;
 pub(crate) use wire::WireStream;
 
@@ -119,6 +124,7 @@ pub struct Peers {
 
 struct Inner {
     transport: Arc<dyn PeerTransport>,
+    offer: watch::Sender<Offer>,
     introduction: Mutex<NodeIntroduction>,
     takeover: Duration,
     book: book::Book,
@@ -140,9 +146,26 @@ impl Peers {
         options: PeerOptions,
         service: Arc<dyn PeerService>,
     ) -> io::Result<Self> {
+        Self::start_with_levels(
+            transport,
+            options,
+            service,
+            FeatureLevel::BASE..=FeatureLevel::LATEST,
+        )
+        .await
+    }
+
+    /// As [`Peers::start`], offering only these feature levels.
+    pub async fn start_with_levels(
+        transport: Arc<dyn PeerTransport>,
+        options: PeerOptions,
+        service: Arc<dyn PeerService>,
+        levels: RangeInclusive<FeatureLevel>,
+    ) -> io::Result<Self> {
         let listener = transport.listen(&options.listen).await?;
         let inner = Arc::new(Inner {
             transport,
+            offer: watch::Sender::new(Offer::new(*levels.start(), *levels.end())),
             introduction: Mutex::new(options.introduction),
             takeover: options.takeover,
             book: book::Book::default(),

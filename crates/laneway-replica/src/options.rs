@@ -1,8 +1,9 @@
 //! Limits, storage and Raft options. Every limit has a documented default.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_raft::{ELECTION_MS_MAX, ELECTION_MS_MIN, HEARTBEAT_MS};
+use laneway_raft::{ELECTION_MS_MAX, ELECTION_MS_MIN, FeatureLevel, HEARTBEAT_MS, PeerTransport};
 
 /// Largest part of a lease id, lane name, queue name or group name bound: see [`NodeLimits::names_bytes_max`].
 pub const NAMES_BYTES_MAX: usize = 447 - 36;
@@ -15,6 +16,10 @@ pub struct NodeSettings {
     pub clock_jump_ms_max: u64,
     /// The key that API keys and other secrets derive from. The same on every node.
     pub master_key: Option<MasterKey>,
+    /// The highest feature level that this node offers. At most [`FeatureLevel::LATEST`].
+    pub feature_level_max: FeatureLevel,
+    /// Replaces plain TCP between nodes, for example with TLS.
+    pub peer_transport: Option<Arc<dyn PeerTransport>>,
     /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
     pub messages_in_flight_max: u64,
     /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
@@ -29,6 +34,8 @@ impl Default for NodeSettings {
             // Longer than a weekend.
             clock_jump_ms_max: 72 * 3_600_000,
             master_key: None,
+            feature_level_max: FeatureLevel::LATEST,
+            peer_transport: None,
             messages_in_flight_max: 1_000_000,
             replicas: None,
             zone: None,

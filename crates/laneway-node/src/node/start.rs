@@ -6,12 +6,13 @@ mod outcome;
 mod upgrade;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use laneway_raft::{PeerOptions, Peers, run_blocking};
+use laneway_raft::{FeatureLevel, PeerOptions, Peers, run_blocking};
 use laneway_replica::seams::Seams;
 use laneway_replica::{Replicas, Setup};
 use laneway_storage::rows::RowStore;
@@ -74,6 +75,7 @@ struct Foundation {
     seams: Seams,
     clock_guard: Arc<ClockGuard>,
     identity: Identity,
+    levels: RangeInclusive<FeatureLevel>,
     new: bool,
     has_data_aside: bool,
     wal: Wal,
@@ -86,7 +88,7 @@ struct Foundation {
 
 impl Foundation {
     /// Blocking.
-    fn open(options: NodeOptions, mut seams: Seams, clock_jump_ms_max: u64) -> Result<Self, StartError> {
+    fn open(options: NodeOptions, mut seams: Seams, settings: &NodeSettings) -> Result<Self, StartError> {
         check(&options)?;
         if seams.clock.wall_us() == 0 {
             return Err(StartError::Clock);
@@ -101,6 +103,7 @@ impl Foundation {
                 std::io::ErrorKind::WouldBlock => StartError::DataDirInUse { dir: dir.clone() },
                 _ => in_dir(error),
             })?;
+        let level = upgrade::read_level(&*vfs, &dir, settings.feature_level_max)?;
         let found = upgrade::read_identity(&*vfs, &dir)?;
         let condemned = condemned::reason(&*vfs, &dir).map_err(in_dir)?;
         if let Some(what) = condemned.filter(|_| options.peers.is_some()) {
@@ -123,7 +126,7 @@ impl Foundation {
             seams.clock,
             Arc::clone(&vfs),
             dir.clone(),
-            clock_jump_ms_max,
+            settings.clock_jump_ms_max,
         ));
         seams.clock = clock_guard.clone();
         let (wal, recovery) = open_wal(&seams, wal_dir, &options.storage)?;
@@ -145,6 +148,7 @@ impl Foundation {
             seams,
             clock_guard,
             identity,
+            levels: level..=settings.feature_level_max,
             new,
             has_data_aside,
             wal,
@@ -196,7 +200,8 @@ impl Foundation {
             listen: net.listen.clone(),
             takeover: Duration::from_millis(net.takeover_ms),
         };
-        match Peers::start(Arc::clone(&self.seams.transport), options, service).await {
+        let transport = Arc::clone(&self.seams.transport);
+        match Peers::start_with_levels(transport, options, service, self.levels.clone()).await {
             Ok(peers) => Ok(Some(peers)),
             Err(source) => {
                 close_wal(&*self.seams.vfs, &self.wal).await;
@@ -330,8 +335,8 @@ async fn open_and_build(
 ) -> Result<(Node, Recovered), StartError> {
     let started = Instant::now();
     let vfs = Arc::clone(&seams.vfs);
-    let opened = run_blocking(&*vfs, move || {
-        Foundation::open(options, seams, settings.clock_jump_ms_max)
+    let (opened, settings) = run_blocking(&*vfs, move || {
+        Foundation::open(options, seams, &settings).map(|opened| (opened, settings))
     })
     .await
     .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;

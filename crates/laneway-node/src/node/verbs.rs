@@ -87,6 +87,7 @@ verbs! {
         132: cluster::placement::ChangeLayout => cluster,
         133: cluster::placement::IsRemoved => replicas,
         134: cluster::totals::ReadTotals => replicas,
+        160: routing::features::RaiseLevel => router,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
@@ -98,6 +99,7 @@ verbs! {
         141: routing::layout::KnownLayout => cluster.send_layout,
         142: cluster::placement::NodeReport => cluster.send_report,
         143: cluster::placement::OpenReplica => cluster.open_replica,
+        161: routing::features::PinLevel => router.serve_pin,
     }
 }
 

@@ -194,7 +194,8 @@ pub(crate) async fn write_pieces<W: AsyncWrite + Unpin>(
             pieces[0].advance(written);
         }
     }
-    Ok(())
+    // TLS buffers what the socket did not take.
+    out.flush().await
 }
 
 /// Reads the next frame. Not cancel safe: a dropped read leaves the connection in mid-frame.

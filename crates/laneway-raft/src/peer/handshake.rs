@@ -8,11 +8,12 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::frame::{Frame, FrameError, Kind, Received, SMALL_BODY_BYTES_MAX, read_frame, write_pieces};
+use super::offer::{Offer, Range};
 use super::transport::PeerStream;
 use crate::node_id::node_number;
 
-/// Version of what is said after the handshake.
-pub(crate) const PROTOCOL_VERSION: u16 = 7;
+/// The handshake's own format. It stays fixed, so that different releases can compare their [`Offer`]s.
+const HANDSHAKE_VERSION: u16 = 8;
 
 /// First bytes of a handshake's body, so that a stray client of another protocol is told from a node.
 const MAGIC: [u8; 8] = *b"laneway\0";
@@ -74,16 +75,17 @@ impl NodeIntroduction {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-struct HelloRow {
-    class: Class,
-    to: u16,
-    from: NodeIntroduction,
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(super) class: Class,
+    pub(super) to: u16,
+    pub(super) from: NodeIntroduction,
+    pub(super) offer: Offer,
 }
 
 #[derive(Serialize, Deserialize)]
 enum WelcomeRow {
-    Taken(NodeIntroduction),
+    Taken(NodeIntroduction, Offer),
     Refused(Refused),
 }
 
@@ -124,6 +126,16 @@ pub(crate) enum Refused {
         ours: u64,
         takeover_ms: u64,
     },
+    Protocols {
+        ours: Range,
+        theirs: Range,
+    },
+    Levels {
+        ours: Range,
+        theirs: Range,
+    },
+    /// The transport does not confirm the node number that the peer claims.
+    Unauthenticated(String),
 }
 
 impl Refused {
@@ -138,6 +150,9 @@ impl Refused {
             Self::NotAPeer { .. } => "not a peer",
             Self::Twin { .. } => "twin",
             Self::EarlierData { .. } => "earlier data",
+            Self::Protocols { .. } => "protocols",
+            Self::Levels { .. } => "levels",
+            Self::Unauthenticated(_) => "unauthenticated",
         }
     }
 }
@@ -149,6 +164,15 @@ impl fmt::Display for Refused {
                 f,
                 "peer protocol version {theirs} is not {ours}: run the same release on all nodes"
             ),
+            Self::Protocols { ours, theirs } => write!(
+                f,
+                "it supports peer protocols {theirs}, this node {ours}: upgrade one release at a time"
+            ),
+            Self::Levels { ours, theirs } => write!(
+                f,
+                "it supports feature levels {theirs}, this node {ours}: upgrade the older node, or remove its feature_level_max"
+            ),
+            Self::Unauthenticated(reason) => f.write_str(reason),
             Self::OtherCluster { ours, theirs } => write!(
                 f,
                 "it belongs to cluster {theirs:?}, this is {ours:?}: correct the peer addresses"
@@ -195,6 +219,8 @@ pub(crate) enum HandshakeError {
     Frame(#[from] FrameError),
     #[error("writing failed: {0}")]
     Write(#[source] std::io::Error),
+    #[error(transparent)]
+    Security(std::io::Error),
     #[error("not a Laneway handshake")]
     Stranger,
     /// The other side refused; its words.
@@ -205,36 +231,37 @@ pub(crate) enum HandshakeError {
     RefusedHere(Refused),
 }
 
-/// Introduces this node to `to` and hears who answers. The caller checks that.
+/// Introduces this node and hears who answers. The caller checks that.
 pub(crate) async fn introduce(
     stream: &mut PeerStream,
-    class: Class,
-    to: u16,
-    from: NodeIntroduction,
-) -> Result<NodeIntroduction, HandshakeError> {
-    send(stream, &codec::encode(&HelloRow { class, to, from })).await?;
+    hello: &Hello,
+) -> Result<(NodeIntroduction, Offer), HandshakeError> {
+    send(stream, &codec::encode(hello)).await?;
     match codec::decode(&receive(stream).await?.1).map_err(|_| HandshakeError::Stranger)? {
-        WelcomeRow::Taken(welcome) => Ok(welcome),
+        WelcomeRow::Taken(welcome, offer) => Ok((welcome, offer)),
         WelcomeRow::Refused(refused) => Err(HandshakeError::RefusedThere(refused)),
     }
 }
 
-/// Hears who connects and what for.
-pub(crate) async fn hear(stream: &mut PeerStream) -> Result<(Class, u16, NodeIntroduction), HandshakeError> {
+/// Hears who connects and what for. The inner error is to be sent back.
+pub(crate) async fn hear(stream: &mut PeerStream) -> Result<Result<Hello, Refused>, HandshakeError> {
     let (version, body) = receive(stream).await?;
-    if version != PROTOCOL_VERSION {
-        return Err(HandshakeError::RefusedHere(Refused::Version {
-            ours: PROTOCOL_VERSION,
+    if version != HANDSHAKE_VERSION {
+        return Ok(Err(Refused::Version {
+            ours: HANDSHAKE_VERSION,
             theirs: version,
         }));
     }
-    let hello: HelloRow = codec::decode(&body).map_err(|_| HandshakeError::Stranger)?;
-    Ok((hello.class, hello.to, hello.from))
+    codec::decode(&body).map(Ok).map_err(|_| HandshakeError::Stranger)
 }
 
 /// Takes the connection.
-pub(crate) async fn welcome(stream: &mut PeerStream, us: NodeIntroduction) -> Result<(), HandshakeError> {
-    send(stream, &codec::encode(&WelcomeRow::Taken(us))).await
+pub(crate) async fn welcome(
+    stream: &mut PeerStream,
+    us: NodeIntroduction,
+    offer: Offer,
+) -> Result<(), HandshakeError> {
+    send(stream, &codec::encode(&WelcomeRow::Taken(us, offer))).await
 }
 
 /// Says why not.
@@ -243,7 +270,7 @@ pub(crate) async fn refuse(stream: &mut PeerStream, why: Refused) -> Result<(), 
 }
 
 async fn send(stream: &mut PeerStream, row: &[u8]) -> Result<(), HandshakeError> {
-    let body = [&MAGIC[..], &PROTOCOL_VERSION.to_le_bytes(), row].concat();
+    let body = [&MAGIC[..], &HANDSHAKE_VERSION.to_le_bytes(), row].concat();
     let frame = Frame::new(Kind::Hello, PartitionId::CATALOG, 0, body.into());
     let mut pieces = frame.pieces(SMALL_BODY_BYTES_MAX)?;
     write_pieces(&mut stream.output, &mut pieces)
@@ -274,9 +301,9 @@ pub(super) fn describe(body: Bytes) -> String {
     let Some((version, row)) = open(body) else {
         return "no handshake".to_owned();
     };
-    let hello = codec::decode::<HelloRow>(&row).map(|hello| (hello.class, hello.to, hello.from));
+    let hello = codec::decode::<Hello>(&row);
     let welcome = codec::decode::<WelcomeRow>(&row).map(|welcome| match welcome {
-        WelcomeRow::Taken(us) => us.cluster,
+        WelcomeRow::Taken(us, _) => us.cluster,
         WelcomeRow::Refused(why) => why.to_string(),
     });
     format!("{version} {hello:?} {welcome:?}")

@@ -9,8 +9,9 @@ use rand::Rng;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::connect::Dialed;
 use super::frame::{FrameError, read_frame};
-use super::handshake::{Class, HandshakeError, Refused, introduce};
+use super::handshake::{Class, HandshakeError, Refused};
 use super::wire::{PeerCallError, Wire, WireStream, write_frames};
 use super::{Answer, Inner};
 
@@ -166,21 +167,19 @@ impl Link {
             reason,
         };
         let connecting = async {
-            let mut stream = inner
-                .transport
-                .connect(&self.address)
-                .await
-                .map_err(Reason::Connect)?;
-            let us = inner.introduction();
-            let welcome = introduce(&mut stream, self.class, self.node, us).await?;
-            inner.check_peer(self.node, &welcome)?;
-            Ok::<_, Reason>((stream, welcome))
+            let dialed = inner.dial(&self.address, self.class, self.node).await?;
+            inner.check_peer(self.node, &dialed.peer)?;
+            Ok::<_, Reason>(dialed)
         };
         let connected = tokio::select! {
             connected = timeout(CONNECT_MAX, connecting) => connected,
             () = inner.stopping.cancelled() => return end(Reason::Stopping),
         };
-        let (mut stream, welcome) = match connected {
+        let Dialed {
+            mut stream,
+            peer: welcome,
+            offer,
+        } = match connected {
             Ok(Ok(connected)) => connected,
             Ok(Err(reason)) => return end(reason),
             Err(_) => return end(Reason::Slow),
@@ -203,6 +202,7 @@ impl Link {
         let writing = write_frames(frames, &mut stream.output, self.class.body_bytes_max());
         let reason = tokio::select! {
             error = reading => Reason::Frame(error),
+            refused = inner.incompatible_with(offer) => Reason::Refused(refused),
             written = writing => written.err().map_or(Reason::Stopping, Reason::Frame),
             () = inner.stopping.cancelled() => Reason::Stopping,
         };

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::frame::{Frame, FrameError, Kind, Received, read_frame};
-use super::handshake::{Class, HandshakeError, NodeIntroduction, hear, refuse, welcome};
+use super::handshake::{HandshakeError, Hello};
 use super::message::{self, MessageError, Verb};
 use super::room::{ANSWER_BYTES_GUESS, Held, Room};
 use super::transport::PeerStream;
@@ -82,27 +82,31 @@ impl ServeError {
 /// Serves one connection until it ends. `newcomer` is given back once it is known who is there.
 pub(super) async fn serve(
     inner: Arc<Inner>,
-    mut stream: PeerStream,
+    stream: PeerStream,
     address: String,
     newcomer: OwnedSemaphorePermit,
 ) {
-    let shaken = match timeout(HANDSHAKE_MAX, shake(&inner, &mut stream)).await {
-        Ok(shaken) => shaken,
+    let shaken = match timeout(HANDSHAKE_MAX, inner.admit(stream)).await {
+        Ok(shaken) => shaken.map_err(ServeError::from),
         Err(_) => Err(ServeError::Silent),
     };
     drop(newcomer);
-    let (class, from, room) = match shaken {
+    let (stream, hello, room) = match shaken {
         Ok(shaken) => shaken,
         Err(error) => {
             inner.log_stranger(&address, error.kind(), &error.to_string());
             return;
         }
     };
+    let Hello {
+        class, from, offer, ..
+    } = hello;
     let node = from.node();
     let mut connected = inner.connected(&from, class);
     inner.poke(node);
     let error = tokio::select! {
         error = talk(Arc::clone(&inner), node, room, class.body_bytes_max(), stream) => error,
+        refused = inner.incompatible_with(offer) => HandshakeError::RefusedHere(refused).into(),
         () = connected.replaced() => ServeError::Replaced,
         () = inner.stopping.cancelled() => return,
     };
@@ -143,25 +147,6 @@ async fn talk(inner: Arc<Inner>, node: u16, room: Arc<Room>, max: usize, stream:
         }
         () = unread.notified() => ServeError::Unread,
     }
-}
-
-async fn shake(
-    inner: &Inner,
-    stream: &mut PeerStream,
-) -> Result<(Class, NodeIntroduction, Arc<Room>), ServeError> {
-    let refusal = match hear(stream).await {
-        Ok((class, to, from)) => match inner.check_caller(to, &from, class) {
-            Ok(room) => {
-                welcome(stream, inner.introduction()).await?;
-                return Ok((class, from, room));
-            }
-            Err(refusal) => refusal,
-        },
-        Err(HandshakeError::RefusedHere(refusal)) => refusal,
-        Err(error) => return Err(error.into()),
-    };
-    refuse(stream, refusal.clone()).await?;
-    Err(HandshakeError::RefusedHere(refusal).into())
 }
 
 /// Where answers go. Each holds its room until it is written.

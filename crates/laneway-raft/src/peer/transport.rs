@@ -26,6 +26,29 @@ impl fmt::Debug for PeerStream {
     }
 }
 
+/// A connection after the transport's own handshake.
+pub struct SecuredStream {
+    pub stream: PeerStream,
+    /// Checks that the other side may act as the given node, or says why not.
+    pub authenticate: Box<dyn Fn(u16) -> Result<(), String> + Send + Sync>,
+}
+
+impl SecuredStream {
+    /// Lets the other side act as any node.
+    pub fn unauthenticated(stream: PeerStream) -> Self {
+        Self {
+            stream,
+            authenticate: Box::new(|_| Ok(())),
+        }
+    }
+}
+
+impl fmt::Debug for SecuredStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SecuredStream").finish_non_exhaustive()
+    }
+}
+
 /// Makes connections to other nodes and takes theirs.
 pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     /// Connects to `host:port`. `ConnectionRefused` says that no process listens there.
@@ -33,6 +56,16 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
 
     /// Listens on `host:port`.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>>;
+
+    /// Runs a handshake such as TLS on a connection that this node opened. The caller limits its time.
+    fn secure_outgoing(&self, stream: PeerStream) -> BoxFuture<'_, io::Result<SecuredStream>> {
+        Box::pin(async { Ok(SecuredStream::unauthenticated(stream)) })
+    }
+
+    /// The same for a connection that this node accepted.
+    fn secure_incoming(&self, stream: PeerStream) -> BoxFuture<'_, io::Result<SecuredStream>> {
+        Box::pin(async { Ok(SecuredStream::unauthenticated(stream)) })
+    }
 }
 
 /// Takes connections.

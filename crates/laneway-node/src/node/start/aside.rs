@@ -22,12 +22,13 @@ use crate::options::NodeOptions;
 pub(super) const FOLDER_PREFIX: &str = "damaged-";
 
 /// What is moved: all that belongs to the data generation.
-pub(super) const DATA: [&str; 9] = [
+pub(super) const DATA: [&str; 10] = [
     "identity",
     "wal",
     "partitions",
     "catalog",
     "rows",
+    crate::level_file::LEVEL_FILE,
     laneway_replica::journal::FOLDER,
     super::condemned::FILE,
     // Last: without them a start that finds the rest half moved would not know that the others have everything.

@@ -3,14 +3,16 @@
 use std::io;
 use std::path::Path;
 
+use laneway_raft::FeatureLevel;
 use laneway_storage::vfs::Vfs;
-use laneway_storage::{check_versions, failpoint};
+use laneway_storage::{TooNew, check_versions, failpoint};
 
 use super::aside::{DATA, FOLDER_PREFIX};
 use super::{StartError, io_error};
 use crate::cluster::VOTERS_FILE;
 use crate::cluster::clock_guard::CLOCK_FILE;
 use crate::identity::{Identity, IdentityError, LOCK_FILE};
+use crate::level_file::{self, LEVEL_FILE};
 
 /// The name of [`VOTERS_FILE`] in version 0.1.
 pub(super) const OLD_VOTERS_FILE: &str = "voters";
@@ -31,6 +33,41 @@ pub(super) fn read_identity(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Identity
         &[dir.join("catalog"), dir.join("partitions")],
     )?;
     identity
+}
+
+/// Reads the directory's feature level, and rejects one above `max`.
+pub(super) fn read_level(vfs: &dyn Vfs, dir: &Path, max: FeatureLevel) -> Result<FeatureLevel, StartError> {
+    if !(FeatureLevel::BASE..=FeatureLevel::LATEST).contains(&max) {
+        return Err(StartError::Option {
+            option: "feature_level_max",
+            value: max.0.into(),
+            range: format!("1 to {}", FeatureLevel::LATEST),
+        });
+    }
+    let file = dir.join(LEVEL_FILE);
+    match level_file::read(vfs, dir) {
+        Ok(level) if level > FeatureLevel::LATEST => Err(TooNew {
+            file,
+            what: format!("feature level {level}"),
+        }
+        .into()),
+        Ok(level) if level > max => Err(StartError::Option {
+            option: "feature_level_max",
+            value: max.0.into(),
+            range: format!(
+                "at least {level}: the cluster was finalized at that level and cannot be rolled back"
+            ),
+        }),
+        Ok(level) => Ok(level),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            // Other files may still show that the data is too new.
+            read_identity(vfs, dir)?;
+            Err(StartError::Damaged {
+                what: format!("{} is corrupt", file.display()),
+            })
+        }
+        Err(error) => Err(io_error(file.display(), error)),
+    }
 }
 
 /// Makes version 0.1 reject the directory. Must come before the first write to the log; repeating it is harmless.

@@ -15,7 +15,7 @@ use super::*;
 use crate::fsm::{AppliedState, FsmMsg};
 use crate::group::{Group, GroupOptions};
 use crate::peer::frame::{BODY_BYTES_MAX, write_pieces};
-use crate::peer::handshake::introduce;
+use crate::peer::handshake::{Class, NodeIntroduction, introduce};
 use crate::peer::room::RoomLimits;
 use crate::peer::{
     GENERATION_TAKEOVER, NEWCOMERS_MAX, PeerListener, PeerOptions, PeerService, PeerTransport, Peers,
@@ -150,7 +150,13 @@ impl Here {
     /// A connection of node 2 that was let in.
     async fn connect(&self, class: Class) -> PeerStream {
         let mut stream = self.pipe();
-        let welcome = introduce(&mut stream, class, 1, introduction(2)).await.unwrap();
+        let hello = Hello {
+            class,
+            to: 1,
+            from: introduction(2),
+            offer: self.peers.inner.offer(),
+        };
+        let (welcome, _) = introduce(&mut stream, &hello).await.unwrap();
         assert_eq!(welcome, introduction(1));
         stream
     }

@@ -1,0 +1,34 @@
+//! Rolling upgrades: the public side of `routing::features`.
+
+use laneway_raft::FeatureLevel;
+
+use super::Node;
+use crate::api::{FeatureSupport, RequestError};
+use crate::routing::features::RaiseLevel;
+
+impl Node {
+    /// The cluster's feature level, as far as this node has applied the catalog.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.inner.router.feature_level()
+    }
+
+    /// The highest level that this node offers.
+    pub fn feature_level_max(&self) -> FeatureLevel {
+        self.inner.replicas.settings.feature_level_max
+    }
+
+    /// Rejects `action` with a conflict unless the cluster has reached `level`.
+    pub async fn require_level(&self, level: FeatureLevel, action: &str) -> Result<(), RequestError> {
+        self.inner.router.require_level(level, action).await
+    }
+
+    /// What each member supports, or why it did not respond.
+    pub async fn feature_support(&self) -> Vec<(u16, Result<FeatureSupport, String>)> {
+        self.inner.router.pin_members(FeatureLevel::BASE).await
+    }
+
+    /// Raises the cluster to its members' highest level, which ends rollback. Needs every member. Idempotent.
+    pub async fn finalize_upgrade(&self) -> Result<FeatureLevel, RequestError> {
+        self.inner.router.raise_level(RaiseLevel::Finalize).await
+    }
+}

@@ -1,0 +1,218 @@
+//! The cluster's feature level. Proposers check it; `apply` never does.
+//!
+//! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the new level in its
+//! data directory, then commit the level. So no member can receive a newer command and still be rolled back.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::ids::PartitionId;
+use laneway_core::registry::{Table, Write};
+use laneway_raft::{FeatureLevel, node_number, run_blocking};
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::{AtLeader, Router, Verb};
+use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
+
+/// The level is a registry entry, which binaries of every level can read.
+const TABLE: Table = Table(0);
+const KEY: u128 = 0;
+
+const PIN_TIMEOUT: Duration = Duration::from_secs(3);
+const BOOTSTRAP_POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(500);
+
+impl Router {
+    /// The level in this node's replica of the catalog.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.stored_level().map_or(FeatureLevel::BASE, |(level, _)| level)
+    }
+
+    /// Rejects `action` unless the cluster has reached `needed`.
+    pub(crate) async fn require_level(&self, needed: FeatureLevel, action: &str) -> Result<(), RequestError> {
+        if self.feature_level() >= needed {
+            return Ok(());
+        }
+        let level = self.raise_level(RaiseLevel::IfUnset).await?;
+        if level >= needed {
+            return Ok(());
+        }
+        Err(conflict(format!(
+            "{action} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
+        )))
+    }
+
+    /// Returns the cluster's level afterwards.
+    pub(crate) async fn raise_level(&self, request: RaiseLevel) -> Result<FeatureLevel, RequestError> {
+        self.at_leader_with(self, self.leader_deadline(), PartitionId::CATALOG, request)
+            .await
+    }
+
+    /// The level and its entry's revision.
+    fn stored_level(&self) -> Option<(FeatureLevel, u64)> {
+        let machine = self.replicas.catalog.machine();
+        let entry = machine.registry_entry(TABLE, KEY)?;
+        let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);
+        Some((FeatureLevel(level), entry.revision))
+    }
+
+    /// Has every member pin `level`. Pinning the base level changes nothing, and so only asks.
+    pub(crate) async fn pin_members(
+        &self,
+        level: FeatureLevel,
+    ) -> Vec<(u16, Result<FeatureSupport, String>)> {
+        let members = self.replicas.catalog.group().map(|group| group.members());
+        let ids = members
+            .iter()
+            .flat_map(|members| members.voters.union(&members.learners));
+        let mut nodes: BTreeSet<u16> = ids.copied().map(node_number).collect();
+        nodes.insert(self.standing.identity().node);
+        join_all(
+            nodes
+                .into_iter()
+                .map(|node| async move { (node, self.pin_at(node, level).await) }),
+        )
+        .await
+    }
+
+    async fn pin_at(&self, node: u16, level: FeatureLevel) -> Result<FeatureSupport, String> {
+        if node == self.standing.identity().node {
+            return self.pin(level).await;
+        }
+        let peers = self.peers.as_ref().ok_or("this node has no peers")?;
+        let request = vec![
+            Bytes::from_static(&[PinLevel::NUMBER]),
+            codec::encode(&level).into(),
+        ];
+        let response = peers.call(node, PIN_TIMEOUT, request).await;
+        codec::decode(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn serve_pin(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
+        let level = codec::decode(body).map_err(|error| error.to_string())?;
+        Ok(vec![codec::encode(&self.pin(level).await?).into()])
+    }
+
+    /// Closes this node's data directory and peer port to binaries below `level`.
+    async fn pin(&self, level: FeatureLevel) -> Result<FeatureSupport, String> {
+        let max = self.replicas.settings.feature_level_max;
+        if level > max {
+            return Err(format!("it supports feature levels up to {max}"));
+        }
+        let standing = Arc::clone(&self.standing);
+        let min = run_blocking(&*self.replicas.vfs, move || standing.pin_level(level))
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| format!("cannot store the feature level: {error}"))?;
+        if let Some(peers) = &self.peers {
+            peers.require_level(min);
+        }
+        Ok(FeatureSupport {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            min,
+            max,
+        })
+    }
+
+    /// As [`Self::pin_members`], but every member must succeed. Returns each one's highest level.
+    async fn pin_all(&self, level: FeatureLevel) -> Result<Vec<(FeatureLevel, u16)>, RequestError> {
+        let responses = self.pin_members(level).await.into_iter();
+        responses
+            .map(|(node, response)| match response {
+                Ok(support) => Ok((support.max, node)),
+                Err(reason) => Err(RequestError::of(
+                    ErrorClass::Unavailable,
+                    ErrorCode::Retry,
+                    format!("setting the feature level needs every member, and node {node} did not confirm ({reason}): start or remove it, then retry"),
+                )),
+            })
+            .collect()
+    }
+
+    /// Gives a new cluster its level, and pins the level on a node that joined after it was set.
+    pub(crate) async fn follow_level(self: Arc<Self>) {
+        let mut pinned = FeatureLevel::BASE;
+        loop {
+            let mut pause = POLL;
+            match self.stored_level() {
+                Some((level, _)) if level > pinned => match self.pin(level).await {
+                    Ok(support) => pinned = support.min,
+                    Err(error) => tracing::debug!(error, "cannot pin the feature level yet"),
+                },
+                Some(_) => {}
+                None if self.replicas.leads(PartitionId::CATALOG) => {
+                    if let Err(error) = self.raise_level(RaiseLevel::IfUnset).await {
+                        tracing::debug!(%error, "cannot set the feature level yet");
+                    }
+                }
+                None => pause = BOOTSTRAP_POLL,
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+fn conflict(message: String) -> RequestError {
+    RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
+}
+
+/// Asks a node to pin the level that follows the verb. The response is its [`FeatureSupport`].
+pub(crate) struct PinLevel;
+
+/// Raises the cluster to the highest level that all members support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum RaiseLevel {
+    /// Only if the catalog has no level: the cluster is new, or its data is from version 0.1.
+    IfUnset,
+    /// Rejected while members differ in their highest level.
+    Finalize,
+}
+
+impl AtLeader<Router> for RaiseLevel {
+    // Idempotent, so it is retried like a read.
+    const WRITES: bool = false;
+    type Answer = FeatureLevel;
+
+    async fn run(self, router: &Router, _: PartitionId) -> Result<FeatureLevel, RequestError> {
+        let catalog = &router.replicas.catalog;
+        loop {
+            catalog.read_index().await?;
+            let stored = router.stored_level();
+            if let (Some((level, _)), Self::IfUnset) = (stored, self) {
+                return Ok(level);
+            }
+            let supported = router.pin_all(FeatureLevel::BASE).await?;
+            let (common, node) = *supported.iter().min().expect("this node is listed");
+            if self == Self::Finalize && supported.iter().any(|(max, _)| *max > common) {
+                return Err(conflict(format!(
+                    "node {node} supports feature levels only up to {common}: upgrade it or remove its feature_level_max, then retry"
+                )));
+            }
+            if let Some((level, _)) = stored.filter(|(level, _)| *level >= common) {
+                return Ok(level);
+            }
+            router.pin_all(common).await?;
+            let write = Write {
+                table: TABLE,
+                key: KEY,
+                value: Some(Bytes::copy_from_slice(&common.0.to_le_bytes())),
+                if_revision: Some(stored.map_or(0, |(_, revision)| revision)),
+                ttl_seconds: None,
+            };
+            match catalog.propose(CatalogCommand::Registry(write)).await?.answer {
+                CatalogReply::Registry(Ok(_)) => {
+                    tracing::info!(feature_level = common.0, "feature level set");
+                    return Ok(common);
+                }
+                // A concurrent request won.
+                CatalogReply::Registry(Err(_)) if router.stored_level() != stored => {}
+                other => return Err(super::unexpected(&other)),
+            }
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Sets up a connection on either side: transport security, then the handshake.
+
+use std::sync::Arc;
+
+use super::Inner;
+use super::handshake::{
+    Class, HandshakeError, Hello, NodeIntroduction, Refused, hear, introduce, refuse, welcome,
+};
+use super::link::Reason;
+use super::offer::Offer;
+use super::room::Room;
+use super::transport::{PeerStream, SecuredStream};
+
+pub(super) struct Dialed {
+    pub(super) stream: PeerStream,
+    pub(super) peer: NodeIntroduction,
+    pub(super) offer: Offer,
+}
+
+impl Inner {
+    /// Connects to `address` and authenticates the node that responds. The caller checks that it is the right one.
+    pub(super) async fn dial(&self, address: &str, class: Class, to: u16) -> Result<Dialed, Reason> {
+        let stream = self.transport.connect(address).await.map_err(Reason::Connect)?;
+        let secured = self.transport.secure_outgoing(stream).await;
+        let SecuredStream {
+            mut stream,
+            authenticate,
+        } = secured.map_err(HandshakeError::Security)?;
+        let hello = Hello {
+            class,
+            to,
+            from: self.introduction(),
+            offer: self.offer(),
+        };
+        let (peer, offer) = introduce(&mut stream, &hello).await?;
+        authenticate(peer.node()).map_err(Refused::Unauthenticated)?;
+        self.offer().check(offer)?;
+        Ok(Dialed { stream, peer, offer })
+    }
+
+    /// Admits an incoming connection, or tells the caller why not.
+    pub(super) async fn admit(
+        &self,
+        stream: PeerStream,
+    ) -> Result<(PeerStream, Hello, Arc<Room>), HandshakeError> {
+        let secured = self.transport.secure_incoming(stream).await;
+        let SecuredStream {
+            mut stream,
+            authenticate,
+        } = secured.map_err(HandshakeError::Security)?;
+        let admitted = hear(&mut stream).await?.and_then(|hello| {
+            // First, because the other rejections describe the cluster.
+            authenticate(hello.from.node()).map_err(Refused::Unauthenticated)?;
+            self.offer().check(hello.offer)?;
+            let room = self.check_caller(hello.to, &hello.from, hello.class)?;
+            Ok((hello, room))
+        });
+        match admitted {
+            Ok((hello, room)) => {
+                welcome(&mut stream, self.introduction(), self.offer()).await?;
+                Ok((stream, hello, room))
+            }
+            Err(refused) => {
+                refuse(&mut stream, refused.clone()).await?;
+                Err(HandshakeError::RefusedHere(refused))
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The protocol versions and feature levels that a node supports. Two nodes connect only if both ranges overlap.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::handshake::Refused;
+use super::{Inner, Peers};
+
+/// Versions of the frames that follow the handshake. A release must keep the newest version of the release before it.
+const PROTOCOLS: Range = Range { min: 8, max: 8 };
+
+/// Which commands, rows and peer calls a cluster may use. It only rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// Everything but scale-out.
+    pub const BASE: Self = Self(1);
+    /// Membership in the catalog, the replication factor and partition splits.
+    pub const SCALE_OUT: Self = Self(2);
+    /// The highest level of this build.
+    pub const LATEST: Self = Self::SCALE_OUT;
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Includes both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Range {
+    min: u16,
+    max: u16,
+}
+
+impl Range {
+    fn overlaps(self, other: Self) -> bool {
+        self.min.max(other.min) <= self.max.min(other.max)
+    }
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.min, self.max)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    protocols: Range,
+    levels: Range,
+}
+
+impl Offer {
+    pub(super) fn new(FeatureLevel(min): FeatureLevel, FeatureLevel(max): FeatureLevel) -> Self {
+        Self {
+            protocols: PROTOCOLS,
+            levels: Range { min, max },
+        }
+    }
+
+    pub(super) fn check(self, theirs: Self) -> Result<(), Refused> {
+        if !self.protocols.overlaps(theirs.protocols) {
+            return Err(Refused::Protocols {
+                ours: self.protocols,
+                theirs: theirs.protocols,
+            });
+        }
+        if !self.levels.overlaps(theirs.levels) {
+            return Err(Refused::Levels {
+                ours: self.levels,
+                theirs: theirs.levels,
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Peers {
+    /// Disconnects and rejects peers that do not support `level`.
+    pub fn require_level(&self, level: FeatureLevel) {
+        self.inner
+            .offer
+            .send_modify(|offer| offer.levels.min = offer.levels.min.max(level.0));
+    }
+}
+
+impl Inner {
+    pub(super) fn offer(&self) -> Offer {
+        *self.offer.borrow()
+    }
+
+    /// Resolves once this node requires a level that a connected peer did not offer.
+    pub(super) async fn incompatible_with(&self, theirs: Offer) -> Refused {
+        let mut changes = self.offer.subscribe();
+        loop {
+            if let Err(refused) = self.offer().check(theirs) {
+                return refused;
+            }
+            // `self` holds the sender, so the channel stays open.
+            let _ = changes.changed().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offers_need_a_common_protocol_and_level() {
+        let range = |(min, max)| Range { min, max };
+        let offer = |protocols, levels| Offer {
+            protocols: range(protocols),
+            levels: range(levels),
+        };
+        let ours = offer((8, 9), (2, 3));
+        for (theirs, expected) in [
+            (offer((8, 8), (1, 2)), Ok(())),
+            (offer((9, 12), (3, 7)), Ok(())),
+            (offer((10, 11), (2, 3)), Err("protocols")),
+            (offer((9, 8), (2, 3)), Err("protocols")),
+            (offer((8, 9), (1, 1)), Err("levels")),
+            (offer((8, 9), (4, 4)), Err("levels")),
+        ] {
+            assert_eq!(ours.check(theirs).map_err(|why| why.kind()), expected);
+            assert_eq!(theirs.check(ours).map_err(|why| why.kind()), expected);
+        }
+    }
+}
