@@ -18,6 +18,7 @@ mod error;
 mod exposition;
 mod fuzz;
 mod gateway;
+mod inspect;
 mod json;
 mod names;
 mod options;

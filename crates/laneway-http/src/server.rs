@@ -2,6 +2,7 @@
 
 mod audit;
 mod charged;
+mod console;
 mod dispatch;
 pub(crate) mod guard;
 pub(crate) mod listener;

@@ -1,6 +1,7 @@
 //! Lane queues, one file per verb: the gateway's side is a method of [`Lanes`], the leader's side an `AtLeader` request.
 
 pub(crate) mod ack;
+pub(crate) mod backlog;
 pub(crate) mod browse;
 pub(crate) mod busy;
 mod claim_guard;
@@ -25,6 +26,7 @@ pub(crate) mod seek;
 mod tests;
 pub(crate) mod traces;
 pub(crate) mod transact;
+pub(crate) mod triage;
 mod whole;
 pub(crate) mod written;
 

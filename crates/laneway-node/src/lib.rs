@@ -2,6 +2,7 @@
 //!
 //! [`Node`] is a facade over these owners. Each uses only those listed after it:
 //!
+//! - [`inspect`]: the operator's view across all kinds of queue.
 //! - `lanes`: the verbs of lane queues.
 //! - [`messages`]: message queues.
 //! - [`registry`] and [`relay`]: replicated metadata and node-to-node calls for protocol adapters.
@@ -22,6 +23,7 @@ mod cluster;
 mod encryption;
 mod hash;
 mod identity;
+pub mod inspect;
 mod lanes;
 mod level_file;
 pub mod messages;
@@ -32,6 +34,7 @@ pub mod registry;
 pub mod relay;
 mod routing;
 mod standing;
+pub mod triage;
 mod waiting;
 
 pub use api::*;

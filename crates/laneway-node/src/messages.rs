@@ -22,7 +22,9 @@ mod settle;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod transfer;
+pub(crate) mod triage;
 mod types;
 mod upkeep;
 mod validate;
@@ -37,9 +39,10 @@ pub use laneway_core::messages::{
 pub use laneway_core::time::WallTime;
 pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
 pub use transfer::Replacement;
+pub use triage::RealmFormat;
 pub use types::*;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use laneway_core::catalog::MessageCatalog;
 use laneway_replica::Replicas;
@@ -55,6 +58,8 @@ pub struct Messages {
     replicas: Arc<Replicas>,
     waiters: Arc<Waiters>,
     peeks: Arc<peek::RateLimiter>,
+    pub(crate) traffic: Arc<traffic::Traffic>,
+    pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
 
 impl Messages {
@@ -64,6 +69,8 @@ impl Messages {
             router,
             waiters,
             peeks: Arc::default(),
+            traffic: Arc::default(),
+            realm_format: Arc::default(),
         }
     }
 

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::encryption::Keyring;
+use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
@@ -54,6 +55,7 @@ pub(crate) struct Inner {
     journals: Option<Arc<dyn Vfs>>,
     started: Instant,
     history: History,
+    inspector: Inspector,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     /// Held until the node has stopped.
     lock: Mutex<Option<Box<dyn VfsLock>>>,
@@ -95,6 +97,11 @@ impl Node {
     /// Replaces [`NodeOptions::encryption_keys`] while the node runs.
     pub fn set_encryption_keys(&self, keys: &[EncryptionKey]) {
         self.inner.keyring.replace(keys);
+    }
+
+    /// The operator's view across all kinds of queue.
+    pub fn inspector(&self) -> &Inspector {
+        &self.inner.inspector
     }
 
     /// The message queues.

@@ -28,6 +28,7 @@ impl TyoListener {
 
     /// Starts serving. Awaiting the result stops it.
     pub(crate) fn start(self, node: Node) -> impl Future<Output = ()> {
+        laneway_tyo::register_realms(&node);
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async move { stopped.await.unwrap_or_default() };
         let task = self

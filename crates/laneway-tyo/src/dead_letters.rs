@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use laneway_node::messages::{BATCH_MESSAGES_MAX, PageRequest, Queue, Receipt, Replacement};
+use laneway_node::messages::{
+    BATCH_MESSAGES_MAX, DeadLetterInfo, PageRequest, Queue, Receipt, Replacement, WallTime,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::broker::Broker;
@@ -19,18 +21,18 @@ const BATCHED_BYTES_MAX: usize = 128 << 10;
 
 /// Stored as JSON.
 #[derive(Serialize, Deserialize)]
-struct DeadLetter {
+pub(crate) struct DeadLetter {
     subscription: u128,
-    entry: Entry,
+    pub(crate) entry: Entry,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Entry {
-    id: String,
+pub(crate) struct Entry {
+    pub(crate) id: String,
     realm: String,
     event: String,
     consumer: String,
-    message: Json,
+    pub(crate) message: Json,
     producer: String,
     created_at: String,
     expires_at: Option<u64>,
@@ -71,12 +73,20 @@ impl Broker {
                 reason: format!("ack timeout after {attempt} attempt(s)"),
                 dead_lettered_at: iso_time(now_ms()),
             };
+            let info = DeadLetterInfo {
+                source: source.id,
+                source_name: entry.consumer.clone(),
+                at: WallTime(now_ms() * 1000),
+                reason: entry.reason.clone(),
+                receive_count: attempt,
+            };
             transfers.push((
                 receipt,
                 encode(&DeadLetter {
                     subscription: subscription.id(),
                     entry,
                 }),
+                info,
             ));
         }
         let batches: Vec<_> = transfers
@@ -87,13 +97,14 @@ impl Broker {
         for batch in batches {
             let batch = batch
                 .iter()
-                .map(|(receipt, body)| {
+                .map(|(receipt, body, info)| {
                     (
                         *receipt,
                         Some(Replacement {
                             queue: &queue,
                             body: body.clone(),
                             ttl_ms: None,
+                            dead_letter: Some(info.clone()),
                         }),
                     )
                 })
@@ -142,6 +153,7 @@ impl Broker {
             queue: &queue,
             body: encode(&record),
             ttl_ms: record.ttl_ms,
+            dead_letter: None,
         };
         if self
             .store

@@ -20,6 +20,7 @@ mod management;
 mod metrics;
 mod peers;
 mod proof;
+mod realm_format;
 #[cfg(test)]
 mod seeded;
 mod session;
@@ -30,5 +31,6 @@ mod transport;
 pub use auth::AuthSettings;
 pub use broker::Options;
 pub use proof::sign_command;
+pub use realm_format::register_realms;
 pub use subscription::ACK_TIMEOUT_RANGE;
 pub use transport::serve;

@@ -20,7 +20,7 @@ pub(crate) const AUTH_CHANGES: Table = Table(3);
 pub(crate) const ENROLMENTS: Table = Table(4);
 
 /// No API key can have this project, so other protocols cannot reach the queues.
-const PROJECT: &str = "tyo:mq";
+pub(crate) const PROJECT: &str = "tyo:mq";
 const DEAD_LETTER_PREFIX: &str = "dlq-";
 const RETENTION_SECONDS: u32 = 14 * 86_400;
 /// A proof is valid for ten minutes. The rest allows for the nodes' clocks.

@@ -17,6 +17,7 @@ mod fetch;
 mod figures;
 mod group;
 pub mod input;
+pub mod inspect;
 mod lanes;
 pub mod limits;
 mod message;

@@ -14,6 +14,7 @@ mod ci;
 mod clients;
 mod cluster;
 mod config_reference;
+mod console;
 mod dist;
 mod fuzz;
 mod licenses;
@@ -53,6 +54,8 @@ enum Task {
     ///
     /// Needs `python3` with `venv` and, the first time, the package index. The virtual environment stays under `target/`.
     Clients(clients::ClientsArgs),
+    /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in `CHROMIUM`.
+    Console,
     /// Faults against a release build under load: kills, losses of power, cut networks, bad disks, wrong clocks.
     ///
     /// Every fault runs with a workload, on hosts that are made for the nodes on this machine; that needs root. Without root, or
@@ -88,6 +91,7 @@ fn main() -> ExitCode {
         Task::Dist(args) => dist::run(&args),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
+        Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
         Task::Mutants(args) => mutants::run_all(&args),
         Task::Sim(args) => sim::run(&args),

@@ -14,7 +14,7 @@ use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
 use super::router::{self, Miss, Route, UNROUTED_LABEL};
-use super::{charged, guard};
+use super::{charged, console, guard};
 use crate::access::caller;
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
@@ -31,7 +31,10 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
     let started = Instant::now();
     let (label, mut response) = match router::find(&mut request) {
         Ok(route) => (route.label, run(&gateway, route, request).await),
-        Err(miss) => (UNROUTED_LABEL, unrouted(miss, request).await),
+        Err(miss) => match console::serve(&gateway, &request) {
+            Some(page) => (UNROUTED_LABEL, page.await),
+            None => (UNROUTED_LABEL, unrouted(miss, request).await),
+        },
     };
     if let Some(cors) = cors {
         cors.allow(&mut response);

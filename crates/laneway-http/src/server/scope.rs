@@ -35,7 +35,9 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn of(route: &Route, uri: &Uri) -> Result<Option<Self>, ApiError> {
-        if FILTERED_BY_QUERY.contains(&route.operation.path) {
+        if FILTERED_BY_QUERY.contains(&route.operation.path)
+            || route.operation.path.starts_with("/v1/dead-letters")
+        {
             let query = Query::parse(uri.query().unwrap_or_default())?;
             return Ok(query.text("queue").map(|queue| Self::Queue(queue.to_owned())));
         }

@@ -3,6 +3,7 @@
 mod access;
 mod delivery;
 mod errors;
+mod inspect;
 mod redrive;
 
 use serde_json::{Value, json};

@@ -34,7 +34,7 @@ impl Lanes {
         Ok(self.groups_on(Some(queue), Some(name), true).await?.pop())
     }
 
-    async fn groups_on(
+    pub(crate) async fn groups_on(
         &self,
         queue: Option<&str>,
         name: Option<&str>,

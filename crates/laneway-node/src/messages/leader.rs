@@ -229,7 +229,10 @@ impl Messages {
                 }
                 Err(_) => false,
                 Ok(MessageReply::Rejected(rejection)) => *rejection == Rejection::KeyPending,
-                Ok(_) => return Ok(result?),
+                Ok(reply) => {
+                    self.traffic.record(&apply.operation, reply);
+                    return Ok(result?);
+                }
             };
             if !retry || !backoff.wait().await {
                 return Ok(unknown.map_or(result, Err)?);

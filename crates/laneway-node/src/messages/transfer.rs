@@ -7,7 +7,7 @@ use laneway_storage::codec::Envelope;
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{Error, Messages, Queue, Receipt, ReceiptError};
+use super::{DeadLetterInfo, Error, Messages, Queue, Receipt, ReceiptError};
 
 /// The message that takes the place of a transferred one.
 #[derive(Clone, Debug)]
@@ -15,6 +15,7 @@ pub struct Replacement<'a> {
     pub queue: &'a Queue,
     pub body: Bytes,
     pub ttl_ms: Option<u64>,
+    pub dead_letter: Option<DeadLetterInfo>,
 }
 
 impl Messages {
@@ -44,6 +45,7 @@ impl Messages {
                 let envelope = Envelope {
                     id_seed: rand::random(),
                     ttl_ms: new.ttl_ms,
+                    dead_letter: new.dead_letter,
                     ..Envelope::default()
                 };
                 (

@@ -28,6 +28,7 @@ use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::{Cluster, condemned};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
+use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::messages::Messages;
 use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
@@ -263,12 +264,19 @@ impl Foundation {
         let master_key = replicas.settings.master_key.clone();
         let keyring =
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
+        let messages = Arc::new(Messages::new(Arc::clone(&router), Arc::clone(&waiters)));
+        let lanes = Arc::new(Lanes::new(
+            Arc::clone(&router),
+            Arc::clone(&waiters),
+            Arc::clone(&keyring),
+        ));
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key),
             relay: Relay::new(Arc::clone(&router)),
-            keyring: Arc::clone(&keyring),
-            messages: Arc::new(Messages::new(Arc::clone(&router), Arc::clone(&waiters))),
-            lanes: Arc::new(Lanes::new(Arc::clone(&router), Arc::clone(&waiters), keyring)),
+            keyring,
+            inspector: Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages)),
+            messages,
+            lanes,
             cluster: Arc::new(Cluster::new(
                 Arc::clone(&router),
                 self.options.peers,

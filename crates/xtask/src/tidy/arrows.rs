@@ -12,6 +12,7 @@ use crate::repo::cargo;
 const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-core", &[]),
     ("laneway-wire", &[]),
+    ("laneway-console", &[]),
     ("laneway-storage", &["laneway-core"]),
     ("laneway-raft", &["laneway-core", "laneway-storage"]),
     (
@@ -30,7 +31,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("laneway-webhook", &["laneway-core", "laneway-node"]),
     (
         "laneway-http",
-        &["laneway-core", "laneway-node", "laneway-webhook", "laneway-wire"],
+        &[
+            "laneway-console",
+            "laneway-core",
+            "laneway-node",
+            "laneway-webhook",
+            "laneway-wire",
+        ],
     ),
     ("laneway-tyo", &["laneway-node"]),
     ("laneway-client", &["laneway-wire"]),

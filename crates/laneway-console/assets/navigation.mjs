@@ -1,0 +1,79 @@
+// Shows the view that the URL names, and keeps it current.
+
+import { all, patch } from './dom.mjs';
+import { hasToken, messageOf, request } from './session.mjs';
+
+const RETRY_MS = 2000;
+const TIMEOUT_MS = 20_000;
+
+const root = document.documentElement;
+const [app] = all('#app', HTMLElement);
+const [offline] = all('#offline', HTMLElement);
+
+let loading = new AbortController();
+let timer = 0;
+let shownUrl = '';
+let previousLoadMs = 0;
+
+/** @param {string | URL} url */
+export async function navigate(url) {
+  const { pathname } = location;
+  history.pushState(null, '', url);
+  await refresh();
+  scrollTo(0, 0);
+  if (pathname !== location.pathname || document.activeElement === document.body) focusContent();
+}
+
+export function focusContent() {
+  all('main, [autofocus]', HTMLElement).at(-1)?.focus({ preventScroll: true });
+}
+
+/** Loads the view now, with a loading indicator. */
+export function refresh() {
+  app.ariaBusy = 'true';
+  return load();
+}
+
+async function load() {
+  clearTimeout(timer);
+  loading.abort();
+  loading = new AbortController();
+  const { signal } = loading;
+  const started = performance.now();
+  let intervalMs = RETRY_MS;
+  try {
+    const url = `views/${location.pathname.split('/').at(-1)}${location.search}`;
+    const response = await request(url, { signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]) });
+    show(await response.text());
+    intervalMs = Number(all('main', HTMLElement)[0].dataset.refreshMs);
+    offline.hidden = true;
+  } catch (error) {
+    if (signal.aborted) return;
+    offline.textContent = `${messageOf(error)}. What you see may be out of date. Retrying…`;
+    offline.hidden = false;
+  }
+  app.ariaBusy = 'false';
+  // A view that is slow twice in a row is polled less often, so that watching adds little load.
+  const loadMs = performance.now() - started;
+  if (intervalMs) poll(Math.max(intervalMs, Math.min(4 * loadMs, 4 * previousLoadMs, 10 * intervalMs)));
+  previousLoadMs = loadMs;
+}
+
+/** @param {number} delayMs */
+function poll(delayMs) {
+  timer = window.setTimeout(() => (document.hidden || 'frozen' in root.dataset ? poll(250) : load()), delayMs);
+}
+
+/** @param {string} html A view, in which the server has escaped all user text. */
+function show(html) {
+  const template = document.createElement('template');
+  template.innerHTML = html;
+  patch(app, template.content);
+  root.toggleAttribute('data-has-token', hasToken());
+  document.title = `${app.querySelector('h1')?.textContent} · Laneway`;
+  if (shownUrl !== location.href) {
+    for (const input of all('[data-filter]:not(:focus)', HTMLInputElement)) input.value = input.defaultValue;
+  }
+  shownUrl = location.href;
+  document.dispatchEvent(new Event('viewshown'));
+}

@@ -1,0 +1,49 @@
+//! Templates and static files, embedded in the binary.
+
+use std::borrow::Cow;
+
+/// A debug build prefers the source tree, so that an edit shows without compiling.
+pub(crate) const RELOADS: bool = cfg!(debug_assertions);
+
+macro_rules! embed {
+    ($($path:literal,)*) => { &[$(($path, include_str!(concat!("../", $path)))),*] };
+}
+
+pub(crate) const FILES: &[(&str, &str)] = embed![
+    "assets/actions.mjs",
+    "assets/components.css",
+    "assets/dom.mjs",
+    "assets/icon.svg",
+    "assets/index.html",
+    "assets/layout.css",
+    "assets/main.mjs",
+    "assets/navigation.mjs",
+    "assets/session.mjs",
+    "assets/theme.css",
+    "templates/actions.html",
+    "templates/cluster.html",
+    "templates/dead-letters.html",
+    "templates/error.html",
+    "templates/layout.html",
+    "templates/letters.html",
+    "templates/overview.html",
+    "templates/queue.html",
+    "templates/queue/actions.html",
+    "templates/queue/groups.html",
+    "templates/queue/lanes.html",
+    "templates/queue/messages.html",
+    "templates/queue/settings.html",
+    "templates/queues.html",
+    "templates/rebalancing.html",
+    "templates/redrives.html",
+    "templates/sign-in.html",
+    "templates/ui.html",
+];
+
+pub(crate) fn read(path: &str) -> Option<Cow<'static, str>> {
+    let (path, embedded) = FILES.iter().find(|(known, _)| *known == path)?;
+    if RELOADS && let Ok(text) = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))) {
+        return Some(text.into());
+    }
+    Some(Cow::Borrowed(embedded))
+}

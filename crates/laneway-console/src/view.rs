@@ -1,0 +1,136 @@
+//! Renders a view. Besides the filters in [`crate::format`], a template gets:
+//!
+//! - `view`, `query` and `me`: its name, the URL's parameters and the response of `/v1/me`.
+//! - `api(target)`: the response of a GET. A failure replaces the view with an error page.
+//! - `try_api(target)`: the same, but a failure gives `none`.
+
+use std::error::Error as _;
+use std::sync::{Arc, LazyLock};
+
+use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context};
+
+use crate::api::{self, ApiResponse, Failure};
+use crate::{chart, files, format};
+
+const VIEWS: [&str; 6] = [
+    "overview",
+    "queues",
+    "queue",
+    "dead-letters",
+    "letters",
+    "cluster",
+];
+
+static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(environment);
+
+/// One page of the console.
+#[derive(Clone, Copy, Debug)]
+pub struct View(&'static str);
+
+/// A bug in a template.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot render the console: {0}")]
+pub struct RenderError(String);
+
+impl View {
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let name = if name.is_empty() { "overview" } else { name };
+        VIEWS.into_iter().find(|view| *view == name).map(Self)
+    }
+
+    /// Returns an HTML fragment. `get` requests a path of the API with the user's credentials, and may block.
+    pub fn render(
+        self,
+        query: &str,
+        get: impl Fn(&str) -> Option<ApiResponse> + Send + Sync + 'static,
+    ) -> Result<String, RenderError> {
+        let get = Arc::new(move |target: &str| api::read(get(target)));
+        let (me, try_get) = (get("/v1/me"), Arc::clone(&get));
+        let context = context! {
+            view => self.0,
+            query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
+            me => me.clone().ok(),
+            api => Value::from_function(move |target: &str| get(target).map_err(|failure| Error::from(ErrorKind::InvalidOperation).with_source(failure))),
+            try_api => Value::from_function(move |target: &str| try_get(target).ok()),
+        };
+        let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
+            Ok(Ok(html)) => return Ok(html),
+            Ok(Err(error)) => (
+                "error",
+                failure_in(&error).ok_or_else(|| RenderError::of(&error))?,
+            ),
+            Err(failure) if matches!(failure.status, 401 | 403) => ("sign-in", failure),
+            Err(failure) => ("error", failure),
+        };
+        render(
+            page,
+            context! { status => failure.status, message => failure.message, ..context },
+        )
+        .map_err(|error| RenderError::of(&error))
+    }
+}
+
+impl RenderError {
+    fn of(error: &Error) -> Self {
+        Self(
+            causes(error)
+                .last()
+                .map_or_else(|| error.to_string(), ToString::to_string),
+        )
+    }
+}
+
+fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(error.source(), |cause| (*cause).source())
+}
+
+fn failure_in(error: &Error) -> Option<Failure> {
+    causes(error).find_map(|cause| cause.downcast_ref()).cloned()
+}
+
+fn render(page: &str, context: Value) -> Result<String, Error> {
+    let reloaded = files::RELOADS.then(environment);
+    let environment = reloaded.as_ref().unwrap_or(&ENVIRONMENT);
+    environment.get_template(&format!("{page}.html"))?.render(context)
+}
+
+fn environment() -> Environment<'static> {
+    let mut environment = Environment::new();
+    environment.set_loader(|name| Ok(files::read(&format!("templates/{name}")).map(String::from)));
+    environment.set_undefined_behavior(UndefinedBehavior::Chainable);
+    environment.add_function("chart", chart::draw);
+    format::register(&mut environment);
+    environment
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_template_compiles() {
+        for name in files::FILES
+            .iter()
+            .filter_map(|(path, _)| path.strip_prefix("templates/"))
+        {
+            assert_eq!(ENVIRONMENT.get_template(name).unwrap().name(), name);
+        }
+    }
+
+    #[test]
+    fn every_view_shows_an_api_failure_as_text() {
+        for name in VIEWS {
+            let html = View(name).render("kind=lane&queue=q", |target| {
+                let (status, body) = match target {
+                    "/v1/me" => (200, r#"{"actor":"a","permissions":["monitor"]}"#),
+                    _ => (503, r#"{"error":{"message":"no <b>leader\u202e"}}"#),
+                };
+                Some(ApiResponse {
+                    status,
+                    body: body.into(),
+                })
+            });
+            assert!(html.unwrap().contains(r"no &lt;b&gt;leader\u{202e}"), "{name}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Handlers of the routes that span lane queues, message queues and tyo-mq realms.
+
+pub(crate) mod dead_letters;
+pub(crate) mod overview;
+
+use laneway_node::inspect::{Kind, Scope};
+
+use crate::error::ApiError;
+use crate::queues::call::Call;
+
+fn kind_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Lane => "lane",
+        Kind::Message => "message",
+        Kind::Realm => "realm",
+    }
+}
+
+/// The queues that the parameters `kind` and `queue` select.
+fn scope(call: &Call) -> Result<Scope<'_>, ApiError> {
+    let kind = call.query.text("kind").map(|text| {
+        let mut kinds = [Kind::Lane, Kind::Message, Kind::Realm].into_iter();
+        kinds
+            .find(|kind| kind_name(*kind).eq_ignore_ascii_case(text))
+            .ok_or_else(|| ApiError::bad_request("kind must be lane, message or realm"))
+    });
+    // A lane queue may have the empty name.
+    let is_named = call.query.names().any(|name| name == "queue");
+    let name = is_named.then(|| call.query.text("queue").unwrap_or_default());
+    if let Some(name) = name {
+        call.caller().check_queue(name)?;
+    }
+    Ok(Scope {
+        caller: call.caller(),
+        kind: kind.transpose()?,
+        name,
+    })
+}
+
+/// The rows that the parameters `limit` and `offset` select.
+fn page<T>(call: &Call, rows: Vec<T>) -> Result<impl Iterator<Item = T>, ApiError> {
+    let offset = call.query.size("offset", 0..=u32::MAX as usize)?.unwrap_or(0);
+    Ok(rows.into_iter().skip(offset).take(call.page()?.limit as usize))
+}

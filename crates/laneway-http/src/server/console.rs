@@ -1,0 +1,97 @@
+//! Serves the web console. Its views read the public routes in process, with the credentials of the browser's request.
+
+use std::pin::Pin;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use laneway_console::{ApiResponse, CONTENT_SECURITY_POLICY, HTML, Resource, View};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::dispatch;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+
+/// What the guard needs to decide as it would for a direct request.
+const FORWARDED_HEADERS: [&str; 6] = [
+    "authorization",
+    "host",
+    "origin",
+    "referer",
+    "sec-fetch-site",
+    "user-agent",
+];
+
+/// Each render occupies a thread of the blocking pool, which disk reads share.
+static RENDERS: Semaphore = Semaphore::const_new(16);
+
+/// Boxed, because a view calls the dispatcher again.
+type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// The response, if the request is for the console.
+pub(super) fn serve(gateway: &Gateway, request: &Request) -> Option<Pending> {
+    let path = request.uri().path();
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return None;
+    }
+    if path == "/console" {
+        return Some(Box::pin(async {
+            Redirect::temporary("console/").into_response()
+        }));
+    }
+    Some(match laneway_console::find(path.strip_prefix("/console/")?)? {
+        Resource::File { content_type, text } => Box::pin(async move { response(content_type, text.into()) }),
+        Resource::View(view) => {
+            let query = request.uri().query().unwrap_or_default().to_owned();
+            Box::pin(render(gateway.clone(), view, query, request.headers().clone()))
+        }
+    })
+}
+
+async fn render(gateway: Gateway, view: View, query: String, headers: HeaderMap) -> Response {
+    let Ok(permit) = RENDERS.try_acquire() else {
+        return ApiError::overloaded("too many console views are being rendered").into_response();
+    };
+    let runtime = Handle::current();
+    let rendered = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        view.render(&query, move |target| {
+            // As a task, the call is cancelled when the runtime shuts down, which frees this thread.
+            let call = runtime.spawn(get(gateway.clone(), target.to_owned(), headers.clone()));
+            runtime.block_on(call).ok().flatten()
+        })
+    });
+    match rendered.await {
+        Ok(Ok(html)) => response(HTML, html.into()),
+        Ok(Err(error)) => ApiError::internal(error.to_string()).into_response(),
+        Err(error) => ApiError::internal(error.to_string()).into_response(),
+    }
+}
+
+async fn get(gateway: Gateway, target: String, headers: HeaderMap) -> Option<ApiResponse> {
+    let mut request = Request::get(target);
+    for name in FORWARDED_HEADERS {
+        if let Some(value) = headers.get(name) {
+            request = request.header(name, value);
+        }
+    }
+    let response = dispatch::respond(gateway, request.body(Body::empty()).ok()?).await;
+    let status = response.status().as_u16();
+    let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
+    Some(ApiResponse {
+        status,
+        body: body.into(),
+    })
+}
+
+fn response(content_type: &'static str, body: Body) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+    ];
+    (StatusCode::OK, headers, body).into_response()
+}

@@ -1,0 +1,69 @@
+//! The disk and memory usage of every node.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::Inspector;
+use crate::process;
+use crate::routing::Verb;
+
+const PEER_TIMEOUT: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeUsage {
+    pub node: u16,
+    pub version: String,
+    pub disk_free_bytes: u64,
+    pub disk_low: bool,
+    pub memory_bytes: u64,
+    pub(super) sent: u64,
+    pub(super) acknowledged: u64,
+}
+
+impl Inspector {
+    /// This node and the peers that respond in time, by number. Needs no quorum.
+    pub fn nodes(&self) -> BoxFuture<'_, Vec<NodeUsage>> {
+        Box::pin(async move {
+            let mut nodes = vec![self.usage()];
+            if let Some(peers) = &self.router.peers {
+                let mut calls = Vec::new();
+                for peer in peers.nodes() {
+                    if self.router.raft_id_of(peer).is_some() {
+                        calls.push(peers.call(
+                            peer,
+                            PEER_TIMEOUT,
+                            vec![Bytes::from_static(&[NodeUsage::NUMBER])],
+                        ));
+                    }
+                }
+                for response in join_all(calls).await.into_iter().flatten() {
+                    nodes.extend(codec::decode::<NodeUsage>(&response));
+                }
+            }
+            nodes.sort_by_key(|usage| usage.node);
+            nodes
+        })
+    }
+
+    pub(crate) async fn report_usage(&self, _from: u16, _request: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.usage()).into()])
+    }
+
+    fn usage(&self) -> NodeUsage {
+        let (disk, traffic) = (&self.router.replicas.disk, &self.messages.traffic);
+        NodeUsage {
+            node: self.router.standing.identity().node,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            disk_free_bytes: disk.free_bytes(),
+            disk_low: disk.is_low(),
+            memory_bytes: process::memory_bytes(),
+            sent: traffic.sent.load(Relaxed),
+            acknowledged: traffic.acknowledged.load(Relaxed),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Routes that span lane queues, message queues and tyo-mq realms.
+
+use super::Kind::{Number, Text};
+use super::queues::{CURSOR, LIMIT};
+use super::{Operation, Parameter, describe, doc};
+use crate::inspect::{
+    Caller, ClusterOverview, ErrorGroups, GroupLags, Letters, NodeUsages, QueueSummaries, ResolveRequest,
+    ResolveResponse,
+};
+
+const KIND: Parameter = ("kind", Text, "lane, message or realm.");
+const QUEUE: Parameter = ("queue", Text, "Exact name of the queue or realm.");
+const SEARCH: Parameter = ("search", Text, "Text to find, in any letter case.");
+const GROUP: Parameter = ("group", Text, "Id of an error group.");
+const OFFSET: Parameter = ("offset", Number, "Number of rows to skip.");
+const SORT: Parameter = ("sort", Text, "name, backlog, inFlight, deadLetters or age.");
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! inspect_routes { ($expand:ident) => { $expand! {
+    get "/v1/me" => inspect::overview::me, QueuesList, "inspect",
+        doc("Get the caller and its permissions").json::<Caller>();
+    get "/v1/overview" => inspect::overview::overview, QueuesList, "inspect",
+        doc("Get totals, recent rates and the queues that need attention").json::<ClusterOverview>();
+    get "/v1/overview/queues" => inspect::overview::queues, QueuesList, "inspect",
+        doc("Search queues of every kind by name")
+            .query(&[KIND, QUEUE, SEARCH, SORT, LIMIT, OFFSET]).json::<QueueSummaries>();
+    get "/v1/overview/groups" => inspect::overview::groups, QueuesList, "inspect",
+        doc("List the consumer groups of one lane queue").query(&[QUEUE, LIMIT, OFFSET]).json::<GroupLags>();
+    get "/v1/overview/nodes" => inspect::overview::nodes, Monitor, "inspect",
+        doc("Get the disk and memory usage of every node").json::<NodeUsages>();
+
+    get "/v1/dead-letters" => inspect::dead_letters::groups, QueuesList, "dead_letters",
+        doc("Group dead letters of every kind by error")
+            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, OFFSET]).json::<ErrorGroups>();
+    get "/v1/dead-letters/messages" => inspect::dead_letters::list, Peek, "dead_letters",
+        doc("List the dead letters of one queue or realm")
+            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<Letters>();
+    post "/v1/dead-letters/replay" => inspect::dead_letters::replay, RedrivesStart, "replay",
+        doc("Return dead letters of one queue or realm to their source")
+            .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
+    post "/v1/dead-letters/discard" => inspect::dead_letters::discard, Purge, "dead_letters",
+        doc("Delete dead letters of one queue or realm")
+            .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
+} } }
+
+pub(super) const OPERATIONS: &[Operation] = inspect_routes!(describe);
