@@ -3,7 +3,7 @@
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The base address is no `http` address.
+    /// The base address is no `http` or `https` address.
     #[error("{url} is not an address such as http://127.0.0.1:6632")]
     BadUrl {
         /// As given.

@@ -24,6 +24,7 @@ mod redrive;
 mod status;
 mod transport;
 mod tyo;
+mod upgrade;
 
 pub use access::AuditQuery;
 pub use ack::Ack;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use laneway_wire::ErrorBody;
 use laneway_wire::limits::REQUEST_ID_HEADER;
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
-use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,6 +27,7 @@ const SHOWN_BYTES_MAX: usize = 200;
 pub struct Client {
     http: reqwest::Client,
     base: Arc<str>,
+    roots: Arc<[Certificate]>,
     request_id: Option<Arc<str>>,
     token: Option<Arc<str>>,
     answer_wait: Duration,
@@ -44,21 +45,31 @@ impl Client {
             trimmed.insert_str(0, "http://");
         }
         let url = reqwest::Url::parse(&trimmed).map_err(|_| bad())?;
-        if url.scheme() != "http" || url.host_str().is_none() {
+        if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none() {
             return Err(bad());
         }
-        let builder = reqwest::Client::builder()
-            .connect_timeout(CONNECT_WAIT)
-            .tls_built_in_native_certs(false)
-            .no_proxy();
-        let http = builder.build().map_err(|_| bad())?;
+        let http = builder(&trimmed, &[]).build().map_err(|_| bad())?;
         Ok(Self {
             http,
             base: trimmed.into(),
+            roots: Arc::default(),
             request_id: None,
             token: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
         })
+    }
+
+    /// Trusts the CA certificates in `pem` instead of the system's. Returns `None` if there are none, or one is invalid.
+    pub fn with_ca_certificates(mut self, pem: &str) -> Option<Self> {
+        let lines: Vec<_> = pem
+            .lines()
+            .map(|line| line.trim_start_matches('\u{feff}').trim())
+            .collect();
+        self.roots = Certificate::from_pem_bundle(lines.join("\n").as_bytes())
+            .ok()?
+            .into();
+        self.http = builder(&self.base, &self.roots).build().ok()?;
+        (!self.roots.is_empty()).then_some(self)
     }
 
     /// The same client with a longest wait for answers.
@@ -143,11 +154,7 @@ impl Client {
 
     /// A GET whose answer comes piece by piece, for as long as there is a piece within the wait for answers.
     pub(crate) async fn get_stream(&self, path: &str) -> Result<Response, ClientError> {
-        let builder = reqwest::Client::builder()
-            .connect_timeout(CONNECT_WAIT)
-            .read_timeout(self.answer_wait)
-            .tls_built_in_native_certs(false)
-            .no_proxy();
+        let builder = builder(&self.base, &self.roots).read_timeout(self.answer_wait);
         let failed = |error: &reqwest::Error| self.failed(error);
         let http = builder.build().map_err(|error| failed(&error))?;
         let request = self.with_credentials(http.get(format!("{}{path}", self.base)));
@@ -214,6 +221,19 @@ impl Client {
             ClientError::NoAnswer { url, reason }
         }
     }
+}
+
+fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
+    let is_https = base.to_ascii_lowercase().starts_with("https:");
+    let builder = reqwest::Client::builder()
+        .connect_timeout(CONNECT_WAIT)
+        .https_only(is_https)
+        .tls_built_in_root_certs(is_https && roots.is_empty())
+        .no_proxy();
+    roots
+        .iter()
+        .cloned()
+        .fold(builder, reqwest::ClientBuilder::add_root_certificate)
 }
 
 struct Answer {

@@ -17,6 +17,9 @@ pub const AUDIT_EVENTS_MAX: u64 = 10_000;
 pub struct ApiKeyId(pub u64);
 
 impl ApiKeyId {
+    /// The admin key of `laneway init`. It can be created only as a cluster's first key, so revoking it is final.
+    pub const INITIAL: Self = Self(0xad00_0000_0000_0001);
+
     /// Parses 16 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         let well_formed = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());

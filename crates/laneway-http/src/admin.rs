@@ -1,6 +1,7 @@
 //! Handlers for health checks, metrics and operators.
 
 pub(crate) mod cluster;
+pub(crate) mod deployment;
 pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod metrics;

@@ -23,6 +23,10 @@ mod failure_log;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FromOwnAddress;
 
+/// Marks a request that arrived over TLS.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverTls;
+
 /// State of the gateway. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway(Arc<Shared>);

@@ -1,9 +1,12 @@
 //! Options of the gateway. Every bound has a documented default.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
+use laneway_tls::{Acceptor, Certificates};
 use laneway_webhook::AddressPolicy;
+use laneway_wire::SecurityWarning;
 
 use crate::auth::Auth;
 use crate::browser::Origin;
@@ -55,6 +58,12 @@ pub struct HttpSettings {
     pub allowed_origins: Vec<Origin>,
     /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
     pub api_keys: bool,
+    /// Default: plain text only.
+    pub tls: Acceptor,
+    /// The certificates whose expiry the metrics report.
+    pub certificates: Option<Arc<Certificates>>,
+    /// What `/api/v1/security` reports.
+    pub security_warnings: Vec<SecurityWarning>,
     /// The addresses that a new webhook may name. Default: all but loopback, link-local and the like.
     pub webhook_addresses: AddressPolicy,
 }
@@ -65,6 +74,9 @@ impl Default for HttpSettings {
             responses_bytes_max: 256 * 1024 * 1024,
             allowed_origins: Vec::new(),
             api_keys: false,
+            tls: Acceptor::default(),
+            certificates: None,
+            security_warnings: Vec::new(),
             webhook_addresses: AddressPolicy::default(),
         }
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 mod credentials;
+mod initial;
 pub(crate) mod keys;
 pub(crate) mod owner;
 mod principal;
@@ -9,6 +10,7 @@ mod principal;
 use std::sync::Arc;
 
 pub use credentials::{API_KEY_PREFIX, bootstrap_token};
+pub use initial::initial_admin_token;
 pub use laneway_core::access::{ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
 pub use laneway_replica::options::MasterKey;
 pub use owner::LaneObject;

@@ -14,6 +14,7 @@ use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup};
 use crate::ctl::{self, CtlArgs};
 use crate::dev::{self, DEV_NODES_MAX, DevNodes};
 use crate::flags;
+use crate::init::{self, CertArgs, InitArgs};
 use crate::logging::{self, LogFormat};
 use crate::run::{self, absolute};
 
@@ -29,6 +30,10 @@ pub struct Cli {
 enum Command {
     /// Run a node or a local cluster with default settings.
     Dev(DevArgs),
+    /// Write the configuration, certificates and first admin key of a secure cluster.
+    Init(InitArgs),
+    /// Issue or renew a node's certificate with the CA from `laneway init`.
+    Cert(CertArgs),
     /// Run a node from a configuration file. SIGHUP reloads keys and the log level.
     Serve(ServeArgs),
     /// Validate a configuration without starting a node.
@@ -98,6 +103,8 @@ pub fn run(cli: Cli) -> Result<()> {
     crate::failpoint::arm_from_environment()?;
     match cli.command {
         Command::Dev(args) => dev(args),
+        Command::Init(args) => init::init(&args),
+        Command::Cert(args) => init::cert(&args),
         Command::Serve(args) => {
             logging::install(args.log.log_format)?;
             let setup = Setup::load(&args.config)?;
@@ -110,6 +117,7 @@ pub fn run(cli: Cli) -> Result<()> {
             let setup = Setup::load(&file)?;
             write!(io::stdout(), "{}: {}", file.display(), summary(&setup.config))?;
             writeln!(io::stdout(), "  authentication: {}", setup.authentication())?;
+            writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
             Ok(())
         }
         Command::Ctl(args) => ctl::run(args),

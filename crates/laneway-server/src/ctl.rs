@@ -24,7 +24,9 @@ mod debug;
 mod queues;
 mod status;
 mod table;
+mod trust;
 mod tyo;
+mod upgrade;
 
 /// Node asked unless told otherwise.
 const URL_DEFAULT: &str = "http://127.0.0.1:6632";
@@ -44,9 +46,12 @@ const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
 /// Arguments of `laneway ctl`.
 #[derive(Debug, Args)]
 pub struct CtlArgs {
-    /// Address of a node, as host:port or an http:// URL.
+    /// Address of a node, as host:port or an http:// or https:// URL.
     #[arg(long, global = true, env = URL_VARIABLE, default_value = URL_DEFAULT)]
     url: String,
+    /// PEM file of the CAs to trust instead of the system's.
+    #[arg(long, global = true, env = "LANEWAY_CA_FILE", value_name = "FILE", value_parser = crate::flags::path())]
+    ca_file: Option<PathBuf>,
     /// API key or JWT, if authentication is on.
     #[arg(long, global = true, env = "LANEWAY_TOKEN", hide_env_values = true)]
     token: Option<String>,
@@ -97,7 +102,7 @@ impl CtlCommand {
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Audit(_) => false,
             Self::Tyo(command) => command.changes(),
-            Self::Cluster(command) => !matches!(command, ClusterCommand::Status),
+            Self::Cluster(command) => !matches!(command, ClusterCommand::Status | ClusterCommand::Features),
         }
     }
 }
@@ -198,11 +203,17 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
         ""
     };
     match error.downcast_ref::<ClientError>() {
+        Some(ClientError::Connect { reason, .. }) if reason.contains("certificate") => {
+            anyhow!("{error}; give the cluster's CA with --ca-file, and use a name in the certificate")
+        }
+        Some(ClientError::Connect { reason, .. }) if reason.contains("corrupt message") => {
+            anyhow!("{error}; this port does not serve TLS: use http:// and no --ca-file")
+        }
         Some(ClientError::Connect { .. }) => {
             anyhow!("{error}; start the node, or choose another with --url or {URL_VARIABLE}")
         }
         Some(ClientError::BadUrl { .. }) => {
-            anyhow!("{error}: --url and {URL_VARIABLE} take host:port or an http:// URL")
+            anyhow!("{error}: --url and {URL_VARIABLE} take host:port or an http:// or https:// URL")
         }
         // A node that stops, or something that speaks no HTTP.
         Some(ClientError::NoAnswer { reason, .. }) if !reason.contains(TIMED_OUT) => anyhow!(
@@ -220,7 +231,14 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
 }
 
 async fn answer(args: &CtlArgs) -> Result<String> {
-    let mut client = Client::new(&args.url)?.with_answer_wait(Duration::from_secs(args.timeout));
+    let (ca_file, timeout) = (args.ca_file.as_deref(), Duration::from_secs(args.timeout));
+    // The default address takes the scheme that --ca-file implies.
+    let url = if args.url == URL_DEFAULT {
+        crate::config::LISTEN_DEFAULT
+    } else {
+        &args.url
+    };
+    let mut client = trust::client(url, ca_file)?.with_answer_wait(timeout);
     if let Some(file) = &args.master_key_file {
         client = client.with_token(&access::bootstrap_token(file)?);
     } else if let Some(token) = &args.token {
@@ -253,7 +271,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
         CtlCommand::Keys(command) => access::keys(&client, command, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
-        CtlCommand::Tyo(command) => command.run(Duration::from_secs(args.timeout), json).await,
+        CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,
     }
 }

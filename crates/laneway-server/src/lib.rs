@@ -10,11 +10,14 @@ pub mod cli;
 pub mod config;
 pub mod ctl;
 pub mod dev;
+mod exposure;
 #[cfg(feature = "failpoints")]
 mod failpoint;
 mod flags;
+mod init;
 mod key_set;
 pub mod logging;
+mod peer_transport;
 mod reload;
 pub mod run;
 mod tyo;

@@ -20,6 +20,9 @@ pub(crate) struct Reloader {
 
 impl Reloader {
     pub(crate) fn start(initial: Setup, node: Node) -> Self {
+        if let Some(certificates) = initial.http.certificates.clone() {
+            tokio::spawn(certificates.watch());
+        }
         let endpoint = initial.jwks.clone();
         let mut reloader = Self {
             initial,
@@ -55,6 +58,10 @@ impl Reloader {
         ensure!(
             setup.node.master_key == self.initial.node.master_key,
             "changing the master key needs a restart"
+        );
+        ensure!(
+            setup.has_same_tls(&self.initial),
+            "changing the [tls] table needs a restart"
         );
         logging::set_level(&setup.log_level)?;
         self.node.set_encryption_keys(&setup.config.node.encryption_keys);

@@ -90,12 +90,13 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let webhooks = Dispatcher::start(node.clone(), setup.http.webhook_addresses.clone());
     let stop_tyo = tyo.start(node.clone());
+    setup.http.security_warnings = crate::exposure::report(&setup);
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move { stopped.await.unwrap_or_default() };
     let gateway = laneway_http::serve_with(listener, node.clone(), setup.config.http, setup.http, stopped);
     let serving = tokio::spawn(gateway);
-    info!(%address, authentication, "listening");
+    info!(%address, authentication, tls = %setup.tls, "listening");
     let failure = loop {
         tokio::select! {
             _ = hangups.recv() => reloader.reload().await,

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use laneway_node::Node;
+use laneway_tls::Acceptor;
 
 use crate::auth::AuthSettings;
 use crate::client::Client;
@@ -21,6 +22,7 @@ pub struct Options {
     pub ack_timeout: Duration,
     pub connections_max: usize,
     pub auth: AuthSettings,
+    pub tls: Acceptor,
 }
 
 impl Default for Options {
@@ -29,6 +31,7 @@ impl Default for Options {
             ack_timeout: Duration::from_secs(30),
             connections_max: 20_000,
             auth: AuthSettings::default(),
+            tls: Acceptor::default(),
         }
     }
 }

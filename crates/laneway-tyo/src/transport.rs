@@ -79,20 +79,20 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
             continue;
         };
         let (broker, sockets, binding) = (Arc::clone(&broker), sockets.clone(), Binding::default());
-        let stream = TokioIo::new(MeteredStream::new(
-            stream,
-            Arc::clone(&broker),
-            binding.clone(),
-            permit,
-        ));
-        let service = service_fn(move |request| {
-            http::respond(Arc::clone(&broker), sockets.clone(), binding.clone(), request)
+        let stream = MeteredStream::new(stream, Arc::clone(&broker), binding.clone(), permit);
+        tasks.spawn(async move {
+            let stream = match broker.options.tls.accept(stream).await {
+                Ok((stream, _)) => TokioIo::new(stream),
+                Err(error) => return tracing::debug!(%error, "tyo-mq handshake failed"),
+            };
+            let service = service_fn(move |request| {
+                http::respond(Arc::clone(&broker), sockets.clone(), binding.clone(), request)
+            });
+            let connection = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .serve_connection(stream, service);
+            drop(connection.with_upgrades().await);
         });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .serve_connection(stream, service)
-            .with_upgrades();
-        tasks.spawn(async move { drop(connection.await) });
     }
     drop(listener);
     lock(&broker.clients).values().for_each(|client| client.abort());

@@ -11,6 +11,7 @@ pub mod access;
 mod ack;
 mod cluster;
 mod configure;
+mod deployment;
 mod error;
 mod extend;
 mod fetch;
@@ -42,6 +43,7 @@ pub use cluster::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterGroup, ClusterMember, ClusterNode, ClusterResponse,
 };
 pub use configure::{ConfigureRequest, ConfigureResponse, QueueOptions, QueueOptionsPatch};
+pub use deployment::{FeaturesResponse, FinalizeResponse, NodeFeatures, SecurityResponse, SecurityWarning};
 pub use error::ErrorBody;
 pub use extend::{ExtendRequest, ExtendResponse};
 pub use fetch::{FetchEntry, FetchRequest, FetchResponse, FetchedEntry, FetchedRecord};

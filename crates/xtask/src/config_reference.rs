@@ -25,6 +25,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Node file: `[limits]`", &["RawNodeLimits", "RawLimitSettings"]),
     ("Node file: `[storage]`", &["RawStorage"]),
     ("Node file: `[http]`", &["RawHttp", "RawHttpSettings"]),
+    ("Node file: `[tls]`", &["RawTls"]),
     ("Node file: `[tyo]`", &["RawTyo"]),
     ("Node file: `[webhooks]`", &["RawWebhooks"]),
 ];

@@ -85,6 +85,9 @@ impl CatalogMachine {
         match keys().find(|key| key.id == id || is_retry(key)) {
             Some(key) if key.spec == spec => return AccessReply::Created(key.clone()),
             Some(_) => return AccessReply::Conflict,
+            None if id == ApiKeyId::INITIAL && self.newest_events(AuditClass::Keys).next().is_some() => {
+                return AccessReply::Conflict;
+            }
             None if keys().count() >= API_KEYS_MAX => return AccessReply::TooManyKeys,
             None => {}
         }

@@ -73,6 +73,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::node(&mut page, &scrape.status, &scrape.metrics);
     series::cluster(&mut page, &scrape.cluster);
     super::placement::metrics(&mut page, &placement);
+    super::deployment::series(&mut page, &gateway);
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     if scrape.counts_known {

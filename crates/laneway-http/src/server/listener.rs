@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::{dispatch, router};
-use crate::gateway::{FromOwnAddress, Gateway};
+use crate::gateway::{FromOwnAddress, Gateway, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
 
 /// Pause after a failed accept that says something of this process (no file descriptors left), not of one peer.
@@ -155,9 +155,21 @@ impl Connection {
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, silence_ms) {
             debug!(%peer, %error, "cannot set the write timeout");
         }
+        let accepted = tokio::select! {
+            biased;
+            accepted = gateway.settings.tls.accept(stream) => accepted,
+            () = closed(&mut closing) => return,
+        };
+        let (stream, over_tls) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => return debug!(%peer, %error, "handshake failed"),
+        };
         let from_here = own == Some(peer.ip());
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(ConnectInfo(peer));
+            if over_tls {
+                request.extensions_mut().insert(OverTls);
+            }
             if from_here {
                 request.extensions_mut().insert(FromOwnAddress);
             }

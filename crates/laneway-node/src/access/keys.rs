@@ -48,7 +48,11 @@ impl Access {
             limit: 1,
         };
         let key = self.router.at_leader(PartitionId::CATALOG, request).await?.pop();
-        let principal = key.filter(|key| key.id == id).map(Principal::from_key);
+        let key = match key.filter(|key| key.id == id) {
+            None if id == ApiKeyId::INITIAL => Box::pin(self.create_initial_key()).await?,
+            key => key,
+        };
+        let principal = key.map(Principal::from_key);
         self.cache.insert(
             id,
             Cached {

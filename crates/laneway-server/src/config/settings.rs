@@ -25,8 +25,13 @@ pub(super) struct RawSettings {
     ///
     /// Unit: ms, from 0. Default: `259200000`.
     pub clock_jump_ms_max: u64,
+    /// The highest feature level that this node offers, to hold a cluster back from new features. 0 offers the newest.
+    ///
+    /// Unit: level, from 0. Default: `0`.
+    pub feature_level_max: u16,
     pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
+    pub tls: RawTls,
     pub tyo: RawTyo,
     pub webhooks: RawWebhooks,
 }
@@ -95,8 +100,10 @@ impl Default for RawSettings {
             log_level: String::new(),
             master_key_file: String::new(),
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
+            feature_level_max: 0,
             limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
+            tls: RawTls::default(),
             tyo: RawTyo::default(),
             webhooks: RawWebhooks::default(),
         }
@@ -119,6 +126,64 @@ impl Default for RawHttpSettings {
             jwt_role_claims: laneway_http::ROLE_CLAIMS_DEFAULT.map(str::to_owned).into(),
             api_keys: false,
             allowed_origins: Vec::new(),
+        }
+    }
+}
+
+/// Changed certificate files are loaded within two seconds. Changing these keys needs a restart.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RawTls {
+    /// PEM certificate chain of this node.
+    ///
+    /// Unit: path. Default: `""`.
+    pub cert_file: String,
+    /// Its PEM private key: PKCS#8, PKCS#1 or SEC1, without a passphrase.
+    ///
+    /// Unit: path. Default: `""`.
+    pub key_file: String,
+    /// PEM certificates of the CAs that sign the nodes' certificates.
+    ///
+    /// Unit: path. Default: `""`.
+    pub ca_file: String,
+    /// A separate chain for connections between nodes. Empty uses `cert_file`.
+    ///
+    /// Unit: path. Default: `""`.
+    pub peer_cert_file: String,
+    /// The private key of `peer_cert_file`.
+    ///
+    /// Unit: path. Default: `""`.
+    pub peer_key_file: String,
+    /// TLS on the HTTP port. `accept` serves plain text too. Empty means `require` if `cert_file` is set.
+    ///
+    /// Unit: `off`, `accept` or `require`. Default: `""`.
+    pub http: String,
+    /// The same for the tyo-mq port.
+    ///
+    /// Unit: `off`, `accept` or `require`. Default: `""`.
+    pub tyo: String,
+    /// Mutual TLS between nodes. Nodes at adjacent stages can connect. Empty means `require` if `ca_file` is set.
+    ///
+    /// Unit: `off`, `accept`, `dial` or `require`. Default: `""`.
+    pub peers: String,
+    /// The DNS name that identifies a node in its certificate. `{node}` is its number, and `{ordinal}` one less.
+    ///
+    /// Unit: text. Default: `"node-{node}.laneway.internal"`.
+    pub peer_name: String,
+}
+
+impl Default for RawTls {
+    fn default() -> Self {
+        Self {
+            cert_file: String::new(),
+            key_file: String::new(),
+            ca_file: String::new(),
+            peer_cert_file: String::new(),
+            peer_key_file: String::new(),
+            http: String::new(),
+            tyo: String::new(),
+            peers: String::new(),
+            peer_name: laneway_tls::PEER_NAME_DEFAULT.to_owned(),
         }
     }
 }

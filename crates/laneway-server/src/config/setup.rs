@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use laneway_client::Downloader;
 use laneway_http::HttpSettings;
-use laneway_node::NodeSettings;
+use laneway_node::{FeatureLevel, NodeSettings};
 use laneway_webhook::AddressPolicy;
 
 use super::check::{Checker, count, quoted};
 use super::settings::{RawHttpSettings, RawSettings, RawWebhooks};
+use super::tls::TlsModes;
 use super::tyo::TyoSetup;
 use super::{Config, ConfigError, jwt, keys, parse};
 use crate::logging;
@@ -23,6 +24,7 @@ pub(crate) struct Setup {
     pub(crate) node: NodeSettings,
     pub(crate) http: HttpSettings,
     pub(crate) tyo: Option<TyoSetup>,
+    pub(crate) tls: TlsModes,
     pub(crate) jwks: Option<Downloader>,
     pub(crate) log_level: String,
 }
@@ -44,7 +46,7 @@ impl Setup {
         }
         let mut http = http_settings(&settings.http, &checker)?;
         http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
-        Ok(Self {
+        let setup = Self {
             node: node_settings(&settings, &config.node.data_dir, &checker)?,
             config,
             file: Some(node_file.to_owned()),
@@ -52,7 +54,9 @@ impl Setup {
             tyo: TyoSetup::load(&settings.tyo, &checker)?,
             jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
             log_level: settings.log_level,
-        })
+            tls: TlsModes::OFF,
+        };
+        setup.with_tls(&settings.tls, &checker)
     }
 
     /// Names the authentication mode, for the log and `check-config`.
@@ -78,6 +82,7 @@ impl From<Config> for Setup {
             tyo: None,
             node: NodeSettings::default(),
             http: HttpSettings::default(),
+            tls: TlsModes::OFF,
             jwks: Downloader::new(&config.jwt_keys_url),
             log_level: String::new(),
             config,
@@ -98,6 +103,17 @@ fn node_settings(
         1,
     )?;
     settings.messages_in_flight_max = raw.limits.messages_in_flight_max;
+    match FeatureLevel(raw.feature_level_max) {
+        FeatureLevel(0) => {}
+        level if level <= FeatureLevel::LATEST => settings.feature_level_max = level,
+        level => {
+            return Err(checker.refusal(
+                "feature_level_max",
+                level,
+                format!("at most {}", FeatureLevel::LATEST),
+            ));
+        }
+    }
     let (key, file) = ("master_key_file", &raw.master_key_file);
     if !file.is_empty() {
         let path = checker.resolve(key, file)?;

@@ -102,7 +102,7 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
         Ok(port) => format!(
             "an address as well as a port: 127.0.0.1:{port} for this machine only, 0.0.0.0:{port} for all interfaces"
         ),
-        Err(_) if text.starts_with("https://") => "an address without https: use a proxy for TLS".to_owned(),
+        Err(_) if text.starts_with("https://") => "an address without https: the [tls] table turns TLS on".to_owned(),
         Err(_) => "an IP address or localhost, and a port up to 65535, such as 127.0.0.1:6632".to_owned(),
     })
 }

@@ -59,6 +59,12 @@ pub(super) enum ClusterCommand {
     ///
     /// Cannot be undone: timestamps move forward on all nodes, and retention deletes what is too old by them.
     ConfirmClock,
+    /// Show the cluster's feature level and what each node supports.
+    Features,
+    /// Finish a rolling upgrade by enabling the new features. Needs every node.
+    ///
+    /// Cannot be undone: the previous release no longer starts.
+    Finalize,
     /// Transfer leadership to a node.
     TransferLeader {
         /// Only this partition: a number or `catalog` [default: all, and the catalog].
@@ -86,6 +92,8 @@ pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool
                 None => Ok(report),
             };
         }
+        ClusterCommand::Features => return super::upgrade::features(client, json).await,
+        ClusterCommand::Finalize => return super::upgrade::finalize(client, json).await,
         ClusterCommand::ConfirmClock => {
             let done = client.confirm_clock(client.status().await?.node).await?;
             return shown(json, &done, |done| {

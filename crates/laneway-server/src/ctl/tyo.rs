@@ -1,10 +1,10 @@
 //! `laneway ctl tyo`: signed commands to a node's tyo-mq port.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
-use laneway_client::Client;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ impl TyoArgs {
         )
     }
 
-    pub(super) async fn run(&self, timeout: Duration, json: bool) -> Result<String> {
+    pub(super) async fn run(&self, ca_file: Option<&Path>, timeout: Duration, json: bool) -> Result<String> {
         let token = self
             .admin_token
             .as_deref()
@@ -88,8 +88,8 @@ impl TyoArgs {
             &json!({"command": command, "realm": self.realm, "msg_id": id}),
         );
         let failed = |error| anyhow!("{error}; --tyo-url must be the tyo-mq address of a running node");
-        let client = Client::new(&self.tyo_url)
-            .map_err(failed)?
+        let client = super::trust::client(&self.tyo_url, ca_file)
+            .map_err(|error| anyhow!("--tyo-url: {error:#}"))?
             .with_answer_wait(timeout);
         let raw: Box<RawValue> = client.tyo_command(&signed).await.map_err(failed)?;
         let response: Response = serde_json::from_str(raw.get())?;

@@ -75,7 +75,7 @@ fn addresses_that_are_no_node_s_are_told() {
         assert!(told.contains(part), "{told}");
     };
     check(&address, "not its HTTP port");
-    check(&format!("https://{address}"), "host:port or an http:// URL");
+    check(&format!("ftp://{address}"), "host:port or an http://");
     check(&format!("http://{address}"), "not its HTTP port");
 }
 

@@ -7,6 +7,7 @@ mod broker;
 mod clients_page;
 mod ctl;
 mod ctl_queues;
+mod deployed;
 mod dev_nodes;
 mod encryption;
 #[cfg(feature = "failpoints")]
@@ -16,5 +17,7 @@ mod queen_client;
 mod queen_nodes;
 mod refusals;
 mod restart;
+mod rolling;
 mod security;
+mod tls;
 mod upgrade;

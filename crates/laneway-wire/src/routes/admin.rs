@@ -6,8 +6,8 @@ use super::Kind::Number;
 use super::{Operation, describe, doc};
 use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::{
-    ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, HealthResponse,
-    MetricsReport, ReadyResponse, StatusResponse,
+    ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, FeaturesResponse,
+    FinalizeResponse, HealthResponse, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
 };
 
 #[doc(hidden)]
@@ -15,6 +15,10 @@ use crate::{
 macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/api/v1/raft/status" => admin::cluster::shown, Monitor, "cluster",
         doc("Get this node's view of the nodes and Raft groups").json::<ClusterResponse>();
+    get "/api/v1/cluster/features" => admin::deployment::features, Monitor, "cluster",
+        doc("Get the feature level and what each node supports").json::<FeaturesResponse>();
+    get "/api/v1/security" => admin::deployment::security, Monitor, "status",
+        doc("List this node's ports that are open without authentication").json::<SecurityResponse>();
     get "/health" => admin::health::health, Public, "health",
         doc("Health check for clients").json::<HealthResponse>();
     get "/livez" => admin::health::live, Public, "health",
@@ -43,6 +47,8 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     post "/admin/v1/cluster/placement" => admin::placement::change, Cluster, "cluster",
         doc("Add, replace, remove or drain a node, or configure replication (local callers only)")
             .body::<PlacementRequest>().json::<PlacementResponse>();
+    post "/admin/v1/cluster/finalize" => admin::deployment::finalize, Cluster, "cluster",
+        doc("Raise the feature level, which ends rollback (local callers only)").json::<FinalizeResponse>();
     post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
         doc("Add or remove a node, or transfer leadership (local callers only)")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();

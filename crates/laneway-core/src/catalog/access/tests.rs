@@ -95,3 +95,12 @@ fn peeks_evict_only_peeks_and_checkpoints_restore_the_trail() {
     let expected = (1..=AUDIT_EVENTS_MAX + 4).rev().filter(|seq| *seq != 3);
     assert!(events.iter().map(|event| event.seq).eq(expected));
 }
+
+#[test]
+fn revoked_initial_key_cannot_be_created_again() {
+    let machine = &mut CatalogMachine::new(CatalogLimits::default());
+    let id = ApiKeyId::INITIAL.0;
+    assert_eq!(create(machine, id, "a", None), create(machine, id, "a", None));
+    assert_eq!(revoke(machine, id, "shop"), AccessReply::Done);
+    assert_eq!(create(machine, id, "a", None), AccessReply::Conflict);
+}

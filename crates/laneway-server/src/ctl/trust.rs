@@ -1,0 +1,30 @@
+//! `--ca-file`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use laneway_client::Client;
+
+const CA_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A client of `url`. With a CA file it uses HTTPS only, so that a forgotten scheme cannot expose a token.
+pub(super) fn client(url: &str, ca_file: Option<&Path>) -> Result<Client> {
+    let Some(path) = ca_file else {
+        return Ok(Client::new(url)?);
+    };
+    let scheme = if url.contains("://") { "" } else { "https://" };
+    let url = format!("{scheme}{}", url.trim());
+    ensure!(
+        !url.to_ascii_lowercase().starts_with("http://"),
+        "--ca-file and LANEWAY_CA_FILE need an https:// URL, not {url}"
+    );
+    let mut pem = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(CA_FILE_BYTES_MAX).read_to_end(&mut pem))
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    Client::new(&url)?
+        .with_ca_certificates(&String::from_utf8_lossy(&pem))
+        .with_context(|| format!("{} has no valid PEM certificates", path.display()))
+}

@@ -1,0 +1,49 @@
+//! `laneway ctl cluster features` and `finalize`.
+
+use anyhow::Result;
+use laneway_client::Client;
+use laneway_client::wire::FeaturesResponse;
+
+use super::shown;
+use super::table::Table;
+
+pub(super) async fn features(client: &Client, json: bool) -> Result<String> {
+    shown(json, &client.features().await?, describe)
+}
+
+pub(super) async fn finalize(client: &Client, json: bool) -> Result<String> {
+    shown(json, &client.finalize_upgrade().await?, |done| {
+        format!(
+            "the cluster is at feature level {}, the highest that its nodes offer\n",
+            done.level
+        )
+    })
+}
+
+fn describe(features: &FeaturesResponse) -> String {
+    let FeaturesResponse { level, nodes } = features;
+    let mut table = Table::new(["NODE", "VERSION", "LEVELS"]);
+    for node in nodes {
+        let levels = node
+            .level_min
+            .zip(node.level_max)
+            .map(|(min, max)| format!("{min} to {max}"));
+        table.whole_row([
+            node.node.to_string(),
+            node.version.as_deref().unwrap_or("-").to_owned(),
+            levels.or_else(|| node.error.clone()).unwrap_or_default(),
+        ]);
+    }
+    let state = if nodes.iter().any(|node| node.level_min > Some(*level)) {
+        "finalizing has begun; if this lasts, run laneway ctl cluster finalize again"
+    } else if nodes.iter().any(|node| node.error.is_some()) {
+        "some nodes did not respond"
+    } else if nodes.iter().any(|node| node.level_max != nodes[0].level_max) {
+        "some nodes are not upgraded yet"
+    } else if nodes.iter().any(|node| node.level_max > Some(*level)) {
+        "all nodes are upgraded; laneway ctl cluster finalize enables the new features and ends rollback"
+    } else {
+        "finalized"
+    };
+    format!("feature level {level}: {state}\n\n{table}")
+}

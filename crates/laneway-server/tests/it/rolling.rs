@@ -1,0 +1,87 @@
+//! Rolling upgrades. `feature_level_max` makes this binary act as the previous release.
+
+use crate::broker::{eventually, output};
+use crate::deployed::Deployed;
+
+const OLD: &str = "feature_level_max = 1";
+const NEW: &str = "";
+
+/// Retries, because a stall can make a member miss the request.
+#[track_caller]
+fn wait_for_output(cluster: &Deployed, command: &str, expected: Result<&str, &str>) {
+    eventually(|| match (cluster.ctl(1, command), expected) {
+        (Ok(text), Ok(part)) | (Err(text), Err(part)) if text.contains(part) => Some(()),
+        (other, _) => {
+            eprintln!("{command}: {other:?}");
+            None
+        }
+    });
+}
+
+#[test]
+fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
+    let mut cluster = Deployed::init(3);
+    for (node, release) in [(1, NEW), (2, OLD), (3, OLD)] {
+        cluster.start(node, release, "");
+    }
+    cluster.wait_ready("https");
+    let load = cluster.load("https");
+    let roll = |cluster: &mut Deployed, nodes: &[u16], release| {
+        for node in nodes {
+            cluster.start(*node, release, "");
+            cluster.wait_ready("https");
+            load.advance();
+        }
+    };
+    wait_for_output(
+        &cluster,
+        "cluster finalize",
+        Err("node 2 supports feature levels only up to 1"),
+    );
+    roll(&mut cluster, &[1], OLD);
+    wait_for_output(&cluster, "cluster finalize", Ok("feature level 1"));
+
+    roll(&mut cluster, &[1, 2, 3], NEW);
+    wait_for_output(
+        &cluster,
+        "cluster features",
+        Ok("level 1: all nodes are upgraded"),
+    );
+    cluster.nodes.remove(&3);
+    wait_for_output(&cluster, "cluster finalize", Err("node 3 did not confirm"));
+    roll(&mut cluster, &[3, 2, 1], OLD);
+    wait_for_output(&cluster, "cluster features", Ok("level 1: finalized"));
+
+    roll(&mut cluster, &[1, 2, 3], NEW);
+    wait_for_output(&cluster, "cluster finalize", Ok("feature level 2"));
+    cluster.nodes.remove(&3);
+    let file = cluster.configure(3, OLD, "");
+    let refused = output(&["serve", "--config", file.to_str().unwrap()]);
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("cannot be rolled back"),
+        "{refused:?}"
+    );
+
+    // Without its data, the old release starts but cannot join.
+    std::fs::rename(cluster.path("node-3/data"), cluster.path("kept")).unwrap();
+    cluster.start(3, OLD, "");
+    cluster.wait_for_reason(
+        3,
+        "cannot connect to peer",
+        "feature levels 1 to 1, this node 2 to 2",
+    );
+    cluster.nodes.remove(&3);
+    std::fs::remove_dir_all(cluster.path("node-3/data")).unwrap();
+    std::fs::rename(cluster.path("kept"), cluster.path("node-3/data")).unwrap();
+
+    roll(&mut cluster, &[3], NEW);
+    eventually(|| (cluster.metric(3, "laneway_feature_level") == 2).then_some(()));
+    load.verify(|| cluster.client("https", 3));
+}
+
+#[test]
+fn new_cluster_starts_at_the_highest_level() {
+    let mut cluster = Deployed::init(1);
+    cluster.start(1, NEW, "");
+    wait_for_output(&cluster, "cluster features", Ok("level 2: finalized"));
+}
