@@ -40,11 +40,12 @@ pub const FUZZ_ROUTES: [&str; 18] = [
 
 /// Runs one of the readers of [`FUZZ_ROUTES`] (`route` modulo their number) on `bytes`. It never panics, whatever they are.
 ///
-/// `route` also selects one of the `/v1/queues` parsers, which gets the same bytes.
+/// `route` also selects one of the `/v1/queues` parsers, which gets the same bytes. So do all SQS parsers.
 pub fn fuzz_body(route: u8, bytes: &[u8]) {
     let body = json::or_empty_object(Bytes::copy_from_slice(bytes));
     let text = String::from_utf8_lossy(bytes);
     fuzz_queues_body(route, &body);
+    crate::sqs::fuzz(bytes);
     // Only panics matter here: results are dropped.
     match usize::from(route) % FUZZ_ROUTES.len() {
         0 => drop(push::parse(None, None, &body, 100)),
@@ -114,7 +115,12 @@ mod tests {
         }
     }
 
-    const SEEDS: [&str; 15] = [
+    const SEEDS: [&str; 20] = [
+        r#"{"Entries":[{"Id":"a","MessageBody":"\ud83d\ude00","MessageAttributes":{"k":{"DataType":"Binary","BinaryValue":"AP8="}}}]}"#,
+        r#"{"Attributes":{"DelaySeconds":"1","RedrivePolicy":"{\"deadLetterTargetArn\":\"arn:aws:sqs:r:0:q\"}"}}"#,
+        "MessageBody=%C3%A9&MessageAttribute.1.Name=k&MessageAttribute.1.Value.DataType=Number&Tag.Key=a&XBatchRequestEntry.2.Id=b",
+        "AWS4-HMAC-SHA256 Credential=k/20260101/r/sqs/aws4_request, SignedHeaders=host;x-amz-date, Signature=0",
+        "/0/../q?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=k/20260101/r/sqs/aws4_request&X-Amz-Date=20260101T000000Z&X-Amz-Expires=9&X-Amz-SignedHeaders=host&X-Amz-Signature=0",
         r#"{"name":"q","type":"FIFO","visibility_timeout":"1h 30s","retry":{"max_delay":9},"paused":"yes"}"#,
         r#"{"messages":[{"body":"a","attributes":{"k":"v"},"delay":"5s","group_id":7}]}"#,
         r#"{"receipts":["r",{"receipt":"r","delay":1,"error":"e"}]}"#,

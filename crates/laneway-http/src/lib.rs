@@ -26,11 +26,12 @@ mod queen;
 mod query;
 mod queues;
 mod server;
+mod sqs;
 mod stamp;
 mod warning;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
 pub use browser::Origin;
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
-pub use options::{HttpOptions, HttpSettings};
+pub use options::{HttpOptions, HttpSettings, SqsSettings};
 pub use server::listener::{serve, serve_with};

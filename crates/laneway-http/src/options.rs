@@ -66,6 +66,7 @@ pub struct HttpSettings {
     pub security_warnings: Vec<SecurityWarning>,
     /// The addresses that a new webhook may name. Default: all but loopback, link-local and the like.
     pub webhook_addresses: AddressPolicy,
+    pub sqs: SqsSettings,
 }
 
 impl Default for HttpSettings {
@@ -78,6 +79,29 @@ impl Default for HttpSettings {
             certificates: None,
             security_warnings: Vec::new(),
             webhook_addresses: AddressPolicy::default(),
+            sqs: SqsSettings::default(),
+        }
+    }
+}
+
+/// How the SQS API writes queue URLs and ARNs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SqsSettings {
+    /// Default `us-east-1`.
+    pub region: String,
+    /// Digits only. Default `000000000000`.
+    pub account_id: String,
+    /// The start of queue URLs. Default: the request's scheme and host.
+    pub public_url: Option<String>,
+}
+
+impl Default for SqsSettings {
+    fn default() -> Self {
+        Self {
+            region: "us-east-1".to_owned(),
+            account_id: "000000000000".to_owned(),
+            public_url: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! [`Messages`] validates requests and routes them to the partitions' leaders. Protocol adapters only parse, authorize
 //! and format. A `key` argument is the client's idempotency key: a repeat within ten minutes gets the first result.
 
+mod attempt;
 pub(crate) mod counts;
 mod dead_letter;
 mod error;

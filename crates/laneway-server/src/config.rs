@@ -29,6 +29,7 @@ mod peers;
 mod raw;
 mod settings;
 mod setup;
+mod sqs;
 mod tls;
 pub(crate) mod tyo;
 pub(crate) mod values;

@@ -38,10 +38,10 @@ impl Error {
 impl From<messages::Error> for Error {
     fn from(error: messages::Error) -> Self {
         use messages::ErrorCode::{
-            LimitReached, NoLeader, OutcomeUnknown, QueueNotFound, RateLimited, StorageFull,
+            InFlightLimit, LimitReached, NoLeader, OutcomeUnknown, QueueNotFound, RateLimited, StorageFull,
         };
         let code = match error.code {
-            NoLeader | OutcomeUnknown | RateLimited => UNAVAILABLE,
+            NoLeader | OutcomeUnknown | RateLimited | InFlightLimit => UNAVAILABLE,
             QueueNotFound => return Self::new(410, "The subscription was removed"),
             LimitReached => 429,
             StorageFull => 507,

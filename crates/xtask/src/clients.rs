@@ -1,5 +1,6 @@
 //! The published clients against a release build: one node, and several of which each is killed once.
 
+mod sqs;
 mod tyo;
 
 use std::io::{BufRead, BufReader, Write};
@@ -33,7 +34,7 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
-    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three]. The tyo-mq clients always get three.
+    /// Only against so many nodes: 1, or 3 to 9 [default: one, then three]. The tyo-mq and SQS clients always get three.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
     /// This `laneway` instead of a release build made now.
@@ -55,6 +56,7 @@ pub(crate) fn run_all(args: &ClientsArgs) -> Result<()> {
         None => repo::release_binary()?,
     };
     tyo::run_all(&python, &binary)?;
+    sqs::run_all(&python, &binary)?;
     let mut runs = 0;
     if matches!(args.nodes, None | Some(1)) {
         runs += with_one_node(&python, &binary)?;

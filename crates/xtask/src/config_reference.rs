@@ -26,6 +26,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Node file: `[storage]`", &["RawStorage"]),
     ("Node file: `[http]`", &["RawHttp", "RawHttpSettings"]),
     ("Node file: `[tls]`", &["RawTls"]),
+    ("Node file: `[sqs]`", &["RawSqs"]),
     ("Node file: `[tyo]`", &["RawTyo"]),
     ("Node file: `[webhooks]`", &["RawWebhooks"]),
 ];

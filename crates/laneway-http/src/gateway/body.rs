@@ -71,7 +71,21 @@ impl BodyReader {
     /// Receives a whole body.
     ///
     /// Errors: 413 over the bound of one body, 429 over the bound of all, 408 without progress, 400 on a broken transfer.
-    pub(crate) async fn read(&self, headers: &HeaderMap, mut body: Body) -> Result<Received, ApiError> {
+    pub(crate) async fn read(&self, headers: &HeaderMap, body: Body) -> Result<Received, ApiError> {
+        let mut received = self.read_verbatim(headers, body).await?;
+        if is_gzip(headers, &received.bytes) {
+            self.gunzip(&mut received).await?;
+        }
+        received.bytes = json::or_empty_object(received.bytes);
+        Ok(received)
+    }
+
+    /// As [`Self::read`], but returns exactly the bytes that were sent.
+    pub(crate) async fn read_verbatim(
+        &self,
+        headers: &HeaderMap,
+        mut body: Body,
+    ) -> Result<Received, ApiError> {
         let announced = headers
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
@@ -84,12 +98,7 @@ impl BodyReader {
             // Whoever waited for `100 Continue` got it with the first look at the body.
             drain(body).await;
         }
-        let mut received = result?;
-        if is_gzip(headers, &received.bytes) {
-            self.gunzip(&mut received).await?;
-        }
-        received.bytes = json::or_empty_object(received.bytes);
-        Ok(received)
+        result
     }
 
     /// Replaces a gzip body by its content, to which the limits apply.

@@ -21,7 +21,7 @@ use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::gateway::body::discard;
 use crate::names::only_value;
-use crate::warning;
+use crate::{sqs, warning};
 
 pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
     let cors = Cors::of(&request, &gateway.settings.allowed_origins);
@@ -29,11 +29,14 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
         return preflight;
     }
     let started = Instant::now();
-    let (label, mut response) = match router::find(&mut request) {
-        Ok(route) => (route.label, run(&gateway, route, request).await),
-        Err(miss) => match console::serve(&gateway, &request) {
-            Some(page) => (UNROUTED_LABEL, page.await),
-            None => (UNROUTED_LABEL, unrouted(miss, request).await),
+    let (label, mut response) = match sqs::Protocol::of(&request) {
+        Some(protocol) => Box::pin(run_sqs(&gateway, protocol, request)).await,
+        None => match router::find(&mut request) {
+            Ok(route) => (route.label, run(&gateway, route, request).await),
+            Err(miss) => match console::serve(&gateway, &request) {
+                Some(page) => (UNROUTED_LABEL, page.await),
+                None => (UNROUTED_LABEL, unrouted(miss, request).await),
+            },
         },
     };
     if let Some(cors) = cors {
@@ -73,6 +76,22 @@ async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> 
         .run(handler)
         .await
         .unwrap_or_else(|error| error_response(error, route.operation.path))
+}
+
+/// An SQS request has no route: its action and signature depend on its body, so the adapter authorizes and audits it.
+async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> (&'static str, Response) {
+    let bytes = expected_body_bytes(&request);
+    let mut handler = Box::pin(sqs::respond(
+        gateway,
+        protocol,
+        guard::requires_credentials(gateway),
+        request,
+    ));
+    let ((label, response), charge) = gateway
+        .responses
+        .scope(offload_future(bytes, handler.as_mut()))
+        .await;
+    (label, response.map(|body| charged::body(body, charge)))
 }
 
 async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response {

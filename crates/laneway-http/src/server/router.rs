@@ -76,7 +76,11 @@ static BY_PATH: LazyLock<matchit::Router<Vec<&Route>>> = LazyLock::new(|| {
 
 /// All metric labels, with repeats.
 pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
-    ROUTES.iter().map(|route| route.label).chain([UNROUTED_LABEL])
+    ROUTES
+        .iter()
+        .map(|route| route.label)
+        .chain(crate::sqs::labels())
+        .chain([UNROUTED_LABEL])
 }
 
 /// Finds the route. If it matches only without stray slashes, they are removed from the request's URI.

@@ -26,6 +26,7 @@ mod queues;
 mod redrive;
 mod resources;
 mod seek;
+mod sqs;
 mod traces;
 mod transaction;
 mod waiting;

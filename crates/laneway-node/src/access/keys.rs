@@ -63,6 +63,35 @@ impl Access {
         Ok(principal)
     }
 
+    /// The holder and the token of the key with this id, for protocols that sign requests instead of sending the token.
+    ///
+    /// This authenticates nobody: the caller must verify the request's signature with the token.
+    pub async fn signing_key(&self, id: &str) -> Result<Option<(Principal, String)>, RequestError> {
+        let (Some(master), Some(id)) = (&self.master_key, ApiKeyId::parse(id)) else {
+            return Ok(None);
+        };
+        let exists = || {
+            self.router
+                .replicas
+                .catalog
+                .machine()
+                .api_keys_from(id)
+                .next()
+                .is_some_and(|key| key.id == id)
+        };
+        if !exists() {
+            self.router.catalog_up_to_date().await?;
+            if !exists() {
+                return Ok(None);
+            }
+        }
+        let token = credentials::token(master, &id.to_string());
+        Ok(self
+            .authenticate(&token)
+            .await?
+            .map(|principal| (principal, token)))
+    }
+
     /// Creates a key and returns it with its bearer token.
     pub async fn create_key(
         &self,
@@ -193,7 +222,7 @@ fn validate(mut spec: KeySpec) -> Result<KeySpec, AccessError> {
     Ok(spec)
 }
 
-/// Holds only ids whose secret was verified, so guessed tokens cannot fill it.
+/// Holds only ids that were issued, so guessed tokens cannot fill it.
 #[derive(Debug, Default)]
 pub(super) struct KeyCache(RwLock<BTreeMap<ApiKeyId, Cached>>);
 

@@ -40,6 +40,7 @@ pub enum ErrorCode {
     OutcomeUnknown,
     StorageFull,
     Internal,
+    InFlightLimit,
 }
 
 impl ErrorCode {
@@ -77,7 +78,7 @@ impl ErrorCode {
             Self::NotADeadLetterQueue => ("not_a_dead_letter_queue", ErrorClass::Conflict),
             Self::ReceiptExpired => ("receipt_expired", ErrorClass::Conflict),
             Self::MessageTooLarge => ("message_too_large", ErrorClass::TooLarge),
-            Self::RateLimited => ("rate_limited", ErrorClass::Overloaded),
+            Self::RateLimited | Self::InFlightLimit => ("rate_limited", ErrorClass::Overloaded),
             Self::LimitReached => ("limit_reached", ErrorClass::Overloaded),
             Self::NoLeader => ("no_leader", ErrorClass::Unavailable),
             Self::OutcomeUnknown => ("outcome_unknown", ErrorClass::OutcomeUnknown),
@@ -150,7 +151,8 @@ impl From<Rejection> for Error {
             Rejection::QueueGone => ErrorCode::QueueNotFound,
             Rejection::Outdated | Rejection::KeyPending => ErrorCode::NoLeader,
             Rejection::LanesFull | Rejection::TrackedFull => ErrorCode::LimitReached,
-            Rejection::InFlightFull | Rejection::IdempotencyFull => ErrorCode::RateLimited,
+            Rejection::InFlightFull => ErrorCode::InFlightLimit,
+            Rejection::IdempotencyFull => ErrorCode::RateLimited,
             Rejection::IdempotencyMismatch => ErrorCode::IdempotencyMismatch,
         };
         Self::new(code, rejection)

@@ -21,6 +21,8 @@ pub(crate) struct Lease {
     pub(super) bytes_max: u64,
     /// The visibility timeout is zero, so only a lenient settle can undo the receive.
     pub(super) expires_at_once: bool,
+    /// Renews the reply that is recorded under `replay_key`, and leases nothing if that fails.
+    pub(super) renews: bool,
 }
 
 impl AtLeader for Lease {
@@ -30,6 +32,11 @@ impl AtLeader for Lease {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let leader = Leader::at_version(replicas, group, self.version).await?;
+        if let Some(key) = self.replay_key.filter(|_| self.renews)
+            && !Box::pin(self.renew(&leader, key)).await?
+        {
+            return Ok(Ok(None));
+        }
         let command = MessageCommand::Queue {
             queue: self.queue,
             replay_key: self.replay_key,

@@ -11,7 +11,7 @@ use laneway_core::messages::{Operation, Receive, Settle};
 use laneway_replica::ready::Consumer;
 use tokio::time::{Instant, sleep_until};
 
-use super::idempotency::{hash64, idempotency};
+use super::idempotency::{hash64, hash128, idempotency};
 use super::leader::Apply;
 use super::lease::{Found, Lease, Probe};
 use super::validate::{self, BATCH_BYTES_MAX};
@@ -45,10 +45,38 @@ impl Messages {
         key: Option<&str>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<ReceivedMessage>, Error> {
+        self.receive_with(queue, request, Retry::Key(key), stop).await
+    }
+
+    /// Like [`Self::receive_until`], but repeating `attempt` within five minutes returns the same messages and restarts
+    /// their timeouts. Once one of them is settled, changed or timed out, the id has no effect.
+    pub async fn receive_attempt(
+        &self,
+        queue: &QueueRef,
+        request: ReceiveRequest,
+        attempt: Option<&str>,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Vec<ReceivedMessage>, Error> {
+        self.receive_with(
+            queue,
+            request,
+            attempt.map_or(Retry::Key(None), Retry::Attempt),
+            stop,
+        )
+        .await
+    }
+
+    async fn receive_with(
+        &self,
+        queue: &QueueRef,
+        request: ReceiveRequest,
+        retry: Retry<'_>,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Vec<ReceivedMessage>, Error> {
         validate::receive(&request)?;
         let started = Instant::now();
         let mut receiver = self
-            .on_queue(queue, |queue| Receiver::start(self, queue, request, key))
+            .on_queue(queue, |queue| Receiver::start(self, queue, request, retry))
             .await?;
         let wait_seconds = request
             .wait_seconds
@@ -74,6 +102,13 @@ impl Messages {
     }
 }
 
+/// How a client marks the retry of a receive.
+#[derive(Clone, Copy)]
+enum Retry<'a> {
+    Key(Option<&'a str>),
+    Attempt(&'a str),
+}
+
 /// One receive in progress.
 struct Receiver<'a> {
     owner: &'a Messages,
@@ -89,7 +124,7 @@ impl<'a> Receiver<'a> {
         owner: &'a Messages,
         queue: Arc<Queue>,
         request: ReceiveRequest,
-        key: Option<&str>,
+        retry: Retry<'_>,
     ) -> Result<Self, Error> {
         let ReceiveRequest {
             messages_max,
@@ -97,11 +132,15 @@ impl<'a> Receiver<'a> {
             visibility_seconds,
             bytes_max,
         } = request;
-        let idempotency = idempotency(
-            key,
-            ("receive", queue.id),
-            &(messages_max, wait_seconds, visibility_seconds),
-        )?;
+        let replay_key = match retry {
+            Retry::Key(key) => {
+                let content = (messages_max, wait_seconds, visibility_seconds);
+                owner
+                    .bind_key(&queue, idempotency(key, ("receive", queue.id), &content)?)
+                    .await?
+            }
+            Retry::Attempt(id) => Some(hash128(&("attempt", queue.id, id))),
+        };
         let shares = if queue.single_slot {
             1
         } else {
@@ -111,7 +150,8 @@ impl<'a> Receiver<'a> {
         let lease = Lease {
             queue: queue.queue_id(),
             version: queue.version,
-            replay_key: owner.bind_key(&queue, idempotency).await?,
+            replay_key,
+            renews: false,
             receive: Receive {
                 nonce: 0,
                 messages_max,
@@ -128,10 +168,24 @@ impl<'a> Receiver<'a> {
             batches: Vec::new(),
         };
         match receiver.find_recorded_reply().await? {
+            Some(partition) if matches!(retry, Retry::Attempt(_)) => {
+                Box::pin(receiver.repeat(partition)).await?
+            }
             Some(partition) => receiver.take(partition).await?,
             None => receiver.sweep().await?,
         }
         Ok(receiver)
+    }
+
+    /// Takes the messages of an earlier attempt again, or else new ones.
+    async fn repeat(&mut self, partition: PartitionId) -> Result<(), Error> {
+        self.lease.renews = true;
+        self.take(partition).await?;
+        if self.has_result() {
+            return Ok(());
+        }
+        self.lease.replay_key = None;
+        self.sweep().await
     }
 
     fn has_result(&self) -> bool {

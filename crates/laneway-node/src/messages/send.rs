@@ -17,7 +17,7 @@ use super::payloads::write_block;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage};
 
-/// Lanes of a standard queue that one tenant uses.
+/// Lanes of a standard queue that each tenant has to itself. Receives take turns among lanes.
 const TENANT_LANES: u64 = 4;
 
 /// How often a send is validated again because the queue changed under it.
@@ -212,7 +212,14 @@ impl<'a> Routed<'a> {
         Self {
             index,
             duplicates: Vec::new(),
-            lane: (slot, group),
+            lane: (
+                slot,
+                message
+                    .tenant
+                    .as_deref()
+                    .filter(|_| !queue.is_fifo())
+                    .unwrap_or(group),
+            ),
             item,
             envelope,
             body: &message.body,

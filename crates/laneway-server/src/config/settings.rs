@@ -32,6 +32,7 @@ pub(super) struct RawSettings {
     pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
     pub tls: RawTls,
+    pub sqs: RawSqs,
     pub tyo: RawTyo,
     pub webhooks: RawWebhooks,
 }
@@ -51,6 +52,35 @@ pub(super) struct RawWebhooks {
     /// Unit: IP addresses or CIDR ranges. Default: `[]`.
     #[serde(deserialize_with = "one_or_many")]
     pub deny: Vec<String>,
+}
+
+/// How the SQS API writes queue URLs and ARNs. Use the same values on every node.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RawSqs {
+    /// The region in ARNs. Clients may sign for any region.
+    ///
+    /// Unit: text. Default: `"us-east-1"`.
+    pub region: String,
+    /// The account in URLs and ARNs.
+    ///
+    /// Unit: text of 12 digits. Default: `"000000000000"`.
+    pub account_id: String,
+    /// The start of queue URLs, such as `https://queues.example.com`. Empty uses each request's scheme and host.
+    ///
+    /// Unit: URL. Default: `""`.
+    pub public_url: String,
+}
+
+impl Default for RawSqs {
+    fn default() -> Self {
+        let defaults = laneway_http::SqsSettings::default();
+        Self {
+            region: defaults.region,
+            account_id: defaults.account_id,
+            public_url: String::new(),
+        }
+    }
 }
 
 /// Keys of `[limits]`.
@@ -104,6 +134,7 @@ impl Default for RawSettings {
             limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
             tls: RawTls::default(),
+            sqs: RawSqs::default(),
             tyo: RawTyo::default(),
             webhooks: RawWebhooks::default(),
         }

@@ -46,6 +46,7 @@ impl Setup {
         }
         let mut http = http_settings(&settings.http, &checker)?;
         http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
+        http.sqs = super::sqs::settings(&settings.sqs, &checker)?;
         let setup = Self {
             node: node_settings(&settings, &config.node.data_dir, &checker)?,
             config,

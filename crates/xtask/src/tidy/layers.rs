@@ -25,7 +25,7 @@ const CRATES: &[(&str, Layers)] = &[
     ),
     (
         "crates/laneway-http/src",
-        &[&["gateway"], &["queen", "queues", "admin"], &["server"]],
+        &[&["gateway"], &["queen", "queues", "sqs", "admin"], &["server"]],
     ),
 ];
 

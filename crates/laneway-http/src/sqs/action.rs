@@ -1,0 +1,112 @@
+//! The table of actions, with their permission checks and audit records.
+
+use std::pin::Pin;
+
+use laneway_node::access::{AuditAction, Permission};
+use serde_json::Value;
+
+use super::call::Call;
+use super::error::{Code, Result};
+use super::params::Params;
+use super::{LABEL, attributes, move_task, policy, queue, receive, send, settle, tags};
+use crate::names::quoted;
+
+/// Returns `Value::Null` if the action has no output.
+type Handler = for<'a> fn(&'a Call, Params) -> Pin<Box<dyn Future<Output = Result<Value>> + Send + 'a>>;
+
+pub(super) struct Action {
+    pub(super) name: &'static str,
+    /// Any one of these suffices. The first decides the metric label and the audit record.
+    permissions: &'static [Permission],
+    handler: Handler,
+}
+
+macro_rules! actions {
+    ($($name:ident => $handler:path, $($permission:ident)|+;)*) => {
+        [$(Action {
+            name: stringify!($name),
+            permissions: &[$(Permission::$permission),+],
+            handler: |call, params| Box::pin($handler(call, params)),
+        }),*]
+    };
+}
+
+pub(super) static ACTIONS: [Action; 23] = actions! {
+    SendMessage => send::one, Send;
+    SendMessageBatch => send::many, Send;
+    ReceiveMessage => receive::receive, Receive;
+    DeleteMessage => settle::delete, Settle;
+    DeleteMessageBatch => settle::delete_batch, Settle;
+    ChangeMessageVisibility => settle::change_visibility, Settle;
+    ChangeMessageVisibilityBatch => settle::change_visibility_batch, Settle;
+    CreateQueue => queue::create, QueuesCreate;
+    GetQueueUrl => queue::url, QueuesList | Send | Receive;
+    ListQueues => queue::list, QueuesList;
+    ListDeadLetterSourceQueues => queue::list_sources, QueuesList;
+    DeleteQueue => queue::delete, QueuesDelete;
+    PurgeQueue => queue::purge, Purge;
+    GetQueueAttributes => attributes::get, QueuesList;
+    SetQueueAttributes => attributes::set, QueuesUpdate;
+    TagQueue => tags::add, QueuesUpdate;
+    UntagQueue => tags::remove, QueuesUpdate;
+    ListQueueTags => tags::list, QueuesList;
+    AddPermission => policy::add_permission, QueuesUpdate;
+    RemovePermission => policy::remove_permission, QueuesUpdate;
+    StartMessageMoveTask => move_task::start, RedrivesStart;
+    ListMessageMoveTasks => move_task::list, RedrivesList;
+    CancelMessageMoveTask => move_task::cancel, RedrivesCancel;
+};
+
+impl Action {
+    pub(super) fn find(name: &str) -> Result<&'static Self> {
+        let found = ACTIONS.iter().find(|action| action.name == name);
+        found.ok_or_else(|| Code::InvalidAction.with(format!("{} is not an SQS action", quoted(name))))
+    }
+
+    pub(super) fn label(&self) -> &'static str {
+        match self.permissions[0] {
+            Permission::Send => "sqs_send",
+            Permission::Receive => "sqs_receive",
+            Permission::Settle => "sqs_settle",
+            _ => LABEL,
+        }
+    }
+
+    pub(super) async fn run(&'static self, call: Call, params: Params) -> Result<Value> {
+        if !self.permissions[1..]
+            .iter()
+            .any(|other| call.caller.check(*other).is_ok())
+        {
+            call.caller.check(self.permissions[0])?;
+        }
+        let (audited_as, target) = match self.permissions[0] {
+            Permission::QueuesDelete => (AuditAction::Delete, call.queue_name(&params)?),
+            Permission::Purge => (AuditAction::Purge, call.queue_name(&params)?),
+            Permission::RedrivesStart => (AuditAction::Redrive, move_task::source_name(&params)?),
+            Permission::RedrivesCancel => (AuditAction::CancelRedrive, move_task::parse_handle(&params)?.0),
+            _ => return (self.handler)(&call, params).await,
+        };
+        let target = target.to_owned();
+        // A task of its own, so that disconnecting does not evade the record.
+        let task = tokio::spawn(async move {
+            let result = (self.handler)(&call, params).await;
+            let status = match &result {
+                Ok(_) => 200,
+                Err(error) if error.may_have_taken_effect() => error.code.status().as_u16(),
+                Err(_) => return result,
+            };
+            let detail = format!("{status} SQS {}", self.name);
+            // The change cannot be undone, and `record` logs an event that it cannot commit.
+            drop(
+                call.gateway
+                    .node
+                    .access()
+                    .record(&call.caller, audited_as, &target, &detail)
+                    .await,
+            );
+            result
+        });
+        task.await
+            .map_err(|_| Code::InternalError.with("the request handler failed"))?
+    }
+}

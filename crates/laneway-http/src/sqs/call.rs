@@ -1,0 +1,112 @@
+//! An authenticated request, and the queue URLs and ARNs that it reads and writes.
+
+use std::sync::Arc;
+
+use axum::http::request::Parts;
+use laneway_node::access::Principal;
+use laneway_node::messages::{ErrorCode, Messages, Queue, QueueKey, QueuePatch, QueueRef};
+use serde_json::Value;
+
+use super::error::{Result, invalid, missing};
+use super::params::Params;
+use super::protocol::{Protocol, header_text};
+use crate::gateway::{Gateway, OverTls};
+use crate::names::quoted;
+
+/// A DNS name and a port. A listing repeats the host up to 1,000 times.
+const HOST_BYTES_MAX: usize = 260;
+
+pub(super) struct Call {
+    pub(super) gateway: Gateway,
+    pub(super) caller: Principal,
+    pub(super) protocol: Protocol,
+    pub(super) parts: Parts,
+}
+
+impl Call {
+    pub(super) fn messages(&self) -> &Messages {
+        self.gateway.node.message_queues()
+    }
+
+    /// The last segment of `QueueUrl`, or else of the request's path.
+    pub(super) fn queue_name<'a>(&'a self, params: &'a Params) -> Result<&'a str> {
+        let path = Some(self.parts.uri.path()).filter(|path| *path != "/");
+        let url = params
+            .text("QueueUrl")?
+            .filter(|url| !url.is_empty())
+            .or(path)
+            .ok_or_else(|| missing("QueueUrl"))?;
+        Ok(url
+            .rsplit('/')
+            .find(|segment| !segment.is_empty())
+            .unwrap_or_default())
+    }
+
+    /// Confines a name to the caller's project and queue patterns.
+    pub(super) fn authorize(&self, name: &str) -> Result<QueueRef> {
+        self.caller.check_queue(name)?;
+        Ok(QueueRef {
+            project: self.caller.project().to_owned(),
+            key: QueueKey::Name(name.to_owned()),
+        })
+    }
+
+    /// The request's queue, with every acknowledged change.
+    pub(super) async fn queue(&self, params: &Params) -> Result<Arc<Queue>> {
+        Ok(self
+            .messages()
+            .queue(&self.authorize(self.queue_name(params)?)?)
+            .await?)
+    }
+
+    /// The request's queue without a round trip. The reference is by name, so it follows a queue that was created again.
+    pub(super) async fn cached_queue(&self, params: &Params) -> Result<(QueueRef, Arc<Queue>)> {
+        let name = self.authorize(self.queue_name(params)?)?;
+        let queue = self.messages().resolve(&name).await?;
+        Ok((name, queue))
+    }
+
+    pub(super) async fn find(&self, name: &str) -> Result<Option<Arc<Queue>>> {
+        match self.messages().queue(&self.authorize(name)?).await {
+            Err(error) if error.code == ErrorCode::QueueNotFound => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    pub(super) async fn update(&self, queue: &Queue, patch: QueuePatch) -> Result<Value> {
+        self.messages().update_queue(&queue.into(), patch).await?;
+        Ok(Value::Null)
+    }
+
+    pub(super) fn url(&self, name: &str) -> String {
+        let settings = &self.gateway.settings.sqs;
+        let account = &settings.account_id;
+        if let Some(base) = &settings.public_url {
+            return format!("{}/{account}/{name}", base.trim_end_matches('/'));
+        }
+        let header = |name| header_text(&self.parts.headers, name);
+        let host = header("host")
+            .filter(|host| host.len() <= HOST_BYTES_MAX)
+            .unwrap_or("localhost");
+        let is_https =
+            self.parts.extensions.get::<OverTls>().is_some() || header("x-forwarded-proto") == Some("https");
+        let scheme = if is_https { "https" } else { "http" };
+        format!("{scheme}://{host}/{account}/{name}")
+    }
+
+    pub(super) fn arn(&self, name: &str) -> String {
+        let settings = &self.gateway.settings.sqs;
+        format!("arn:aws:sqs:{}:{}:{name}", settings.region, settings.account_id)
+    }
+}
+
+/// All regions and accounts share one namespace, so only the name counts.
+pub(super) fn name_in_arn(arn: &str) -> Result<&str> {
+    match arn.splitn(7, ':').collect::<Vec<_>>()[..] {
+        ["arn", _, "sqs", _, _, name] if !name.is_empty() => Ok(name),
+        _ => Err(invalid(format!(
+            "{} is not of the form arn:aws:sqs:<region>:<account>:<name>",
+            quoted(arn)
+        ))),
+    }
+}

@@ -1,0 +1,43 @@
+//! The SQS contract. Every case runs in both protocols; `script` describes the format of the `.txt` tables.
+
+mod access;
+mod client;
+mod script;
+mod wire;
+
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::{Node, NodeSettings};
+
+use self::client::Sqs;
+use crate::broker::{Broker, node_options};
+
+async fn start(node: NodeSettings, options: HttpOptions, settings: HttpSettings) -> (Broker, Node) {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = Node::start_with(node_options(&dir), node).await.unwrap();
+    (Broker::serve(dir, node.clone(), options, settings).await, node)
+}
+
+async fn check(tables: &[&str]) {
+    let broker = Broker::start().await;
+    for table in tables {
+        for sqs in Sqs::both(&broker) {
+            sqs.run(table).await;
+            sqs.delete_queues().await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queues_attributes_tags_and_permissions() {
+    check(&[include_str!("sqs/queues.txt")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_and_batches() {
+    check(&[include_str!("sqs/messages.txt"), include_str!("sqs/batches.txt")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fifo_queues_and_dead_letters() {
+    check(&[include_str!("sqs/fifo.txt"), include_str!("sqs/dead_letters.txt")]).await;
+}
