@@ -71,6 +71,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
         }
         11 => {
             stamp::parse(&text);
+            laneway_node::spans::TraceParent::parse(bytes);
             if let Ok(value) = HeaderValue::from_bytes(bytes) {
                 let headers =
                     HeaderMap::from_iter([(REQUEST_ID_HEADER.parse().expect("a header name"), value)]);

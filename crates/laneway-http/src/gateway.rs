@@ -4,9 +4,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use axum::extract::Request;
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use laneway_node::Node;
 use laneway_node::budget::ResponseBudget;
+use laneway_node::spans::{TRACEPARENT, TraceParent};
 use tokio::sync::watch;
 
 use self::body::{BodyReader, Received};
@@ -82,6 +84,12 @@ impl Gateway {
         let mut closing = self.closing.clone();
         // An error means that the server is gone already.
         let _ = closing.wait_for(|closing| *closing).await;
+    }
+
+    /// A request's trace context, if this node traces.
+    pub(crate) fn trace_parent(&self, headers: &HeaderMap) -> Option<TraceParent> {
+        self.node.span_sink()?;
+        TraceParent::parse(headers.get(TRACEPARENT)?.as_bytes())
     }
 
     /// Receives the body of a request.

@@ -15,5 +15,6 @@ pub(crate) mod queue;
 pub(crate) mod redrive;
 pub(crate) mod resources;
 pub(crate) mod seek;
+mod spans;
 pub(crate) mod traces;
 pub(crate) mod transaction;

@@ -22,6 +22,7 @@ pub(crate) mod queues;
 pub(crate) mod read;
 mod resolve;
 pub(crate) mod seek;
+pub(crate) mod spans;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traces;

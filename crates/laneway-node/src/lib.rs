@@ -50,6 +50,7 @@ pub use laneway_replica::journal::{Journal, JournalError, Records, read_journal}
 pub use laneway_replica::position::with_positions;
 #[cfg(feature = "test-util")]
 pub use laneway_replica::seams::{OpenRows, OpenWal, Seams, WalDriver};
+pub use laneway_replica::spans;
 pub use laneway_storage::TooNew;
 #[cfg(feature = "failpoints")]
 pub use laneway_storage::failpoint::{ArmError, arm as arm_failpoint};

@@ -20,6 +20,7 @@ mod redrive_coordinator;
 pub(crate) mod redrive_step;
 mod send;
 mod settle;
+mod spans;
 mod subscriptions;
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,7 @@ mod replicas;
 pub mod seams;
 mod snapshot;
 pub mod span_cache;
+pub mod spans;
 mod supervisor;
 
 pub use maintenance::{Disk, IDENTITY_FILE};

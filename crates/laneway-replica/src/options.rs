@@ -20,6 +20,8 @@ pub struct NodeSettings {
     pub feature_level_max: FeatureLevel,
     /// Replaces plain TCP between nodes, for example with TLS.
     pub peer_transport: Option<Arc<dyn PeerTransport>>,
+    /// Where the spans of traced messages go. `None` turns tracing off.
+    pub spans: Option<Arc<dyn crate::spans::SpanSink>>,
     /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
     pub messages_in_flight_max: u64,
     /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
@@ -36,6 +38,7 @@ impl Default for NodeSettings {
             master_key: None,
             feature_level_max: FeatureLevel::LATEST,
             peer_transport: None,
+            spans: None,
             messages_in_flight_max: 1_000_000,
             replicas: None,
             zone: None,

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
+use crate::otlp::Exporter;
 use crate::reload::Reloader;
 use crate::tyo::TyoListener;
 
@@ -58,7 +59,18 @@ pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> 
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(serve(setup, until_input_ends))
+        .block_on(serve_with_tracing(setup, until_input_ends))
+}
+
+async fn serve_with_tracing(mut setup: Setup, until_input_ends: bool) -> Result<()> {
+    let start = |options| Exporter::start(options, setup.config.node.node);
+    let exporter = setup.tracing.as_ref().map(start).transpose()?;
+    setup.node.spans = exporter.clone().map(|exporter| exporter as _);
+    let served = Box::pin(serve(setup, until_input_ends)).await;
+    if let Some(exporter) = exporter {
+        exporter.shutdown().await;
+    }
+    served
 }
 
 async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {

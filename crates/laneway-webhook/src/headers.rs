@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use laneway_core::time::WallTime;
 use laneway_node::messages::Message;
+use laneway_node::spans::TRACEPARENT;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
@@ -28,6 +29,9 @@ pub(crate) fn for_message(queue: &str, message: &Message, key: Option<&hmac::Key
     append(&mut map, "laneway-sent-at", rfc3339(message.sent));
     if let Some(group) = &message.group_id {
         append(&mut map, "laneway-group-id", group);
+    }
+    if let Some(parent) = message.trace_parent() {
+        append(&mut map, TRACEPARENT, parent.to_string());
     }
     if let Some(key) = key {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

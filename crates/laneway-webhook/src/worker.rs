@@ -8,6 +8,7 @@ use laneway_node::messages::{
     Error, ErrorCode, Message, Queue, QueueRef, QueueType, ReceiveRequest, ReceivedMessage, SettleAction,
     SettleRequest, Subscription,
 };
+use laneway_node::spans::Stage;
 use ring::hmac;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -137,7 +138,18 @@ impl Worker {
         let config = &self.subscription.config;
         let headers = headers::for_message(&self.queue.name, &message, key);
         let limit = Duration::from_secs(config.timeout_seconds.into());
-        match self.sender.post(&config.url, headers, message.body, limit).await {
+        let started = Instant::now();
+        let result = self
+            .sender
+            .post(&config.url, headers, message.body.clone(), limit)
+            .await;
+        if let Some(sink) = self.node.span_sink()
+            && let Some(span) = message.span(Stage::Webhook, &self.queue.name)
+        {
+            let error = result.as_ref().err().map(ToString::to_string);
+            sink.record(span.with_duration(started.elapsed()).with_error(error));
+        }
+        match result {
             Ok(()) => SettleAction::Ack,
             Err(error) => {
                 debug!(subscription = %self.subscription.id, %error, "a webhook delivery failed");

@@ -27,6 +27,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Node file: `[http]`", &["RawHttp", "RawHttpSettings"]),
     ("Node file: `[tls]`", &["RawTls"]),
     ("Node file: `[sqs]`", &["RawSqs"]),
+    ("Node file: `[tracing]`", &["RawTracing"]),
     ("Node file: `[tyo]`", &["RawTyo"]),
     ("Node file: `[webhooks]`", &["RawWebhooks"]),
 ];

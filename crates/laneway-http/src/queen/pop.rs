@@ -116,10 +116,16 @@ async fn answer(
     if reply.lanes.is_empty() && reply.conflation == Conflation::default() {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
+    let sink = gateway.node.span_sink();
+    if let Some(sink) = sink {
+        super::spans::popped(sink, &reply.lanes);
+    }
     let (encode, content_type): (fn(&str, &str, _, &[_], _) -> _, _) = if framed {
         (frames::answer, frames::CONTENT_TYPE)
+    } else if sink.is_some() {
+        (encode::answer::<true>, "application/json")
     } else {
-        (encode::answer, "application/json")
+        (encode::answer::<false>, "application/json")
     };
     let frames = encode(&queue, &group, reply.lease_id, &reply.lanes, reply.conflation);
     let mut response = Response::new(Body::new(PopBody::new(reply, frames)));

@@ -16,6 +16,7 @@ use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::binary;
+use super::spans::TracedPush;
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -29,7 +30,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
     let (parts, mut received) = gateway.receive(request).await?;
     let request_id = request_id(&parts.headers)?;
     let producer = producer(&parts);
-    let (request, counts) = if binary::is_binary(&parts.headers) {
+    let (mut request, counts) = if binary::is_binary(&parts.headers) {
         let binary::Body { items, counts, .. } = binary::push(&gateway.bodies, &mut received, producer)?;
         (PushRequest { request_id, items }, counts)
     } else {
@@ -43,6 +44,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         (request, false)
     };
     scope::check_pushes(caller(&parts.extensions), &request.items)?;
+    let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     let items = request.items.clone();
     let replies = if items.is_empty() {
         Vec::new()
@@ -53,6 +55,9 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         return Err(ApiError::internal(
             "the push returned the wrong number of results",
         ));
+    }
+    if let Some(traced) = traced {
+        traced.finish(&items, &replies);
     }
     for reply in &replies {
         if let PushReply::Refused(error) = reply {

@@ -24,6 +24,7 @@ use serde::de::IgnoredAny;
 use super::ack::{Groups, refusal_text};
 use super::binary;
 use super::push::{self, Lanes};
+use super::spans::TracedPush;
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -63,7 +64,7 @@ impl From<ApiError> for Unfit {
 pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
     let Parsed {
-        request,
+        mut request,
         order,
         counts,
     } = match read(&gateway, &parts, &mut received) {
@@ -77,6 +78,7 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     }
     scope::check_pushes(caller, &request.pushes)?;
     scope::check_acks(&gateway, caller, &request.acks).await?;
+    let traced = TracedPush::start(&gateway, &parts.headers, &mut request.pushes);
     let TransactReply { id, outcome } = gateway.node.transact(request.clone()).await?;
     let (acks, pushes) = match outcome {
         TransactOutcome::Committed { acks, pushes } => (acks, pushes),
@@ -85,6 +87,9 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
             return Ok(rolled_back(id, reason, error));
         }
     };
+    if let Some(traced) = traced {
+        traced.finish(&request.pushes, &pushes);
+    }
     let counts = counts.then(|| count(&acks, &pushes));
     let mut results = Vec::new();
     if counts.is_none() {

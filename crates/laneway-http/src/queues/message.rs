@@ -19,10 +19,18 @@ use crate::{json, stamp};
 const MESSAGE_OVERHEAD_BYTES: usize = 400;
 
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let trace_parent = gateway.trace_parent(request.headers());
     let call = Call::read(gateway, request, &[]).await?;
     let body: wire::SendRequest = call.body()?;
     let queue = call.queue().await?;
-    let messages = body.messages.into_iter().map(new_message).collect();
+    let messages = body
+        .messages
+        .into_iter()
+        .map(|message| NewMessage {
+            trace_parent,
+            ..new_message(message)
+        })
+        .collect();
     let results = call
         .messages()
         .send(&queue, messages, call.idempotency_key()?)

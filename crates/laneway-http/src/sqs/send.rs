@@ -53,11 +53,13 @@ async fn send(
             "a FIFO queue needs ContentBasedDeduplication or a MessageDeduplicationId",
         ));
     }
+    let trace_parent = call.gateway.trace_parent(&call.parts.headers);
     let sender = call.caller.subject();
     let (mut messages, mut results) = (Vec::with_capacity(entries.len()), Vec::new());
     for entry in entries {
         results.push(parse(entry, queue.is_fifo()).map(|(mut message, digests)| {
             message.sender = sender.as_deref().map(str::to_owned);
+            message.trace_parent = trace_parent;
             messages.push(message);
             digests
         }));

@@ -19,7 +19,8 @@ async fn start(node: NodeSettings, options: HttpOptions, settings: HttpSettings)
 
 async fn check(tables: &[&str]) {
     let broker = Broker::start().await;
-    for table in tables {
+    for name in tables {
+        let table = &std::fs::read_to_string(format!("tests/it/sqs/{name}.txt")).unwrap();
         for sqs in Sqs::both(&broker) {
             sqs.run(table).await;
             sqs.delete_queues().await;
@@ -29,15 +30,15 @@ async fn check(tables: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_attributes_tags_and_permissions() {
-    check(&[include_str!("sqs/queues.txt")]).await;
+    check(&["queues"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_and_batches() {
-    check(&[include_str!("sqs/messages.txt"), include_str!("sqs/batches.txt")]).await;
+    check(&["messages", "batches"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fifo_queues_and_dead_letters() {
-    check(&[include_str!("sqs/fifo.txt"), include_str!("sqs/dead_letters.txt")]).await;
+    check(&["fifo", "dead_letters"]).await;
 }

@@ -281,7 +281,11 @@ impl AtLeader<Lanes> for Replay {
         let id = replay_transaction_id(&named.row);
         let producer = message.producer.as_deref();
         codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
-        replay_row(partition, request, named.row.id, frame.freeze()).await
+        let replayed = replay_row(partition, request, named.row.id, frame.freeze()).await?;
+        if let Some(reply) = &replayed.answer {
+            gateway.trace_replay(message.trace_id, message.id, &reply.queue, reply.message_id);
+        }
+        Ok(replayed)
     }
 }
 
@@ -359,6 +363,7 @@ async fn store_and_delete(
             message,
         ));
     }
+    gateway.trace_replay(message.trace_id, message.id, &item.queue, pushed.message_id);
     let removed = delete_row(partition, None, row.id).await.is_ok();
     Ok(at(Some(ReplayReply {
         dead_letter: row,

@@ -381,7 +381,8 @@ fn new_key() -> RequestKey {
 }
 
 fn request_key(id: &RequestId, part: u32, lane: &LanePart) -> RequestKey {
-    let content = content_hash(&[lane.queue.as_bytes(), lane.lane.as_bytes(), &lane.frames]);
+    let frames = super::spans::without_trace_ids(&lane.frames);
+    let content = content_hash(&[lane.queue.as_bytes(), lane.lane.as_bytes(), &frames]);
     RequestKey {
         id: id.0.to_string(),
         part,

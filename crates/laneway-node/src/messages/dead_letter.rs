@@ -1,7 +1,8 @@
 //! Copying exhausted messages to their dead-letter queue.
 
 use laneway_core::ids::QueueId;
-use laneway_core::messages::{DeadLetterCopy, MessageCommand, Operation};
+use laneway_core::messages::{DeadLetterCopy, MessageCommand, MessageReply, Operation};
+use laneway_replica::spans::Stage;
 
 use super::DeadLetterInfo;
 use super::leader::Leader;
@@ -48,7 +49,7 @@ impl Leader<'_> {
         };
         let positions = due.iter().map(|(position, ..)| *position).collect();
         let stored = self.read(positions, MOVE_BYTES_MAX).await?;
-        let (mut messages, mut blob) = (Vec::new(), Vec::new());
+        let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
         for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
             let Some(mut stored) = stored else { continue };
             let mut age = Some(stored.keep_times(age));
@@ -61,6 +62,10 @@ impl Leader<'_> {
                 .as_ref()
                 .map_or(0, |earlier| earlier.receive_count);
             info.receive_count = info.receive_count.saturating_add(earlier);
+            if self.replicas.settings.spans.is_some() {
+                let span = stored.span(Stage::DeadLetter, &info.source_name);
+                spans.extend(span.map(|span| span.with_error(Some(info.reason.clone()))));
+            }
             stored.envelope.dead_letter = Some(info);
             messages.push(DeadLetterCopy {
                 from,
@@ -71,11 +76,10 @@ impl Leader<'_> {
         if messages.is_empty() {
             return Ok(false);
         }
-        self.propose(
-            MessageCommand::on(queue, Operation::DeadLetter { target, messages }),
-            blob.into(),
-        )
-        .await?;
+        let command = MessageCommand::on(queue, Operation::DeadLetter { target, messages });
+        if self.propose(command, blob.into()).await? == MessageReply::Done {
+            super::spans::record(self.replicas, spans);
+        }
         Ok(true)
     }
 }

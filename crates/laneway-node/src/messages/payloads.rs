@@ -8,6 +8,7 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_raft::run_blocking;
+use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
 
@@ -51,6 +52,17 @@ impl Stored {
             since,
             rank: self.offset,
         })
+    }
+
+    /// `None` unless the message is part of a trace.
+    pub(super) fn span(&self, stage: Stage, queue: &str) -> Option<Span> {
+        let parent = super::spans::find(&self.envelope.attributes)?;
+        Some(Span::new(
+            stage,
+            parent,
+            queue,
+            MessageId(uuid_v7(self.sent(), self.envelope.id_seed)),
+        ))
     }
 
     pub(super) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {

@@ -9,11 +9,13 @@ use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
 use laneway_core::messages::{Operation, Receive, Settle};
 use laneway_replica::ready::Consumer;
+use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
 use super::idempotency::{hash64, hash128, idempotency};
 use super::leader::Apply;
 use super::lease::{Found, Lease, Probe};
+use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
 use crate::budget;
@@ -94,6 +96,11 @@ impl Messages {
         if !receiver.has_result() {
             Box::pin(receiver.confirm_empty()).await?;
         }
+        let received = receiver.batches.iter().flat_map(|batch| &batch.messages);
+        spans::record(
+            &self.replicas,
+            received.filter_map(|received| received.message.span(Stage::Receive, &receiver.queue.name)),
+        );
         Ok(receiver
             .batches
             .iter_mut()

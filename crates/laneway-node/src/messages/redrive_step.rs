@@ -10,6 +10,7 @@ use laneway_core::messages::{
     RedriveCopy, Rejection,
 };
 use laneway_core::partition::MessageTables;
+use laneway_replica::spans::{Span, Stage};
 use serde::{Deserialize, Serialize};
 
 use super::leader::{Apply, Leader};
@@ -135,6 +136,7 @@ impl Step {
         } = self.task;
         let positions = batch.messages.iter().map(|held| held.position).collect();
         let stored = leader.read(positions, u64::MAX).await?;
+        let spans = batch.spans(owner, &stored);
         let mut parts: BTreeMap<PartitionId, (Vec<_>, Vec<u8>)> = BTreeMap::new();
         for (held, stored) in batch.messages.iter().zip(stored) {
             let position = held.position;
@@ -182,11 +184,26 @@ impl Step {
                 }),
             )
             .await?;
+        super::spans::record(&owner.replicas, spans);
         Ok(moved)
     }
 }
 
 impl HeldBatch {
+    fn spans(&self, owner: &Messages, stored: &[Option<Stored>]) -> Vec<Span> {
+        if owner.replicas.settings.spans.is_none() {
+            return Vec::new();
+        }
+        let spans = self.messages.iter().zip(stored).filter_map(|(held, stored)| {
+            owner.catalog(|catalog| {
+                stored
+                    .as_ref()?
+                    .span(Stage::Redrive, &catalog.queue(held.destination)?.name)
+            })
+        });
+        spans.collect()
+    }
+
     /// Must give the same slot on every attempt.
     fn slot_of(&self, held: &Held) -> Slot {
         match (self.redrive.destination_slot, self.redrive.destination) {

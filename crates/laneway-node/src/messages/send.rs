@@ -8,12 +8,15 @@ use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::{
     Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
 };
+use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
+use tokio::time::Instant;
 
 use super::idempotency::{hash64, hash128, idempotency};
 use super::leader::Apply;
 use super::payloads::write_block;
+use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage};
 
@@ -58,8 +61,21 @@ impl Messages {
             return Err(Error::new(ErrorCode::MessageTooLarge, text));
         }
         self.router.check_gateway_disk()?;
-        self.on_queue(queue, |queue| self.send_to(queue, &messages, key))
-            .await
+        let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
+        let results = self
+            .on_queue(queue, |queue| self.send_to(queue, &messages, key))
+            .await?;
+        if let Some(started) = started
+            && let Ok(queue) = self.find(queue)
+        {
+            let sent = messages.iter().zip(&results).filter_map(|(message, result)| {
+                let sent = result.as_ref().ok().filter(|sent| !sent.duplicate)?;
+                let parent = spans::find(&message.stored_attributes())?;
+                Some(Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()))
+            });
+            spans::record(&self.replicas, sent);
+        }
+        Ok(results)
     }
 
     async fn send_to(
@@ -199,7 +215,7 @@ impl<'a> Routed<'a> {
             dedup_id,
             sender: message.sender.clone(),
             trace_header: message.trace_header.clone(),
-            attributes: message.attributes.clone(),
+            attributes: message.stored_attributes(),
             ..Envelope::default()
         };
         let delay_seconds = message.delay_seconds.filter(|_| !queue.is_fifo());

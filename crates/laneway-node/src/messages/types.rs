@@ -1,6 +1,7 @@
 //! Requests and responses of [`super::Messages`].
 
 use bytes::Bytes;
+use laneway_replica::spans::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -100,6 +101,9 @@ pub struct NewMessage {
     pub trace_header: Option<String>,
     /// The message is not delivered later than this after its send.
     pub ttl_ms: Option<u64>,
+    /// The request's trace context. An idempotency key does not cover it, because a retry has a new one.
+    #[serde(skip)]
+    pub trace_parent: Option<TraceParent>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
 const ID_CHARS_MAX: usize = 128;
-const ATTRIBUTES_MAX: usize = 10;
+pub(super) const ATTRIBUTES_MAX: usize = 10;
 const RESERVED_PREFIX: &str = "laneway.";
 
 pub(super) fn range(

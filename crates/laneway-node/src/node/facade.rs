@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::{LaneId, LeaseId};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
+use laneway_replica::spans::SpanSink;
 use tokio::sync::oneshot;
 
 use super::Node;
@@ -13,6 +14,11 @@ use crate::api::*;
 use crate::lanes::PopReply;
 
 impl Node {
+    /// Where spans go, if this node traces.
+    pub fn span_sink(&self) -> Option<&dyn SpanSink> {
+        self.inner.replicas.settings.spans.as_deref()
+    }
+
     /// Stores messages durably, in request order per lane.
     ///
     /// Durability: an item answered `Queued` or `Duplicate` is on stable storage of a quorum. Errors: when only some lanes' parts are
@@ -60,6 +66,9 @@ impl Node {
     /// for more than `ack_items_max` items, before anything is. `OutcomeUnknown`, of an item or the call, means that it may
     /// be done. A pure repeat gets the same answers. Cancel safety: dropping the future withdraws nothing.
     pub fn ack(&self, request: AckRequest) -> BoxFuture<'_, Result<Vec<AckReply>, RequestError>> {
+        if self.span_sink().is_some() {
+            return Box::pin(self.inner.lanes.traced_ack(request));
+        }
         Box::pin(self.inner.lanes.ack(request))
     }
 
@@ -82,6 +91,9 @@ impl Node {
     /// whole. A repeat cannot do it twice if it acks anything under a lease or pushes anything with a transaction id. What
     /// another transaction holds is waited for, `leader_wait_ms` at most. Cancel safety: dropping the future withdraws nothing.
     pub fn transact(&self, request: TransactRequest) -> BoxFuture<'_, Result<TransactReply, RequestError>> {
+        if self.span_sink().is_some() {
+            return Box::pin(self.inner.lanes.traced_transact(request));
+        }
         Box::pin(self.inner.lanes.transact(request))
     }
 

@@ -94,6 +94,7 @@ verbs! {
         133: cluster::placement::IsRemoved => replicas,
         134: cluster::totals::ReadTotals => replicas,
         160: routing::features::RaiseLevel => router,
+        180: lanes::spans::TraceDeadLetters => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,

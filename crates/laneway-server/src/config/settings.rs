@@ -33,6 +33,7 @@ pub(super) struct RawSettings {
     pub http: RawHttpSettings,
     pub tls: RawTls,
     pub sqs: RawSqs,
+    pub tracing: RawTracing,
     pub tyo: RawTyo,
     pub webhooks: RawWebhooks,
 }
@@ -79,6 +80,29 @@ impl Default for RawSqs {
             region: defaults.region,
             account_id: defaults.account_id,
             public_url: String::new(),
+        }
+    }
+}
+
+/// OpenTelemetry tracing of messages. Turn it on for all nodes or none.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RawTracing {
+    /// An OTLP/HTTP collector, such as `http://127.0.0.1:4318`. Empty turns tracing off.
+    ///
+    /// Unit: URL. Default: `""`.
+    pub endpoint: String,
+    /// The `service.name` of the spans.
+    ///
+    /// Unit: text. Default: `"laneway"`.
+    pub service_name: String,
+}
+
+impl Default for RawTracing {
+    fn default() -> Self {
+        Self {
+            endpoint: String::new(),
+            service_name: "laneway".to_owned(),
         }
     }
 }
@@ -135,6 +159,7 @@ impl Default for RawSettings {
             http: RawHttpSettings::default(),
             tls: RawTls::default(),
             sqs: RawSqs::default(),
+            tracing: RawTracing::default(),
             tyo: RawTyo::default(),
             webhooks: RawWebhooks::default(),
         }

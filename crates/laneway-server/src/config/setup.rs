@@ -8,11 +8,12 @@ use laneway_node::{FeatureLevel, NodeSettings};
 use laneway_webhook::AddressPolicy;
 
 use super::check::{Checker, count, quoted};
-use super::settings::{RawHttpSettings, RawSettings, RawWebhooks};
+use super::settings::{RawHttpSettings, RawSettings, RawTracing, RawWebhooks};
 use super::tls::TlsModes;
 use super::tyo::TyoSetup;
 use super::{Config, ConfigError, jwt, keys, parse};
 use crate::logging;
+use crate::otlp;
 use crate::run::absolute;
 
 /// A [`Config`] and the settings that it has no fields for.
@@ -25,6 +26,7 @@ pub(crate) struct Setup {
     pub(crate) http: HttpSettings,
     pub(crate) tyo: Option<TyoSetup>,
     pub(crate) tls: TlsModes,
+    pub(crate) tracing: Option<otlp::Options>,
     pub(crate) jwks: Option<Downloader>,
     pub(crate) log_level: String,
 }
@@ -53,6 +55,7 @@ impl Setup {
             file: Some(node_file.to_owned()),
             http,
             tyo: TyoSetup::load(&settings.tyo, &checker)?,
+            tracing: tracing_options(&settings.tracing, &checker)?,
             jwks: jwt::endpoint(&raw.http, &settings.http, &checker)?,
             log_level: settings.log_level,
             tls: TlsModes::OFF,
@@ -84,6 +87,7 @@ impl From<Config> for Setup {
             node: NodeSettings::default(),
             http: HttpSettings::default(),
             tls: TlsModes::OFF,
+            tracing: None,
             jwks: Downloader::new(&config.jwt_keys_url),
             log_level: String::new(),
             config,
@@ -148,6 +152,18 @@ fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSet
         settings.allowed_origins.push(parsed);
     }
     Ok(settings)
+}
+
+fn tracing_options(raw: &RawTracing, checker: &Checker<'_>) -> Result<Option<otlp::Options>, ConfigError> {
+    if raw.endpoint.is_empty() {
+        return Ok(None);
+    }
+    let wanted = "a URL such as http://127.0.0.1:4318, with any credentials in OTEL_EXPORTER_OTLP_HEADERS";
+    let without_credentials = raw.endpoint.rsplit('@').next().unwrap_or_default();
+    let options = otlp::Options::new(&raw.endpoint, &raw.service_name);
+    options
+        .map(Some)
+        .ok_or_else(|| checker.refusal("tracing.endpoint", quoted(without_credentials), wanted))
 }
 
 fn webhook_addresses(raw: &RawWebhooks, checker: &Checker<'_>) -> Result<AddressPolicy, ConfigError> {

@@ -13,6 +13,7 @@ mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod http;
+mod otlp;
 mod queen_client;
 mod queen_nodes;
 mod refusals;

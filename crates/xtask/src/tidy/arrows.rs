@@ -75,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Heavy dependencies and the crates that own them. Tests (dev-dependencies) are free.
 const OWNERS: &[(&str, &[&str])] = &[
+    ("opentelemetry", &["laneway-server"]),
     ("sled", &["laneway-storage"]),
     ("bincode", &["laneway-storage"]),
     ("libc", &["laneway-storage", "chaos-tests"]),
@@ -88,7 +89,15 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("clap", &["laneway-server", "xtask", "chaos-tests"]),
     ("anyhow", &["laneway-server", "xtask", "chaos-tests"]),
     ("toml", &["laneway-server"]),
-    ("reqwest", &["laneway-client", "laneway-webhook", "chaos-tests"]),
+    (
+        "reqwest",
+        &[
+            "laneway-client",
+            "laneway-webhook",
+            "laneway-server",
+            "chaos-tests",
+        ],
+    ),
     (
         "rand",
         &[

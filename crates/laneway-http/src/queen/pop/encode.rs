@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use laneway_core::ids::{LeaseId, UuidText};
 use laneway_core::time::WallTime;
+use laneway_node::spans::TraceParent;
 use laneway_node::{Conflation, PoppedLane, PoppedMessage};
 
 use crate::stamp;
@@ -13,8 +14,8 @@ pub(super) const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// Text around a message, roughly.
 const MESSAGE_TEXT_BYTES: usize = 512;
 
-/// Writes the answer as frames to send one after the other.
-pub(super) fn answer(
+/// Writes the answer as frames to send one after the other. `TRACED` adds `traceparent` to messages with a trace id.
+pub(super) fn answer<const TRACED: bool>(
     queue: &str,
     group: &str,
     lease_id: Option<LeaseId>,
@@ -46,7 +47,7 @@ pub(super) fn answer(
                 out.text(",");
             }
             first = false;
-            out.message(message, created.of(message.created), &shared.0);
+            out.message::<TRACED>(message, created.of(message.created), &shared.0);
         }
     }
     out.text("],\"partitionsClaimed\":");
@@ -138,7 +139,7 @@ impl Writer {
         serde_json::to_writer(&mut self.text, &number).expect("a number is written to memory");
     }
 
-    fn message(&mut self, message: &PoppedMessage, created: &str, lane: &[u8]) {
+    fn message<const TRACED: bool>(&mut self, message: &PoppedMessage, created: &str, lane: &[u8]) {
         self.text("{\"id\":");
         self.string(&message.id.text());
         self.text(",\"transactionId\":");
@@ -147,6 +148,10 @@ impl Writer {
         match message.trace_id {
             Some(id) => self.string(&UuidText::new(id)),
             None => self.text("null"),
+        }
+        if TRACED && let Some(id) = message.trace_id {
+            self.text(",\"traceparent\":");
+            self.string(&TraceParent::of_lane_message(id, message.id).to_string());
         }
         self.text(",\"data\":");
         self.payload(&message.payload);
@@ -227,7 +232,7 @@ mod tests {
         }];
         let lease = LeaseId::new(AT, PartitionId(1), 7);
         assert_eq!(
-            joined(&answer(
+            joined(&answer::<false>(
                 "orders",
                 "billing",
                 Some(lease),
@@ -268,7 +273,7 @@ mod tests {
             applied: true,
             conflict: false,
         };
-        let frames = answer("", "g\"", None, &lanes, conflation);
+        let frames = answer::<false>("", "g\"", None, &lanes, conflation);
         assert_eq!(
             frames
                 .iter()
