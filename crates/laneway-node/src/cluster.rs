@@ -316,7 +316,7 @@ impl Cluster {
         if matches!(change, ClusterChange::AddNode(_)) && !self.addresses.contains_key(&node) {
             let message = if self.router.peers.is_some() {
                 format!(
-                    "node {node} is not in the cluster file of this node: it is not under [[nodes]], so give its address with --peer HOST:PORT"
+                    "node {node} is not in the cluster file of this node: give its address with --peer HOST:PORT, which needs no change of [[nodes]]"
                 )
             } else {
                 "this node runs by itself: docs/operations.md, \"Growing one node to three\", says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()

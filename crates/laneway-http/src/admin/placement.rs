@@ -172,7 +172,7 @@ mod tests {
         );
         for body in [
             r#"{"action":"drain"}"#,
-            r#"{"action":"drain","node":1,"dry_run":true}"#,
+            r#"{"action":"drain","node":1,"dry":true}"#,
             r#"{"action":"drain","node":1,"replicas":3}"#,
             r#"{"action":"replace-node","node":1}"#,
             r#"{"action":"configure"}"#,

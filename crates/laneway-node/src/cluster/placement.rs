@@ -35,6 +35,9 @@ pub(crate) use hosting::{IsRemoved, OpenReplica};
 pub(super) use mover::Mover;
 pub(crate) use survey::NodeReport;
 
+/// A removed node stays connected for this long, so that it learns of its removal.
+const REMOVAL_GRACE: Duration = Duration::from_secs(5);
+
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -68,19 +71,27 @@ impl Cluster {
     async fn follow_layout(&self, peers: &Peers) {
         let us = self.router.standing.identity().node;
         let mut known = self.router.known_layout.subscribe();
+        let mut connected: BTreeMap<u16, String> = BTreeMap::new();
         loop {
             let layout = known.borrow_and_update().layout.clone();
             let listed = layout.iter().flat_map(|layout| layout.nodes.keys());
             let others = self.addresses.keys().chain(listed).filter(|node| **node != us);
-            peers.set_addresses(
-                &others
-                    .filter_map(|node| Some((*node, self.address_of(layout.as_deref(), *node)?)))
-                    .collect(),
-            );
+            let members: BTreeMap<u16, String> = others
+                .filter_map(|node| Some((*node, self.address_of(layout.as_deref(), *node)?)))
+                .collect();
+            connected.extend(members.clone());
+            peers.set_addresses(&connected);
             peers.limit_snapshots(layout.map_or(0, |layout| layout.move_bytes_per_second));
             self.replicas.clock.set_peers(&peers.nodes().collect::<Vec<_>>());
-            if known.changed().await.is_err() {
-                return;
+            if connected == members {
+                if known.changed().await.is_err() {
+                    return;
+                }
+            } else if tokio::time::timeout(REMOVAL_GRACE, known.changed())
+                .await
+                .is_err()
+            {
+                connected.clear();
             }
         }
     }

@@ -113,7 +113,7 @@ mod tests {
             led: vec![(laneway_core::ids::PartitionId(3), 4)],
         };
         let bytes = pong.encode();
-        assert_eq!(&bytes[..], [1, 8, 7, 6, 5, 4, 3, 2, 1, 9, 1, 3, 4]);
+        assert_eq!(&bytes[..], [1, 8, 7, 6, 5, 4, 3, 2, 1, 1, 9, 1, 3, 4]);
         assert_eq!(Pong::decode(&bytes), Some(pong));
         for end in 0..bytes.len() {
             assert_eq!(Pong::decode(&bytes[..end]), None);

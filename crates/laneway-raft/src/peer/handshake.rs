@@ -191,7 +191,7 @@ impl fmt::Display for Refused {
             ),
             Self::NotAPeer { node } => write!(
                 f,
-                "node {node} is not in the cluster file of this node: give all nodes the same cluster file"
+                "node {node} is not in the cluster file of this node, nor a member: add it with laneway ctl cluster add-node {node} --peer HOST:PORT"
             ),
             Self::Twin { node, ours, theirs } => write!(
                 f,

@@ -84,22 +84,40 @@ fn payload(number: usize) -> String {
     format!("{number:<0$}", if number < 8 { 40_000 } else { 1 })
 }
 
+fn push_request(queue: &str, number: usize) -> PushRequest {
+    let item = PushItem {
+        queue: queue.into(),
+        lane: "lane".into(),
+        transaction_id: number.to_string().into(),
+        trace_id: None,
+        producer: None,
+        payload: payload(number).into(),
+    };
+    PushRequest {
+        request_id: None,
+        items: vec![item],
+    }
+}
+
+fn pop_request(queue: &str, wait: Option<Duration>) -> PopRequest {
+    PopRequest {
+        source: PopSource::Queue(queue.into()),
+        group: QUEUE_MODE_GROUP.into(),
+        start: GroupStart::Beginning,
+        batch: 10_000,
+        lanes: PopLanes::One,
+        conflation: None,
+        wait,
+        auto_ack: true,
+        lease_ms: None,
+    }
+}
+
 /// Pushes consecutive numbers through all nodes in turn, each until it is acknowledged.
 async fn produce(machines: Vec<Rc<Machine>>, acknowledged: Rc<Cell<usize>>) -> turmoil::Result {
     for machine in machines.iter().cycle() {
         let number = acknowledged.get();
-        let item = PushItem {
-            queue: "q".into(),
-            lane: "lane".into(),
-            transaction_id: number.to_string().into(),
-            trace_id: None,
-            producer: None,
-            payload: payload(number).into(),
-        };
-        let request = PushRequest {
-            request_id: None,
-            items: vec![item],
-        };
+        let request = push_request("q", number);
         if let Ok(Ok(_)) = ask(machine, async move |node| node.push(request).await).await {
             acknowledged.set(number + 1);
         }
@@ -256,22 +274,31 @@ impl World {
         assert!(!log.contains("corrupt") && !log.contains("rolled back"), "{log}");
     }
 
+    /// The node without a replica must hear of a push at once, not at the next renewal of its subscription.
+    fn assert_long_polls_wake_promptly(&self) {
+        let voters = self.settle(1).voters;
+        let spare = (1..=NODES).find(|node| !voters.contains(node)).unwrap();
+        for number in 10..14 {
+            let mut popped = ask(self.machine(spare), async |node| {
+                let mut reply = node.pop(pop_request("polled", Some(WAIT_MAX))).await.unwrap();
+                reply.delivered();
+                reply.lanes.len()
+            });
+            (0..50).for_each(|_| self.tick());
+            self.retry("push", voters[0], async move |node| {
+                node.push(push_request("polled", number)).await.ok()
+            });
+            (0..50).for_each(|_| self.tick());
+            assert_eq!(popped.try_recv(), Ok(1));
+        }
+    }
+
     fn assert_all_delivered_in_order(&self) {
         let (acknowledged, mut next) = (self.acknowledged.get(), 0);
         assert!(acknowledged > 500, "{acknowledged}");
         while next < acknowledged {
             let payloads = self.retry("messages", 1, async |node| {
-                let request = PopRequest {
-                    source: PopSource::Queue("q".into()),
-                    group: QUEUE_MODE_GROUP.into(),
-                    start: GroupStart::Beginning,
-                    batch: 10_000,
-                    lanes: PopLanes::One,
-                    conflation: None,
-                    wait: None,
-                    auto_ack: true,
-                    lease_ms: None,
-                };
+                let request = pop_request("q", None);
                 let mut reply = node.pop(request).await.ok()?;
                 reply.delivered();
                 Some(
@@ -307,6 +334,7 @@ fn move_survives_a_power_loss_at_every_step() {
             move_bytes_per_second: None,
         },
     );
+    world.assert_long_polls_wake_promptly();
     for (turn, step) in STEPS.into_iter().enumerate() {
         for role in 0..3 {
             world.move_replica(turn + role, step, |nodes| {

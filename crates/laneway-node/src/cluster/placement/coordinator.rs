@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
+use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -87,6 +88,9 @@ impl Cluster {
                 "this node runs by itself: list it under [[nodes]] in its cluster file and restart it, or try laneway dev --nodes 3",
             ));
         };
+        router
+            .require_level(FeatureLevel::SCALE_OUT, "managing replica placement")
+            .await?;
         let changed = router
             .at_leader_with(
                 self,
@@ -149,7 +153,10 @@ impl Cluster {
         loop {
             sleep(ROUND).await;
             let is_wanted = self.router.layout().is_some() || self.replicas.settings.replicas.is_some();
-            if !is_wanted || !self.router.serves(PartitionId::CATALOG) {
+            if !is_wanted
+                || !self.router.serves(PartitionId::CATALOG)
+                || self.router.feature_level() < FeatureLevel::SCALE_OUT
+            {
                 was_idle.clear();
                 continue;
             }

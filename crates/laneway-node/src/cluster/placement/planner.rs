@@ -12,6 +12,9 @@ use super::survey::Survey;
 use crate::api::{NodeHealth, NodeState};
 use crate::routing::layout::Layout;
 
+/// Partitions compared for one balancing move. Comparing all would make a large plan quadratic.
+const CANDIDATES_MAX: usize = 8;
+
 /// Groups without a leader keep their assignments: nothing could carry out a move.
 pub(super) fn plan(layout: &Layout, survey: &Survey) -> Layout {
     let mut planner = Planner::new(layout.clone(), survey);
@@ -228,7 +231,7 @@ impl<'a> Planner<'a> {
                         .copied()
                         .filter(keeps_zones)
                         .filter(|id| self.can_take(*id, to) && self.is_movable(*id));
-                    let id = movable.min_by_key(|&id| {
+                    let id = movable.take(CANDIDATES_MAX).min_by_key(|&id| {
                         (
                             Reverse(self.copy_bytes(id, from).is_some()),
                             self.copy_bytes(id, to),

@@ -23,7 +23,7 @@ pub(crate) struct NodeReport {
     pub(super) free_bytes: u64,
     /// Free bytes above the node's reserve.
     pub(super) spare_bytes: u64,
-    /// Bytes received of each arriving snapshot.
+    /// Bytes received of each replica that does not vote yet.
     pub(super) receiving: BTreeMap<PartitionId, u64>,
     pub(super) led: Vec<(PartitionId, GroupReport)>,
 }
@@ -154,33 +154,45 @@ impl Cluster {
 
     fn report(&self) -> NodeReport {
         let free_bytes = self.replicas.disk.free_bytes();
-        let progress = |id| Some((id, self.router.peers.as_ref()?.snapshot_progress(id)?));
+        let progress = |id: PartitionId| {
+            let arriving = self.router.peers.as_ref()?.snapshot_progress(id);
+            Some((id, arriving.unwrap_or_else(|| self.replica_bytes(id))))
+        };
         let led = self.router.group_ids().filter(|id| self.router.serves(*id));
         NodeReport {
             raft_id: self.router.standing.identity().raft_id(),
             zone: self.replicas.settings.zone.clone(),
             free_bytes,
             spare_bytes: free_bytes.saturating_sub(self.replicas.limits.disk_free_bytes_min),
-            receiving: self.hosted_groups().filter_map(progress).collect(),
+            receiving: self
+                .hosted_groups()
+                .filter(|id| !self.router.is_local(*id))
+                .filter_map(progress)
+                .collect(),
             led: led.filter_map(|id| Some((id, self.report_group(id)?))).collect(),
         }
+    }
+
+    fn replica_bytes(&self, id: PartitionId) -> u64 {
+        let stores = self
+            .replicas
+            .partition(id)
+            .and_then(|partition| partition.stores().ok());
+        stores.map_or(0, |stores| {
+            let payloads = stores.payloads.stats();
+            payloads.backlog_bytes + payloads.wal_live_bytes + stores.dedup.stats().file_bytes
+        })
     }
 
     fn report_group(&self, id: PartitionId) -> Option<GroupReport> {
         let (group, partition) = (self.replicas.group(id)?, self.replicas.partition(id));
         let (members, leadership) = (group.members(), group.leadership());
-        let bytes = partition
-            .and_then(|partition| partition.stores().ok())
-            .map_or(0, |stores| {
-                let payloads = stores.payloads.stats();
-                payloads.backlog_bytes + payloads.wal_live_bytes + stores.dedup.stats().file_bytes
-            });
         Some(GroupReport {
             leader: node_number(leadership.leader?),
             term: leadership.term,
             voters: members.voters,
             learners: members.learners,
-            bytes,
+            bytes: self.replica_bytes(id),
             catalog_version: partition.map_or(0, |partition| partition.known_catalog_version()),
         })
     }
