@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId};
 use crate::messages::MessageCommand;
 use crate::settings::{GroupRow, QueueRow};
+use crate::slots::Split;
 use crate::time::{Stamps, WallTime};
 
 pub use nack::{Nack, NackContext, REASON_UNACKED, WithNacks};
@@ -75,6 +76,8 @@ pub enum Command {
     ReclaimLanes(ReclaimLanes),
     /// 24
     Messages(MessageCommand),
+    /// 80: always alone in its entry.
+    Split(Split),
 }
 
 impl Command {
@@ -92,6 +95,7 @@ impl Command {
             Self::DeleteQueue(_) => 9,
             Self::RegisterGroup(_) => 10,
             Self::Tick => 11,
+            Self::Split(_) => 80,
             Self::Sweep(_) => 12,
             Self::Seek(_) => 13,
             Self::DeleteGroup(_) => 14,
@@ -125,6 +129,7 @@ impl Command {
             | Self::RegisterGroup(_)
             | Self::Tick
             | Self::Sweep(_)
+            | Self::Split(_)
             | Self::Trim(_)
             | Self::ReclaimLanes(_)
             | Self::BundleV2(_)

@@ -27,6 +27,7 @@ pub mod registry;
 pub mod reply;
 pub mod rows;
 pub mod settings;
+pub mod slots;
 pub mod time;
 mod tracker;
 

@@ -20,11 +20,13 @@ mod index;
 mod kept;
 mod lease;
 mod messages;
+mod ownership;
 mod push;
 mod query;
 mod reclaim;
 mod scan;
 mod seek;
+mod split;
 mod sweep;
 mod tables;
 #[cfg(test)]
@@ -39,7 +41,7 @@ pub use scan::{LaneScan, Visit};
 
 use crate::command::Command;
 use crate::ids::{LaneId, Offset, PartitionId, QueueId};
-use crate::reply::{Effect, Outcome, Reply};
+use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::{LaneRow, MetaRow, Row, RowKey, Standing};
 use crate::time::{LeaseTime, Stamps, WallTime};
 use crate::tracker::Tracker;
@@ -137,6 +139,9 @@ impl PartitionMachine {
 
     /// Applies one command of the entry, at the stamps of [`Self::begin_entry`].
     pub fn apply(&mut self, command: Command) -> Outcome {
+        if !self.owns_slots_of(&command) {
+            return Outcome::refused(Refusal::WrongPartition);
+        }
         let outcome = self.apply_uncounted(command);
         self.count_lanes();
         outcome
@@ -157,6 +162,7 @@ impl PartitionMachine {
             Command::RegisterGroup(register) => self.register_group(&register),
             Command::Messages(command) => self.apply_message_command(command),
             Command::Tick => Outcome::reply(Reply::Ticked),
+            Command::Split(split) => self.split(split),
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),
             Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),

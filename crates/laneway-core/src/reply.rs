@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Block;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
 use crate::messages::MessageReply;
+use crate::slots::SplitReply;
 use crate::time::WallTime;
 
 /// What applying one command yields.
@@ -76,6 +77,8 @@ pub enum Reply {
     BundleForgotten,
     /// Of a message queue command.
     Messages(MessageReply),
+    /// Of a split.
+    Split(SplitReply),
 }
 
 /// Why a command changed nothing.
@@ -118,6 +121,8 @@ pub enum Refusal {
         /// Which item.
         item: u32,
     },
+    /// A split gave one of its slots to another partition.
+    WrongPartition,
 }
 
 /// What a transaction did in a partition.

@@ -15,6 +15,7 @@ use crate::ids::{
 use crate::messages::{MessageKey, MessageRow};
 use crate::reply::{DeadLetter, Reply};
 use crate::settings::{GroupRow, QueueRow};
+use crate::slots::Split;
 use crate::time::{LeaseTime, Stamps, WallTime};
 
 /// Which row.
@@ -48,6 +49,8 @@ pub enum RowKey {
     LaneStart(LaneId),
     /// A row of the message queues.
     Messages(MessageKey),
+    /// The latest split that the partition took part in, as parent or child.
+    Split,
 }
 
 /// A row.
@@ -81,6 +84,8 @@ pub enum Row {
     LaneStart(Offset),
     /// Of [`RowKey::Messages`].
     Messages(MessageRow),
+    /// Of [`RowKey::Split`].
+    Split(Split),
 }
 
 /// Counters and stamps of the whole partition.

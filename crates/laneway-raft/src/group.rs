@@ -1,6 +1,7 @@
 //! One replicated log and its tasks.
 
 mod error;
+mod fork;
 mod members;
 mod options;
 mod propose;

@@ -240,6 +240,7 @@ impl Model {
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick => Reply::Ticked,
             Command::Messages(_) => unreachable!("this model covers lane queues only"),
+            Command::Split(_) => unreachable!("runs that split are judged without journals"),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim),
             Command::ReclaimLanes(reclaim) => self.reclaim(&reclaim.lanes),

@@ -94,16 +94,16 @@ pub(crate) struct BacklogFile {
 impl BacklogFile {
     /// Opens a file by name and checks header and footer.
     ///
-    /// Errors: `Io`, and `Damaged` when it is not a whole backlog file of this partition and number.
+    /// Errors: `Io`, and `Damaged` when it is not a whole backlog file of this number, written by a partition of `lineage`.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         path: &Path,
-        partition: PartitionId,
+        lineage: &[PartitionId],
         number: u64,
     ) -> Result<Self, FileError> {
         let file = vfs.open_read(path).map_err(|error| FileError::io(path, error))?;
         let found = Self::read(file, path)?;
-        if found.0 != partition || found.1.number != number {
+        if !lineage.contains(&found.0) || found.1.number != number {
             return Err(FileError::damaged(
                 path,
                 0,

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 pub use catalog::{decode_catalog_entry, encode_catalog_entry};
 pub use checksum::checksum;
-pub use entry::{ENTRY_HEADER_BYTES, Origin, decode_entry, encode_entry};
+pub use entry::{ENTRY_HEADER_BYTES, Origin, decode_entry, decode_split, encode_entry};
 pub use envelope::{Attribute, DeadLetterInfo, Envelope};
 pub use frame::{
     FRAME_HEADER_BYTES, Frame, FrameIter, FrameText, TRANSACTION_ID_BYTES_MAX, frames, push_frame,

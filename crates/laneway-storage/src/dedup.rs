@@ -18,6 +18,7 @@ mod filter;
 mod memory;
 mod merge;
 mod purge;
+mod share;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -16,6 +16,7 @@ pub mod codec;
 mod damage;
 pub mod dedup;
 pub mod failpoint;
+pub mod fork;
 mod log_limit;
 pub mod payload;
 pub mod rows;

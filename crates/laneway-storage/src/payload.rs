@@ -195,6 +195,8 @@ struct Shared {
     rows: Arc<dyn RowStore>,
     dir: PathBuf,
     partition: PartitionId,
+    /// The partitions whose backlog files the store accepts.
+    lineage: Vec<PartitionId>,
     options: PayloadOptions,
     index: Mutex<Index>,
     maintenance: Mutex<Maintenance>,
@@ -239,9 +241,23 @@ impl PayloadStore {
         partition: PartitionId,
         options: PayloadOptions,
     ) -> Result<Self, PayloadOpenError> {
+        Self::open_with_ancestors(vfs, wal, rows, dir, partition, &[], options)
+    }
+
+    /// Like [`Self::open`], for a partition that inherited backlog files from those it was split from.
+    pub fn open_with_ancestors(
+        vfs: Arc<dyn Vfs>,
+        wal: Wal,
+        rows: Arc<dyn RowStore>,
+        dir: PathBuf,
+        partition: PartitionId,
+        ancestors: &[PartitionId],
+        options: PayloadOptions,
+    ) -> Result<Self, PayloadOpenError> {
+        let lineage = [&[partition], ancestors].concat();
         vfs.create_dir_all(&dir)
             .map_err(|error| FileError::io(&dir, error))?;
-        let files = find_files(&*vfs, &dir, partition)?;
+        let files = find_files(&*vfs, &dir, &lineage)?;
         let mut index = Index::default();
         for file in &files {
             index.slot_of(PlaceKind::File(file.number), file.bytes);
@@ -259,6 +275,7 @@ impl PayloadStore {
             rows,
             dir,
             partition,
+            lineage,
             options,
             index: Mutex::new(index),
             maintenance: Mutex::new(maintenance),
@@ -324,12 +341,12 @@ struct FoundFile {
 }
 
 /// Finds all complete backlog files, by number; deletes interrupted ones and those that a complete one replaces.
-fn find_files(vfs: &dyn Vfs, dir: &Path, partition: PartitionId) -> Result<Vec<FoundFile>, FileError> {
+fn find_files(vfs: &dyn Vfs, dir: &Path, lineage: &[PartitionId]) -> Result<Vec<FoundFile>, FileError> {
     let mut files = Vec::new();
     let mut replaced = BTreeSet::new();
     for name in sealed::list_sealed(vfs, dir)? {
         if let Some(number) = number_of(&name, BACKLOG_ENDING) {
-            let file = BacklogFile::open(vfs, &dir.join(&name), partition, number)?;
+            let file = BacklogFile::open(vfs, &dir.join(&name), lineage, number)?;
             files.push(FoundFile {
                 number,
                 bytes: file.bytes,

@@ -7,6 +7,7 @@ use super::index::{GroupNumber, Index, name_hash, request_hash};
 use crate::digest;
 use crate::ids::{DeadLetterId, LANE_SEQUENCE_BITS, LaneId, PartitionId, QueueId};
 use crate::rows::{LaneRow, Row, RowKey, Standing};
+use crate::slots::Split;
 use crate::tracker::CheckpointStep;
 
 /// Rows that no machine can have written: damage, or files of different checkpoints.
@@ -115,7 +116,16 @@ impl PartitionMachine {
             return Err(LoadError::OtherPartition { found });
         }
         self.loading = false;
-        self.index = Index::default();
+        self.rebuild_index()?;
+        self.tracker.reset();
+        Ok(())
+    }
+
+    pub(super) fn rebuild_index(&mut self) -> Result<(), LoadError> {
+        self.index = Index {
+            slot_table: self.tables.split.map(Split::table),
+            ..Index::default()
+        };
         self.index_queues()?;
         self.index_lanes()?;
         self.index_dead_letters()?;
@@ -125,7 +135,6 @@ impl PartitionMachine {
             self.index.add_bundle(row);
         }
         self.count_lanes();
-        self.tracker.reset();
         Ok(())
     }
 
@@ -193,7 +202,7 @@ impl PartitionMachine {
         for (&id, row) in &self.tables.dead_letters {
             let lane = self.tables.lanes.get(&row.lane);
             let is_placed = lane.is_some_and(|lane| lane.queue == row.queue && row.offset < lane.tail);
-            if !is_placed || id.partition() != self.partition || id >= next {
+            if !is_placed || !self.descends_from(id.partition()) || id >= next {
                 return Err(LoadError::DeadLetter { id });
             }
             self.index.pins.insert((row.lane, row.offset, id));

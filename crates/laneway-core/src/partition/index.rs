@@ -11,6 +11,7 @@ use crate::command::RequestKey;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
 use crate::rows::{BundleRow, BundleState, Lease, Standing};
 use crate::settings::{GroupRow, GroupStart, QUEUE_MODE_GROUP};
+use crate::slots::SlotTable;
 use crate::time::{LeaseTime, WallTime};
 
 /// Number of a group in its queue, in order of registration.
@@ -26,6 +27,8 @@ impl GroupNumber {
 /// Everything derived. No entry but those of `dead` promises that its queue is still there.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Index {
+    /// The slot table as of the latest split here. Without one, the partition has given no slot away.
+    pub(super) slot_table: Option<SlotTable>,
     /// Live queues.
     pub(super) queues: BTreeMap<QueueId, QueueIndex>,
     /// Deleted queues that have rows left.

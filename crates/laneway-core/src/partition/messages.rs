@@ -17,6 +17,7 @@ mod receive;
 mod redrive;
 mod send;
 mod settle;
+mod split;
 #[cfg(test)]
 mod tests;
 mod transfer;

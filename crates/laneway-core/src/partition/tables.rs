@@ -9,6 +9,7 @@ use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
 use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SettledRow, SlotRow, TombstoneRow};
 use crate::settings::{GroupRow, QueueRow};
+use crate::slots::Split;
 
 /// All of the machine's state.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub(super) struct Tables {
     pub(super) meta: MetaRow,
     /// No rows were loaded, or the [`MetaRow`] was among them.
     pub(super) has_meta: bool,
+    pub(super) split: Option<Split>,
     pub(super) slots: BTreeMap<Slot, SlotRow>,
     pub(super) queues: BTreeMap<QueueId, QueueRow>,
     pub(super) groups: BTreeMap<(QueueId, u32), GroupRow>,
@@ -36,6 +38,7 @@ impl Tables {
         Self {
             meta,
             has_meta: true,
+            split: None,
             slots: BTreeMap::new(),
             queues: BTreeMap::new(),
             groups: BTreeMap::new(),
@@ -55,6 +58,7 @@ impl Tables {
     pub(super) fn contains(&self, key: RowKey) -> bool {
         match key {
             RowKey::Meta => true,
+            RowKey::Split => self.split.is_some(),
             RowKey::Slot(slot) => self.slots.contains_key(&slot),
             RowKey::Queue(queue) => self.queues.contains_key(&queue),
             RowKey::Group(queue, number) => self.groups.contains_key(&(queue, number)),
@@ -74,6 +78,7 @@ impl Tables {
     pub(super) fn row(&self, key: RowKey) -> Option<Row> {
         match key {
             RowKey::Meta => Some(Row::Meta(Box::new(self.meta.clone()))),
+            RowKey::Split => self.split.map(Row::Split),
             RowKey::Slot(slot) => self.slots.get(&slot).copied().map(Row::Slot),
             RowKey::Queue(queue) => self
                 .queues
@@ -121,6 +126,7 @@ impl Tables {
                 self.meta = *row;
                 self.has_meta = true;
             }
+            (RowKey::Split, Row::Split(row)) => self.split = Some(row),
             (RowKey::Slot(slot), Row::Slot(row)) => {
                 self.slots.insert(slot, row);
             }
@@ -166,6 +172,7 @@ impl Tables {
     pub(super) fn remove(&mut self, key: RowKey) {
         match key {
             RowKey::Meta => self.has_meta = false,
+            RowKey::Split => self.split = None,
             RowKey::Slot(slot) => drop(self.slots.remove(&slot)),
             RowKey::Queue(queue) => drop(self.queues.remove(&queue)),
             RowKey::Group(queue, number) => drop(self.groups.remove(&(queue, number))),
@@ -251,6 +258,7 @@ impl Tables {
             }))
             .chain(self.side_keys_after(after))
             .chain(self.messages.keys_after(after))
+            .chain(self.split.map(|_| RowKey::Split).filter(|key| after < Some(*key)))
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.

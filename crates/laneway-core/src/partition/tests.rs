@@ -17,6 +17,7 @@ mod query;
 mod reclaim;
 mod scan;
 mod seek;
+pub(super) mod split;
 mod trim;
 
 use super::{Limits, PartitionMachine};

@@ -31,6 +31,11 @@ pub(crate) fn refused(refusal: Refusal) -> RequestError {
             ErrorCode::Retry,
             "the consumer group is not known in the partition yet; retry after a moment",
         ),
+        Refusal::WrongPartition => (
+            ErrorClass::Unavailable,
+            ErrorCode::Retry,
+            "the partition was split during the request; nothing was done: retry",
+        ),
         Refusal::PlanOutdated => (
             ErrorClass::Unavailable,
             ErrorCode::Retry,

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use laneway_core::command::{Block, Bundle, Command, Entry, WithNacks};
+use laneway_core::slots::Split;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{DecodeError, decode_from, encode_into};
@@ -16,6 +17,7 @@ pub const ENTRY_HEADER_BYTES: usize = 38;
 
 const ENTRY_VERSION: u8 = 1;
 const KIND_PARTITION: u8 = 0;
+const SPLIT_TAG: u8 = 80;
 
 /// Tag and length in front of each command.
 const COMMAND_HEADER_BYTES: usize = 5;
@@ -74,6 +76,17 @@ pub fn decode_entry(body: &Bytes) -> Result<(Origin, Entry, u32), DecodeError> {
     ))
 }
 
+/// The split that a partition's entry consists of. Other entries are not decoded.
+pub fn decode_split(body: &Bytes) -> Option<Split> {
+    if body.get(ENTRY_HEADER_BYTES) != Some(&SPLIT_TAG) {
+        return None;
+    }
+    match decode_entry(body).ok()?.1.commands[..] {
+        [Command::Split(split)] => Some(split),
+        _ => None,
+    }
+}
+
 fn encode_command(out: &mut Vec<u8>, command: &Command) {
     match command {
         Command::Push(push) => encode_into(out, push),
@@ -88,6 +101,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::RegisterGroup(register) => encode_into(out, register),
         Command::Tick => {}
         Command::Messages(command) => encode_into(out, command),
+        Command::Split(split) => encode_into(out, split),
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
         Command::Nack(nack) => encode_into(out, nack),
@@ -130,6 +144,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         41 => Command::BundleV2(decode_from(bytes)?),
         42 => Command::PrepareBundleV2(decode_from(bytes)?),
         43 => Command::ReclaimLanes(decode_from(bytes)?),
+        SPLIT_TAG => Command::Split(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }

@@ -9,7 +9,8 @@ use super::index::{Piece, PlaceKind, ScanCursor};
 use super::runs::{PlaceSlot, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
 use crate::backlog::{BACKLOG_ENDING, BacklogWriter};
-use crate::sealed::numbered_name;
+use crate::checkpoint::{CheckpointError, CheckpointWriter};
+use crate::sealed::{FileError, numbered_name};
 use crate::snapshot;
 
 /// Runs looked at under one lock.
@@ -44,6 +45,24 @@ impl PayloadStore {
             .and_then(|pieces| self.export_pieces(&mut maintenance, pieces, into, &mut report));
         self.let_go(&segments);
         copied.map_err(|error| self.noted(error))?;
+        report.linked = self.link_files(into)?;
+        Ok(report)
+    }
+
+    /// Shares all payloads with a store of the same node, without copying: links the backlog files into `into`, and adds
+    /// the locations in the WAL to its checkpoint. No segment may be recycled until that store is open.
+    pub(crate) fn share(
+        &self,
+        into: &Path,
+        checkpoint: &mut CheckpointWriter,
+    ) -> Result<(), CheckpointError> {
+        // A payload that moved between the two steps would be missed by both.
+        let _no_moves = self.maintenance();
+        self.link_files(into)?;
+        checkpoint.payload_cut(&self.cut())
+    }
+
+    fn link_files(&self, into: &Path) -> Result<u64, FileError> {
         let files: Vec<u64> = {
             let index = self.index();
             let alive = index
@@ -51,12 +70,11 @@ impl PayloadStore {
                 .filter(|(_, place)| place.parts > 0 || place.spilled);
             alive.filter_map(|(_, place)| place.kind.file()).collect()
         };
-        for number in files {
+        for &number in &files {
             let name = numbered_name(number, BACKLOG_ENDING);
             snapshot::link(&*self.shared.vfs, &self.path_of(number), &into.join(name))?;
-            report.linked += 1;
         }
-        Ok(report)
+        Ok(files.len() as u64)
     }
 
     /// The segments with live payloads; their slots are given to no other file until they are let go.

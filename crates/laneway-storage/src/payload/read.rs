@@ -264,7 +264,7 @@ impl PayloadStore {
         if let Some(file) = shared.open_files.get(number) {
             return Ok(file);
         }
-        let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), shared.partition, number)?;
+        let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), &shared.lineage, number)?;
         let file = Arc::new(file);
         shared.open_files.keep(&file);
         Ok(file)

@@ -51,7 +51,7 @@ impl PayloadStore {
     fn scrub_file(&self, number: u64, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, FileError> {
         let shared = &self.shared;
         // Not through the files kept open, which are those that readers want.
-        let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), shared.partition, number)?;
+        let file = BacklogFile::open(&*shared.vfs, &self.path_of(number), &shared.lineage, number)?;
         let mut read = 0;
         while read < bytes_max {
             match file.check_section(cursor.at)? {

@@ -8,6 +8,7 @@ mod golden_access;
 mod golden_groups;
 mod golden_messages;
 mod golden_registry;
+mod golden_split;
 mod store;
 mod version;
 mod vfs;

@@ -1,4 +1,7 @@
 use super::*;
+use crate::partition::tests::split::fork;
+use crate::reply::Refusal;
+use crate::slots::{Split, SplitReply};
 
 const TASK: ResourceId = ResourceId(77);
 
@@ -212,4 +215,45 @@ fn redrive_expires_old_messages_and_keeps_those_without_a_source() {
         }
     );
     assert_eq!(driver.counts(DLQ), [2, 0, 0]);
+}
+
+#[test]
+fn a_redrive_continues_in_the_child_of_a_split() {
+    let split = Split {
+        initial: 1,
+        child: PartitionId(1),
+    };
+    let mut parent = Driver::new(QueueType::Standard);
+    parent.exhaust(5);
+    parent.dead_letter();
+    parent.start_redrive();
+    let first = parent.hold(2);
+    assert_eq!(
+        parent.machine.apply(Command::Split(split)).reply,
+        Reply::Split(SplitReply::RedriveBatchHeld)
+    );
+    parent.complete(&first);
+    let leased = parent.receive(SOURCE, 1);
+
+    let mut child = Driver {
+        machine: fork(&mut parent.machine, split),
+        changes: Vec::new(),
+        nonce: parent.nonce,
+    };
+    let stale = Command::Messages(MessageCommand::on(DLQ, Operation::Import(first.clone())));
+    assert_eq!(
+        parent.machine.apply(stale).reply,
+        Reply::Refused(Refusal::WrongPartition)
+    );
+    child.complete(&first);
+    child.settle(&leased, SettleAction::Ack).unwrap();
+    let rest = child.hold(100);
+    child.complete(&rest);
+    assert_eq!(
+        (child.counts(SOURCE), child.counts(DLQ), parent.counts(DLQ)),
+        ([4, 0, 0], [0; 3], [0; 3])
+    );
+    let mut counts = parent.progress().counts;
+    counts += child.progress().counts;
+    assert_eq!((counts.total, counts.moved, counts.remaining), (5, 5, 0));
 }

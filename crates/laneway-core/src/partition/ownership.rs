@@ -1,0 +1,78 @@
+//! Rejects commands for slots that a split gave away. A misrouted push would create a second lane of the same name.
+
+use super::PartitionMachine;
+use crate::command::{Bundle, Command, Nack, Push, WithNacks};
+use crate::ids::{PartitionId, Slot};
+use crate::messages::{MessageCommand, Operation};
+
+impl PartitionMachine {
+    pub(super) fn owns_slots_of(&self, command: &Command) -> bool {
+        let Some(table) = &self.index.slot_table else {
+            return true;
+        };
+        let owns = |slot| table.owner(slot) == self.partition;
+        let owns_push = |push: &Push| owns(Slot::of(push.queue, &push.lane));
+        let owns_bundle = |bundle: &Bundle| {
+            bundle.pushes.iter().all(owns_push) && bundle.acks.iter().all(|ack| owns(ack.lane.slot()))
+        };
+        match command {
+            Command::Push(push) => owns_push(push),
+            Command::Ack(ack) | Command::Nack(Nack { ack, .. }) => owns(ack.lane.slot()),
+            Command::Seek(seek) => seek.lane.is_none_or(|lane| owns(lane.slot())),
+            Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
+                owns_bundle(bundle)
+            }
+            Command::PrepareBundle(prepare)
+            | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => owns_bundle(&prepare.bundle),
+            Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
+            // These act only on the rows that are here.
+            Command::Messages(MessageCommand::PutQueue(_) | MessageCommand::Trim)
+            | Command::Claim(_)
+            | Command::Extend(_)
+            | Command::ReleaseClaim(_)
+            | Command::ReplayDeadLetter(_)
+            | Command::DeleteDeadLetter(_)
+            | Command::PutQueue(_)
+            | Command::DeleteQueue(_)
+            | Command::RegisterGroup(_)
+            | Command::DeleteGroup(_)
+            | Command::Tick
+            | Command::Sweep(_)
+            | Command::Trim(_)
+            | Command::ReclaimLanes(_)
+            | Command::FinishBundle(_)
+            | Command::ForgetBundle(_)
+            | Command::Split(_) => true,
+        }
+    }
+
+    /// Whether this is `other`, or was split from it.
+    pub(super) fn descends_from(&self, other: PartitionId) -> bool {
+        let mut lineage = self
+            .index
+            .slot_table
+            .iter()
+            .flat_map(|table| table.lineage(self.partition));
+        other == self.partition || lineage.any(|id| id == other)
+    }
+}
+
+fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
+    match operation {
+        Operation::Send(send) => send.lanes.iter().all(|lane| owns(lane.slot)),
+        Operation::Import(import) => import.messages.iter().all(|copy| owns(copy.slot)),
+        Operation::Settle(settle) => settle
+            .receipts
+            .iter()
+            .all(|(receipt, _)| owns(receipt.position.lane.slot())),
+        Operation::Transfer(transfers) => transfers
+            .iter()
+            .all(|moved| owns(moved.receipt.position.lane.slot())),
+        Operation::Receive(_)
+        | Operation::Purge
+        | Operation::Expire(_)
+        | Operation::DeadLetter { .. }
+        | Operation::Hold { .. }
+        | Operation::FinishBatch(_) => true,
+    }
+}

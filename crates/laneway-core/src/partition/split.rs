@@ -1,0 +1,132 @@
+//! Splitting a partition.
+//!
+//! A row that belongs to a slot moves with it. The other rows are copied: queues, groups, and the recorded replies, whose
+//! keys reveal no slot. Totals stay with the parent, so their sums over the cluster do not change.
+
+use super::PartitionMachine;
+use crate::ids::{LaneId, Slot};
+use crate::messages::MessageKey;
+use crate::reply::{Outcome, Reply, StoreChange};
+use crate::rows::{MetaRow, Row, RowKey};
+use crate::slots::{Split, SplitReply};
+
+impl PartitionMachine {
+    /// The cluster's partition count after the latest split here, or 0. Smaller slot tables are wrong about this partition.
+    pub fn split_epoch(&self) -> u16 {
+        self.tables.split.map_or(0, Split::count)
+    }
+
+    /// `Ok` if applying the split now would move slots. Otherwise the reply that it would get.
+    pub fn check_split(&self, split: Split) -> Result<(), SplitReply> {
+        if split.table().parent(split.child) != Some(self.partition) {
+            Err(SplitReply::NotParent)
+        } else if self.split_epoch() >= split.count() {
+            Err(SplitReply::Done)
+        } else if self.bundles().any(|(id, _)| self.prepared(id).is_some()) {
+            Err(SplitReply::TransactionOpen)
+        } else if self.messages().holds_redrive_batch() {
+            Err(SplitReply::RedriveBatchHeld)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The child's first checkpoint. It must be durable before the split's entry is applied, which deletes the rows here.
+    pub fn child_rows(&self, split: Split) -> impl Iterator<Item = (RowKey, Row)> + '_ {
+        let table = split.table();
+        let rows = self.tables.keys_after(None).filter_map(move |key| {
+            let moves = |slot| table.owner(slot) == split.child;
+            if !self.slot_of(key).is_none_or(moves) {
+                return None;
+            }
+            Some((key, self.child_row(key, split, |lane| moves(lane.slot()))?))
+        });
+        rows.chain([(RowKey::Split, Row::Split(split))])
+    }
+
+    fn child_row(&self, key: RowKey, split: Split, moves: impl Fn(LaneId) -> bool) -> Option<Row> {
+        match (key, self.tables.row(key)?) {
+            // Participants ask the parent for its decisions.
+            (RowKey::Bundle(_) | RowKey::Split, _) => None,
+            (RowKey::Tombstone(queue), row) => self
+                .index
+                .dead
+                .get(&queue)?
+                .lanes
+                .iter()
+                .copied()
+                .any(moves)
+                .then_some(row),
+            (_, Row::Meta(meta)) => Some(Row::Meta(Box::new(MetaRow {
+                partition: split.child,
+                pushed: 0,
+                delivered: 0,
+                settled: 0,
+                dead_lettered: 0,
+                leases_expired: 0,
+                ..*meta
+            }))),
+            (_, Row::Messages(row)) => Some(Row::Messages(self.messages().child_row(row, moves))),
+            (_, row) => Some(row),
+        }
+    }
+
+    pub(super) fn split(&mut self, split: Split) -> Outcome {
+        if let Err(reply) = self.check_split(split) {
+            return Outcome::reply(Reply::Split(reply));
+        }
+        let table = split.table();
+        let moves = |slot| table.owner(slot) == split.child;
+        let mut outcome = Outcome::reply(Reply::Split(SplitReply::Done));
+        let lanes = self.heads().filter(|(lane, _)| moves(lane.slot()));
+        outcome
+            .changes
+            .extend(lanes.map(|(lane, _)| StoreChange::LaneDropped { lane }));
+
+        self.split_redrive_counts(|lane| moves(lane.slot()));
+        let moved = self
+            .tables
+            .keys_after(None)
+            .filter(|key| self.slot_of(*key).is_some_and(moves));
+        let swept = self
+            .index
+            .dead
+            .iter()
+            .filter(|(_, queue)| queue.lanes.iter().all(|lane| moves(lane.slot())));
+        for key in moved
+            .chain(swept.map(|(id, _)| RowKey::Tombstone(*id)))
+            .collect::<Vec<_>>()
+        {
+            self.remove_row(key);
+        }
+        self.touch(RowKey::Split);
+        self.tables.split = Some(split);
+        self.rebuild_index()
+            .expect("no row refers to a row of another slot");
+        outcome
+    }
+
+    /// The slot that an existing row moves with.
+    fn slot_of(&self, key: RowKey) -> Option<Slot> {
+        match key {
+            RowKey::Slot(slot) | RowKey::OffsetFloor(_, slot) => Some(slot),
+            RowKey::Lane(lane) | RowKey::LaneStart(lane) | RowKey::Messages(MessageKey::Lane(lane)) => {
+                Some(lane.slot())
+            }
+            RowKey::Messages(MessageKey::Page(page)) => Some(page.lane.slot()),
+            RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
+            RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
+            RowKey::Meta
+            | RowKey::Split
+            | RowKey::Queue(_)
+            | RowKey::Group(..)
+            | RowKey::Tombstone(_)
+            | RowKey::Request(_)
+            | RowKey::Bundle(_)
+            | RowKey::NackContexts(_)
+            | RowKey::Messages(
+                MessageKey::LaneCounter | MessageKey::Queue(_) | MessageKey::Acks(_) | MessageKey::Reply(_),
+            ) => None,
+        }
+    }
+}
