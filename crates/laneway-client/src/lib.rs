@@ -13,6 +13,7 @@ mod configure;
 mod download;
 mod error;
 mod extend;
+mod growth;
 mod journal;
 mod message_queue;
 mod path;

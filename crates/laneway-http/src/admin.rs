@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod deployment;
+pub(crate) mod growth;
 pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod metrics;

@@ -5,6 +5,7 @@
 //! - [`inspect`]: the operator's view across all kinds of queue.
 //! - `lanes`: the verbs of lane queues.
 //! - [`messages`]: message queues.
+//! - [`growth`]: splitting partitions.
 //! - [`registry`] and [`relay`]: replicated metadata and node-to-node calls for protocol adapters.
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting`: long polls.
@@ -21,6 +22,7 @@ mod api;
 pub mod budget;
 mod cluster;
 mod encryption;
+pub mod growth;
 mod hash;
 mod identity;
 pub mod inspect;

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::encryption::Keyring;
+use crate::growth::Growth;
 use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::messages::Messages;
@@ -49,6 +50,7 @@ pub(crate) struct Inner {
     pub(crate) lanes: Arc<Lanes>,
     access: Access,
     relay: Relay,
+    growth: Arc<Growth>,
     keyring: Arc<Keyring>,
     pub(crate) messages: Arc<Messages>,
     /// Where replicas keep them, if they do.
@@ -104,6 +106,11 @@ impl Node {
         &self.inner.inspector
     }
 
+    /// Grows the partition count.
+    pub fn growth(&self) -> &Growth {
+        &self.inner.growth
+    }
+
     /// The message queues.
     pub fn message_queues(&self) -> &Messages {
         &self.inner.messages
@@ -126,6 +133,7 @@ impl Node {
         let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.extend(inner.lanes.spawn_tasks());
         tasks.extend(inner.messages.spawn_tasks());
+        tasks.push(tokio::spawn(Arc::clone(&inner.growth).coordinate()));
         tasks.extend(inner.cluster.spawn_tasks());
         tasks.extend(inner.waiters.spawn_tasks());
         tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));

@@ -12,6 +12,7 @@ pub(crate) mod liveness;
 pub(crate) mod membership;
 mod retry;
 mod route;
+pub(crate) mod slots;
 pub(crate) mod wire;
 
 use std::sync::Arc;
@@ -45,9 +46,9 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// The partition that owns `slot`: slot modulo partitions.
+    /// The partition that owns `slot`. A request sent there needs the table pinned: see [`slots`].
     pub(crate) fn partition_of_slot(&self, slot: Slot) -> PartitionId {
-        PartitionId(slot.0 % self.replicas.partition_count())
+        self.slots().owner(slot)
     }
 
     pub(crate) fn partition_of_lane(&self, lane: LaneId) -> PartitionId {
@@ -56,12 +57,7 @@ impl Router {
 
     /// All partitions of the cluster, in order.
     pub(crate) fn partition_ids(&self) -> impl ExactSizeIterator<Item = PartitionId> + '_ {
-        (0..self.replicas.partition_count()).map(PartitionId)
-    }
-
-    /// `id`, if the cluster has such a partition. For ids that come from clients.
-    pub(crate) fn existing(&self, id: PartitionId) -> Option<PartitionId> {
-        (usize::from(id.0) < self.partition_ids().len()).then_some(id)
+        self.slots().ids()
     }
 
     /// Every Raft group: the partitions, then the catalog.
@@ -71,7 +67,8 @@ impl Router {
 
     /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the first error ends it.
     pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
-        try_join_all(self.partition_ids().map(|id| self.at_leader(id, request.clone()))).await
+        self.routed(|| try_join_all(self.partition_ids().map(|id| self.at_leader(id, request.clone()))))
+            .await
     }
 
     /// Raft id of the process that runs as `node` now, if it is this one or connected.

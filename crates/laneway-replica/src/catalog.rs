@@ -4,6 +4,7 @@
 
 mod actor;
 pub(crate) mod expiry;
+mod growth;
 mod open;
 
 use std::fmt;
@@ -26,12 +27,14 @@ use crate::position::At;
 use crate::snapshot::ReplicaDisk;
 
 pub(crate) use actor::{CatalogActor, CatalogMsg, CatalogPart};
+pub use growth::{GROWTH_TABLE, stored_growth};
 pub(crate) use open::OpenedCatalog;
 
 /// The catalog as the rest of the node sees it.
 #[derive(Debug)]
 pub struct CatalogHandle {
     machine: RwLock<CatalogMachine>,
+    pub(crate) published: watch::Sender<growth::Published>,
     /// Version of the newest applied change.
     pub version: watch::Sender<u64>,
     /// Who leads, as this replica sees it.
@@ -55,8 +58,9 @@ struct Live {
 
 impl CatalogHandle {
     /// Empty until [`OpenedCatalog::recover`] fills it.
-    pub(crate) fn new(limits: &NodeLimits) -> Arc<Self> {
+    pub(crate) fn new(limits: &NodeLimits, initial_partitions: u16) -> Arc<Self> {
         Arc::new(Self {
+            published: watch::Sender::new(growth::Published::new(initial_partitions, initial_partitions, 0)),
             version: watch::Sender::new(0),
             machine: RwLock::new(CatalogMachine::new(open::catalog_limits(limits))),
             leadership: watch::Sender::default(),

@@ -84,6 +84,8 @@ error_codes! {
     Retry = "retry",
     /// The disk is low.
     StorageFull = "storage_full",
+    /// The request was routed by a slot table from before a split; nothing was done. Clients see `retry` instead.
+    WrongPartition = "wrong_partition",
 }
 
 /// Why a request failed.

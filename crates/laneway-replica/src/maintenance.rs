@@ -375,6 +375,8 @@ impl Round {
 
     /// Moves what lives in the oldest segments to backlog files, until the log is small again.
     async fn recycle(&mut self) {
+        let forks = Arc::clone(&self.work.catalog.1.forks);
+        let Some(forked) = forks.settled() else { return };
         let partitions = self.work.table.hosted();
         let mut disks = Vec::with_capacity(partitions.len());
         for partition in &partitions {
@@ -403,7 +405,9 @@ impl Round {
             if !wanted || live > 0 && self.damaged_segments.contains(&segment.id) {
                 continue;
             }
-            match free(&self.work.wal, &stores, segment.id) {
+            match free(&self.work.wal, &stores, segment.id, || {
+                forks.settled() == Some(forked)
+            }) {
                 Ok(true) => {
                     self.damaged_segments.remove(&segment.id);
                     in_use -= 1;
@@ -451,11 +455,16 @@ impl Round {
 }
 
 /// Copies what is alive in a segment and gives it back. False: it is still needed.
-fn free(wal: &Wal, stores: &[Arc<Stores>], segment: u64) -> Result<bool, RoundError> {
+fn free(
+    wal: &Wal,
+    stores: &[Arc<Stores>],
+    segment: u64,
+    no_new_store: impl Fn() -> bool,
+) -> Result<bool, RoundError> {
     let mut clear = true;
     for stores in stores {
         clear &= stores.payloads.evacuate(segment)?.clear;
     }
     // What was applied in the meantime is copied in the next round; a recycled segment would take it along.
-    Ok(clear && wal.release_segment(segment)?)
+    Ok(clear && no_new_store() && wal.release_segment(segment)?)
 }

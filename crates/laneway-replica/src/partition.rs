@@ -4,6 +4,7 @@ mod apply;
 mod ask;
 mod bundle;
 mod checkpoint;
+mod gate;
 mod group_deletion;
 mod leadership;
 mod messages;
@@ -14,6 +15,7 @@ mod ready;
 mod retention;
 mod running;
 mod scan;
+mod split;
 mod timers;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};

@@ -213,11 +213,16 @@ pub(crate) async fn forget_tombstones(replicas: Arc<crate::Replicas>) {
         if !catalog.serving.load(Ordering::Acquire) {
             continue;
         }
-        let everywhere = (0..replicas.partition_count())
+        let count = replicas.partition_count();
+        let everywhere = (0..count)
             .filter_map(|id| replicas.handle(PartitionId(id)))
             .map(|partition| partition.known_catalog_version())
             .min()
             .unwrap_or(0);
+        // A partition that was split off meanwhile may lack what its parent has.
+        if catalog.growth().target > count {
+            continue;
+        }
         let up_to = CatalogVersion(everywhere);
         let tombstones = {
             let catalog = catalog.machine();

@@ -44,6 +44,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) peers: Option<Peers>,
     /// Those that are sent; shared by all replicas.
     pub(crate) snapshots: Arc<SnapshotHub>,
+    pub(crate) forks: Arc<crate::replicas::Forks>,
     /// Raft ids to found the group with, if this node founds it and it was never founded.
     pub(crate) voters: Vec<u64>,
 }
@@ -75,10 +76,11 @@ impl Found {
     ) -> Result<(Self, Generation), FileError> {
         let generation = Generation::find(&*context.vfs, &context.dir)?;
         // A process that was killed between a rename and its sync leaves a name that a loss of power takes away.
-        for dir in [&context.dir, &generation.dir] {
+        let forked = generation.restart.and_then(|_| context.dir.parent());
+        for dir in forked.into_iter().chain([&*context.dir, &*generation.dir]) {
             match context.vfs.sync_dir(dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    let file = dir.clone();
+                    let file = dir.to_owned();
                     return Err(FileError::Io { file, error });
                 }
                 _ => failpoint::hit("replica-names-synced"),

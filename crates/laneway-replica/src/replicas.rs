@@ -1,5 +1,7 @@
 //! All replicas of one node.
 
+mod fence;
+mod forks;
 mod hosting;
 mod start;
 mod table;
@@ -27,6 +29,7 @@ use crate::partition::PartitionHandle;
 use crate::replica::ReplicaContext;
 use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, let_end};
 
+pub(crate) use forks::Forks;
 pub use start::{Setup, StartError};
 pub(crate) use table::PartitionTable;
 pub use table::Remote;
@@ -48,7 +51,7 @@ pub struct Replicas {
     maintenance: Maintenance,
     tasks: OnceLock<Vec<JoinHandle<()>>>,
     table: Arc<PartitionTable>,
-    initial_partitions: u16,
+
     context: ReplicaContext,
     /// Held while a replica is opened or dropped. True once the node is shutting down.
     hosting: tokio::sync::Mutex<bool>,
@@ -72,7 +75,7 @@ impl Replicas {
 
     /// The number of partitions in the cluster. Their ids count from 0.
     pub fn partition_count(&self) -> u16 {
-        self.initial_partitions
+        self.catalog.published.borrow().table.count()
     }
 
     /// The partition on this node, whose leader it is asked to be.

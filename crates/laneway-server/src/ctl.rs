@@ -21,6 +21,7 @@ use table::{Table, masked};
 mod access;
 mod cluster;
 mod debug;
+mod grow;
 mod queues;
 mod status;
 mod table;

@@ -17,6 +17,7 @@ mod extend;
 mod fetch;
 mod figures;
 mod group;
+pub mod growth;
 pub mod input;
 pub mod inspect;
 mod lanes;

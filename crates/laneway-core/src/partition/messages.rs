@@ -76,11 +76,18 @@ impl PartitionMachine {
             return Outcome::reply(Reply::Messages(MessageReply::Done));
         }
         let mut engine = self.message_engine();
-        let reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        let mut reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        let Engine { changes, effects, .. } = engine;
+        // A reply that was recorded before a split names the messages of both halves.
+        if let (MessageReply::Received(received), Some(table)) = (&mut reply, &self.index.slot_table) {
+            received
+                .messages
+                .retain(|leased| table.owner(leased.receipt.position.lane.slot()) == self.partition);
+        }
         Outcome {
             reply: Reply::Messages(reply),
-            changes: engine.changes,
-            effects: engine.effects,
+            changes,
+            effects,
         }
     }
 

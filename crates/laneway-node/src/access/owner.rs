@@ -19,35 +19,75 @@ pub enum LaneObject {
     DeadLetter(DeadLetterId),
 }
 
+impl LaneObject {
+    /// The partition that the id names.
+    fn origin(self) -> Option<PartitionId> {
+        match self {
+            Self::Lane(_) => None,
+            Self::Lease(lease) => Some(lease.partition()),
+            Self::DeadLetter(row) => Some(row.partition()),
+        }
+    }
+}
+
 impl Access {
     /// The names of the queues that own `objects`, or `None` if one of them does not exist.
     pub async fn owning_queues(
         &self,
         objects: &[LaneObject],
     ) -> Result<Option<BTreeSet<String>>, RequestError> {
-        let mut requests: BTreeMap<PartitionId, FindOwners> = BTreeMap::new();
-        for &object in objects {
-            let partition = match object {
-                LaneObject::Lane(lane) => self.router.partition_of_lane(lane),
-                LaneObject::Lease(lease) => lease.partition(),
-                LaneObject::DeadLetter(row) => row.partition(),
+        if let Some(newest) = objects.iter().filter_map(|object| object.origin()).max() {
+            self.router.discover(newest).await?;
+        }
+        self.router.routed(|| self.find_owners(objects)).await
+    }
+
+    async fn find_owners(&self, objects: &[LaneObject]) -> Result<Option<BTreeSet<String>>, RequestError> {
+        let table = self.router.slots();
+        let mut requests: BTreeMap<Vec<PartitionId>, Vec<FindOwners>> = BTreeMap::new();
+        for &object in objects.iter().collect::<BTreeSet<_>>() {
+            let candidates = match object {
+                LaneObject::Lane(lane) => vec![table.owner(lane.slot())],
+                LaneObject::Lease(lease) => table.family(lease.partition()),
+                LaneObject::DeadLetter(row) => table.family(row.partition()),
             };
-            if self.router.existing(partition).is_none() {
-                return Ok(None);
+            // Objects of a partition that was split may be in different places, so each is looked up alone.
+            let is_certain = candidates.len() == 1;
+            let batches = requests.entry(candidates).or_default();
+            match batches.first_mut() {
+                Some(batch) if is_certain => drop(batch.0.insert(object)),
+                _ => batches.push(FindOwners([object].into())),
             }
-            requests.entry(partition).or_default().0.insert(object);
         }
         let mut queues = BTreeSet::new();
-        for (partition, request) in requests {
-            // An id never changes its queue, so the local replica is right if it knows the id at all.
-            let names = match self.find_locally(partition, request.clone()).await {
-                Some(names) => Some(names),
-                None => self.router.at_leader(partition, request).await?,
-            };
-            let Some(names) = names else { return Ok(None) };
-            queues.extend(names);
+        for (candidates, batches) in requests {
+            for request in batches {
+                let Some(names) = self.find_among(&candidates, request).await? else {
+                    return Ok(None);
+                };
+                queues.extend(names);
+            }
         }
         Ok(Some(queues))
+    }
+
+    async fn find_among(
+        &self,
+        candidates: &[PartitionId],
+        request: FindOwners,
+    ) -> Result<Option<BTreeSet<String>>, RequestError> {
+        // An id never changes its queue, so a local replica is right if it knows the id at all.
+        for &partition in candidates {
+            if let Some(names) = self.find_locally(partition, request.clone()).await {
+                return Ok(Some(names));
+            }
+        }
+        for &partition in candidates {
+            if let Some(names) = self.router.at_leader(partition, request.clone()).await? {
+                return Ok(Some(names));
+            }
+        }
+        Ok(None)
     }
 
     async fn find_locally(&self, partition: PartitionId, request: FindOwners) -> Option<BTreeSet<String>> {

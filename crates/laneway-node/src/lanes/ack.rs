@@ -108,10 +108,10 @@ impl Lanes {
                 &ack.items_hash.to_le_bytes(),
             ]),
         });
-        let partition = self.router.partition_of_lane(target.lane);
+
         let mut patience = Patience::new(&self.replicas.limits);
         loop {
-            let At { position, answer } = self.router.at_leader(partition, ack.clone()).await?;
+            let At { position, answer } = self.router.at_slot(target.lane.slot(), ack.clone()).await?;
             let (answer, conflated) = answer;
             if answer == Reply::Refused(Refusal::BundlePending) && patience.wait().await {
                 continue;
@@ -137,16 +137,7 @@ impl Lanes {
         lease_ms: u64,
     ) -> Result<ExtendReply, RequestError> {
         check_request_id(request_id.as_ref())?;
-        let mut sum = ExtendReply {
-            renewed: 0,
-            expires: None,
-        };
-        // A lease over several partitions names none.
-        let partitions = match self.router.existing(lease.partition()) {
-            Some(partition) => vec![partition],
-            None if lease.partition() == PartitionId::CATALOG => self.router.partition_ids().collect(),
-            None => return Ok(sum),
-        };
+        self.router.discover(lease.partition()).await?;
         let request = request_id.map(|id| RequestKey {
             id: id.0.to_string(),
             part: 0,
@@ -157,7 +148,24 @@ impl Lanes {
             lease_id: lease,
             lease_ms,
         };
-        for partition in partitions {
+        self.router.routed(|| self.extend_everywhere(&extend)).await
+    }
+
+    /// The partitions in which a lease can have lanes.
+    pub(super) fn partitions_of_lease(&self, lease: LeaseId) -> Vec<PartitionId> {
+        match lease.partition() {
+            // A lease over several partitions names none.
+            PartitionId::CATALOG => self.router.partition_ids().collect(),
+            origin => self.router.slots().family(origin),
+        }
+    }
+
+    async fn extend_everywhere(&self, extend: &Extend) -> Result<ExtendReply, RequestError> {
+        let mut sum = ExtendReply {
+            renewed: 0,
+            expires: None,
+        };
+        for partition in self.partitions_of_lease(extend.lease_id) {
             if let Some(extended) = self.extend_in(partition, extend.clone()).await? {
                 sum.renewed += extended.renewed;
                 sum.expires = sum.expires.into_iter().chain([extended.expires]).min();
@@ -186,10 +194,7 @@ impl Lanes {
 
     /// A partition in which a lease over several of them lives.
     pub(super) async fn home_of(&self, lease: LeaseId) -> Result<Option<PartitionId>, RequestError> {
-        if lease.partition() != PartitionId::CATALOG {
-            return Ok(None);
-        }
-        for partition in self.router.partition_ids() {
+        for partition in self.partitions_of_lease(lease) {
             // Never shortens: an extension by nothing only tells.
             let extend = Extend {
                 request: None,

@@ -64,10 +64,9 @@ impl Lanes {
         let mut infos = Vec::with_capacity(page.len());
         let mut bytes = 0;
         for neighbours in neighbours(&page).chunks(GROUPS_AT_ONCE) {
-            let described = neighbours.iter().map(|neighbours| {
-                let partition = self.router.partition_of_lane(neighbours.lane);
-                self.router.at_leader(partition, *neighbours)
-            });
+            let described = neighbours
+                .iter()
+                .map(|neighbours| self.router.at_slot(neighbours.lane.slot(), *neighbours));
             for mut info in try_join_all(described).await?.into_iter().flatten() {
                 if bytes >= self.replicas.limits.pop_bytes_max {
                     return Ok(infos);

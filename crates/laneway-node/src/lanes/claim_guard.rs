@@ -58,10 +58,6 @@ impl ClaimGuard {
         Self::new(gateway, partition, claimed.lease_id, lanes)
     }
 
-    pub(crate) fn partition(&self) -> PartitionId {
-        self.partition
-    }
-
     pub(crate) fn lease_id(&self) -> LeaseId {
         self.lease_id
     }

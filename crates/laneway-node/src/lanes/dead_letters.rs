@@ -78,7 +78,7 @@ impl Lanes {
             })
             .await?;
         let found = parts;
-        let mut rows: Vec<(WallTime, DeadLetterId)> = found.into_iter().flat_map(At::noted).collect();
+        let mut rows: Vec<(WallTime, DeadLetterId, LaneId)> = found.into_iter().flat_map(At::noted).collect();
         rows.sort_unstable_by(|one, other| other.cmp(one));
         let mut infos = Vec::new();
         let mut bytes = 0;
@@ -86,7 +86,7 @@ impl Lanes {
         for some in rows.chunks(READ_AT_ONCE) {
             let read = some
                 .iter()
-                .map(|(_, id)| self.router.at_leader(id.partition(), ReadDeadLetter(*id)));
+                .map(|(_, id, lane)| self.router.at_slot(lane.slot(), ReadDeadLetter(*id)));
             for mut info in try_join_all(read).await?.into_iter().flatten() {
                 if bytes >= self.replicas.limits.pop_bytes_max {
                     return Ok(infos);
@@ -109,18 +109,12 @@ impl Lanes {
         check_request_id(request_id.as_ref())?;
         self.replicas.check_disk()?;
         let request = request_key(request_id, 0, "replay", &which);
-        let Some(partition) = self.partition_of(&which) else {
-            return Ok(None);
-        };
-        let replay = Replay {
+        self.send_replay(Replay {
             request,
             which,
             to: None,
-        };
-        let replayed = self
-            .router
-            .at_leader_with(self, self.router.leader_deadline(), partition, replay);
-        Ok(replayed.await?.noted())
+        })
+        .await
     }
 
     /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`: there is no such row.
@@ -129,19 +123,21 @@ impl Lanes {
         which: DeadLetterRef,
         to: Destination,
     ) -> Result<Option<ReplayReply>, RequestError> {
-        let Some(partition) = self.partition_of(&which) else {
-            return Ok(None);
-        };
-        let moving = Replay {
+        self.send_replay(Replay {
             request: None,
             which,
             to: Some(to),
-        };
-        Ok(self
-            .router
-            .at_leader_with(self, self.router.leader_deadline(), partition, moving)
-            .await?
-            .noted())
+        })
+        .await
+    }
+
+    async fn send_replay(&self, replay: Replay) -> Result<Option<ReplayReply>, RequestError> {
+        let (router, replay) = (&self.router, &replay);
+        self.at_dead_letter(&replay.which, |partition| async move {
+            let replayed = router.at_leader_with(self, router.leader_deadline(), partition, replay.clone());
+            Ok(replayed.await?.noted())
+        })
+        .await
     }
 
     /// Deletes a dead letter's rows; says how many there were.
@@ -151,20 +147,41 @@ impl Lanes {
         which: DeadLetterRef,
     ) -> Result<u64, RequestError> {
         check_request_id(request_id.as_ref())?;
-        let Some(partition) = self.partition_of(&which) else {
-            return Ok(0);
-        };
-        let deletion = DeleteDeadLetters { request_id, which };
-        let deleted = self.router.at_leader(partition, deletion).await?;
-        deleted.positions.into_iter().for_each(note);
-        Ok(deleted.rows)
+        let deletion = &DeleteDeadLetters { request_id, which };
+        let rows = self.at_dead_letter(&deletion.which, |partition| async move {
+            let deleted = self.router.at_leader(partition, deletion.clone()).await?;
+            deleted.positions.into_iter().for_each(note);
+            Ok(Some(deleted.rows).filter(|rows| *rows > 0))
+        });
+        Ok(rows.await?.unwrap_or(0))
     }
 
-    fn partition_of(&self, which: &DeadLetterRef) -> Option<PartitionId> {
-        match which {
-            DeadLetterRef::Message(lane, _) => Some(self.router.partition_of_lane(*lane)),
-            DeadLetterRef::Row(id) => self.router.existing(id.partition()),
+    /// Tries the partitions that can have the dead letter until one gives a result. An id names the partition that filed it,
+    /// which may have been split since.
+    async fn at_dead_letter<T, F>(
+        &self,
+        which: &DeadLetterRef,
+        run: impl Fn(PartitionId) -> F,
+    ) -> Result<Option<T>, RequestError>
+    where
+        F: Future<Output = Result<Option<T>, RequestError>>,
+    {
+        if let DeadLetterRef::Row(id) = which {
+            self.router.discover(id.partition()).await?;
         }
+        let search = || async {
+            let partitions = match which {
+                DeadLetterRef::Message(lane, _) => vec![self.router.partition_of_lane(*lane)],
+                DeadLetterRef::Row(id) => self.router.slots().family(id.partition()),
+            };
+            for partition in partitions {
+                if let Some(found) = run(partition).await? {
+                    return Ok(Some(found));
+                }
+            }
+            Ok(None)
+        };
+        self.router.routed(search).await
     }
 }
 
@@ -178,14 +195,16 @@ pub(crate) struct DeadLetters {
 
 impl AtLeader for DeadLetters {
     const WRITES: bool = false;
-    type Answer = At<Vec<(WallTime, DeadLetterId)>>;
+    type Answer = At<Vec<(WallTime, DeadLetterId, LaneId)>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let newest = move |running: &Running| {
             let group = self.group.as_deref();
             let of_group = |row: &&DeadLetter| group.is_none_or(|group| row.group == group);
             let rows = running.machine.dead_letters(self.queue).rev().filter(of_group);
-            rows.take(self.wanted).map(|row| (row.filed, row.id)).collect()
+            rows.take(self.wanted)
+                .map(|row| (row.filed, row.id, row.lane))
+                .collect()
         };
         replicas.own_partition(group)?.look_linear_at(newest).await
     }

@@ -52,9 +52,14 @@ impl Lanes {
         let mut stop_waiting = std::pin::pin!(stop_waiting);
         let mut slot = None;
         loop {
-            let parts = self.parts(&reads);
-            let mut fetched = vec![Fetched::unknown_queue(); reads.len()];
-            let grant = self.fetch_now(&parts, &mut fetched).await?;
+            let count = self.replicas.partition_count();
+            let read = || async {
+                let parts = self.parts(&reads);
+                let mut fetched = vec![Fetched::unknown_queue(); reads.len()];
+                let grant = self.fetch_now(&parts, &mut fetched).await?;
+                Ok((parts, fetched, grant))
+            };
+            let (parts, mut fetched, grant) = self.router.routed(read).await?;
             self.open_fetched(&mut fetched)?;
             // What is refused, or has more than fits, gains nothing by waiting.
             let is_done = fetched
@@ -79,6 +84,7 @@ impl Lanes {
                 // Then a last look, at the leaders.
                 () = &mut stop_waiting => deadline = Instant::now(),
                 () = tokio::time::sleep_until(deadline) => deadline = Instant::now(),
+                () = self.replicas.catalog.grown_beyond(count) => {}
                 () = self.written_to(&parts, &fetched) => {}
             }
         }

@@ -1,6 +1,7 @@
 //! The deletion of all dead letters of a queue.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::try_join_all;
 use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
@@ -37,18 +38,25 @@ impl Lanes {
             group: group.map(Arc::from),
             up_to: None,
         };
-        let parts = self.router.partition_ids();
-        let parts = parts.map(|partition| self.purge_partition(partition, purge.clone()));
-        Ok(Some(try_join_all(parts).await?.iter().sum()))
+        let rows = AtomicU64::new(0);
+        let parts = self
+            .router
+            .on_each_partition(|partition| self.purge_partition(partition, purge.clone(), &rows));
+        parts.await.into_iter().collect::<Result<(), _>>()?;
+        Ok(Some(rows.into_inner()))
     }
 
-    async fn purge_partition(&self, partition: PartitionId, mut purge: Purge) -> Result<u64, RequestError> {
-        let mut rows = 0;
+    async fn purge_partition(
+        &self,
+        partition: PartitionId,
+        mut purge: Purge,
+        rows: &AtomicU64,
+    ) -> Result<(), RequestError> {
         loop {
             let purged = self.router.at_leader(partition, purge.clone()).await?.noted();
-            rows += purged.rows;
+            rows.fetch_add(purged.rows, Ordering::Relaxed);
             if purged.left.is_none() {
-                return Ok(rows);
+                return Ok(());
             }
             purge.up_to = purged.left;
         }

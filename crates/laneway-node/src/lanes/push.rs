@@ -275,8 +275,8 @@ impl Lanes {
                 .map(|place| &*request.items[*place].transaction_id);
             let mut ask = push_ask(part, Some(key.clone()), Arc::clone(&row), transaction_ids);
             ask.first_sent = unheard.is_some().then_some(first_sent);
-            let partition = self.router.partition_of_slot(Slot::of(row.id, &part.lane));
-            let At { position, answer } = match self.router.at_leader(partition, ask).await {
+            let slot = Slot::of(row.id, &part.lane);
+            let At { position, answer } = match self.router.at_slot(slot, ask).await {
                 Ok(answered) => answered,
                 Err(error) => {
                     let (earlier, again) = unheard.take().unzip();

@@ -24,10 +24,9 @@ impl Lanes {
         lane: LaneId,
         transaction_id: &str,
     ) -> Result<Option<MessageInfo>, RequestError> {
-        let partition = self.router.partition_of_lane(lane);
         let transaction_id = transaction_id.into();
         let find = FindMessage { lane, transaction_id };
-        let mut found = self.router.at_leader(partition, find).await?;
+        let mut found = self.router.at_slot(lane.slot(), find).await?;
         if let Some(info) = &mut found {
             self.keyring.open_one(&mut info.message)?;
         }

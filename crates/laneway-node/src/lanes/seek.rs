@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::command::{Command, RequestKey, Seek, SeekTo};
 use laneway_core::ids::{PartitionId, QueueId, Slot};
@@ -59,10 +58,6 @@ impl Lanes {
 
     /// Seeks unless the group is unknown somewhere: then `None`, and it is to be registered and sought again.
     async fn seek_known(&self, request: &SeekRequest, queue: QueueId) -> Result<Option<u32>, RequestError> {
-        let partitions: Vec<PartitionId> = match &request.lane {
-            Some(lane) => vec![self.router.partition_of_slot(Slot::of(queue, lane))],
-            None => self.router.partition_ids().collect(),
-        };
         let seek = SeekLanes {
             request: request_key(request),
             queue,
@@ -70,10 +65,14 @@ impl Lanes {
             lane: request.lane.clone(),
             to: request.to,
         };
-        let parts = partitions
-            .into_iter()
-            .map(|partition| self.router.at_leader(partition, seek.clone()));
-        let outcomes = join_all(parts).await;
+        let outcomes = match &request.lane {
+            Some(lane) => vec![self.router.at_slot(Slot::of(queue, lane), seek).await],
+            None => {
+                self.router
+                    .on_each_partition(|partition| self.router.at_leader(partition, seek.clone()))
+                    .await
+            }
+        };
         sum(outcomes
             .into_iter()
             .map(|outcome| outcome.map(At::noted))

@@ -48,7 +48,7 @@ impl Lanes {
     pub(crate) async fn record_trace(&self, trace: Trace) -> Result<Option<u128>, RequestError> {
         if !self
             .router
-            .at_leader(self.router.partition_of_lane(trace.lane), HasLane(trace.lane))
+            .at_slot(trace.lane.slot(), HasLane(trace.lane))
             .await?
         {
             return Ok(None);
@@ -120,7 +120,7 @@ impl Lanes {
             return Ok(TracePage::default());
         };
         let lane = lane_of(&key);
-        let partition = self.router.partition_of_slot(Slot::of(queue.id, &lane));
+        let slot = Slot::of(queue.id, &lane);
         let find = FindTraces {
             queue: queue.id,
             lane,
@@ -129,7 +129,7 @@ impl Lanes {
             limit,
             bytes_max: self.replicas.limits.pop_bytes_max,
         };
-        self.router.at_leader(partition, find).await
+        self.router.at_slot(slot, find).await
     }
 
     /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are looked at.

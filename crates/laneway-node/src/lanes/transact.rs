@@ -86,12 +86,26 @@ impl Lanes {
         if !request.pushes.is_empty() {
             self.router.check_gateway_disk()?;
         }
+        let newest = request
+            .leases
+            .iter()
+            .flatten()
+            .map(|lease| lease.partition())
+            .filter(|id| *id != PartitionId::CATALOG)
+            .max();
+        if let Some(partition) = newest {
+            self.router.discover(partition).await?;
+        }
+        self.router.routed(|| self.transact_routed(&request)).await
+    }
+
+    async fn transact_routed(&self, request: &TransactRequest) -> Result<TransactReply, RequestError> {
         let mut id = BundleId(rand::random());
         let rolled_back = |id, rollback| TransactReply {
             id,
             outcome: TransactOutcome::RolledBack(rollback),
         };
-        let sorted = match sort(&request) {
+        let sorted = match sort(request) {
             Ok(sorted) => sorted,
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
@@ -122,7 +136,7 @@ impl Lanes {
                 .and_then(|share| rollback(&sorted, share, refusal));
             match rollback {
                 // It may live on in another partition: the next look tells.
-                Some(Rollback::Lease { place }) if self.is_spread(&request, place) => {}
+                Some(Rollback::Lease { place }) if self.is_spread(request, place) => {}
                 Some(rollback) => return Ok(rolled_back(id, rollback)),
                 None => {}
             }
@@ -155,7 +169,7 @@ impl Lanes {
         for (place, lease) in sorted.request.leases.iter().enumerate() {
             let Ok(lease) = *lease else { return Ok(Err(place)) };
             let is_acked = || sorted.targets.iter().any(|target| target.lease == Some(lease));
-            homes.push(match self.router.existing(lease.partition()) {
+            homes.push(match self.only_partition_of(lease) {
                 Some(partition) => Some(partition),
                 None if is_acked() => None,
                 None => match self.home_of(lease).await? {
@@ -167,10 +181,16 @@ impl Lanes {
         Ok(Ok(homes))
     }
 
+    /// The partition that the lease names, unless it has been split.
+    fn only_partition_of(&self, lease: LeaseId) -> Option<PartitionId> {
+        let origin = lease.partition();
+        (self.router.slots().family(origin) == [origin]).then_some(origin)
+    }
+
     /// Whether a required lease spans partitions.
     fn is_spread(&self, request: &TransactRequest, place: usize) -> bool {
         let lease = request.leases[place].as_ref();
-        lease.is_ok_and(|lease| self.router.existing(lease.partition()).is_none())
+        lease.is_ok_and(|lease| self.only_partition_of(*lease).is_none())
     }
 
     fn share_out(&self, sorted: &Sorted<'_>, homes: &[Option<PartitionId>], queues: &Queues) -> Shares {

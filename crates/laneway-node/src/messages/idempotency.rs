@@ -3,7 +3,7 @@
 //! One partition, chosen by the key, binds it to a hash of its request. Each partition that the request reaches records
 //! its own result under the key.
 
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::Slot;
 use laneway_core::messages::{Idempotency, MessageReply, Operation, SendBatch};
 use laneway_storage::codec;
 use serde::Serialize;
@@ -36,12 +36,11 @@ pub(super) fn idempotency(
     }))
 }
 
-impl Messages {
-    pub(super) fn partition_of_key(&self, queue: &Queue, idempotency: Idempotency) -> PartitionId {
-        self.router
-            .partition_of_slot(queue.hashed_slot(hash64(&idempotency.key)))
-    }
+pub(super) fn slot_of_key(queue: &Queue, idempotency: Idempotency) -> Slot {
+    queue.hashed_slot(hash64(&idempotency.key))
+}
 
+impl Messages {
     /// Binds the key to its request, and returns the key under which partitions record their replies.
     pub(super) async fn bind_key(
         &self,
@@ -55,7 +54,7 @@ impl Messages {
             lanes: Vec::new(),
         });
         match self
-            .apply(self.partition_of_key(queue, given), Apply::new(queue, None, bind))
+            .apply_at(slot_of_key(queue, given), Apply::new(queue, None, bind))
             .await?
         {
             MessageReply::Sent(_) => Ok(Some(hash128(&given))),

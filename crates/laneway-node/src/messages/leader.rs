@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::command::Command;
-use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
 use laneway_core::partition::MessageTables;
 use laneway_core::reply::Reply;
+use laneway_core::slots::SlotTable;
 use laneway_core::time::Stamps;
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
 use laneway_replica::partition::{Ask, PartitionHandle, Stores};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Messages, Queue, SettleAction};
+use super::{Error, ErrorCode, Messages, Queue, SettleAction};
 use crate::api::{ErrorClass, RequestError};
-use crate::routing::{AtLeader, Patience, unexpected};
+use crate::routing::{AtLeader, Patience, refused, unexpected};
 
 /// A partition on the node that leads it.
 pub(super) struct Leader<'a> {
@@ -98,6 +99,7 @@ impl<'a> Leader<'a> {
             .answer
         {
             Reply::Messages(reply) => Ok(reply),
+            Reply::Refused(refusal) => Err(refused(refusal)),
             other => Err(unexpected(&other)),
         }
     }
@@ -216,6 +218,33 @@ impl AtLeader for Apply {
 }
 
 impl Messages {
+    /// [`Self::apply`] in the partition that owns `slot`.
+    pub(super) async fn apply_at(&self, slot: Slot, apply: Apply) -> Result<MessageReply, Error> {
+        loop {
+            let table = self.replicas.catalog.slots();
+            if let Some(result) = self.apply_by(&table, table.owner(slot), apply.clone()).await {
+                return result;
+            }
+        }
+    }
+
+    /// [`Self::apply`] in a partition that `table` chose. `None`: nothing was done, and a newer table is to route it.
+    pub(super) async fn apply_by(
+        &self,
+        table: &Arc<SlotTable>,
+        partition: PartitionId,
+        apply: Apply,
+    ) -> Option<Result<MessageReply, Error>> {
+        match self
+            .router
+            .with_table(Arc::clone(table), self.apply(partition, apply))
+            .await
+        {
+            (Err(error), true) if error.code == ErrorCode::NoLeader => None,
+            (result, _) => Some(result),
+        }
+    }
+
     /// Applies an operation in a partition. An idempotent one is retried when its outcome is unknown.
     pub(super) async fn apply(&self, partition: PartitionId, apply: Apply) -> Result<MessageReply, Error> {
         let mut backoff = Patience::new(&self.replicas.limits);

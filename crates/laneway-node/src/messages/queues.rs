@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::messages::{
     AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
@@ -92,7 +91,7 @@ impl Messages {
         let replay_key = idempotency(key, ("purge", queue.id), &())?.map(|given| given.key);
         let purge = |partition| self.apply(partition, Apply::new(&queue, replay_key, Operation::Purge));
         let (mut purged, mut errors) = (0, Vec::new());
-        for result in join_all(self.router.partition_ids().map(purge)).await {
+        for result in self.router.on_each_partition(purge).await {
             match result {
                 Ok(MessageReply::Purged(count)) => purged += count,
                 Ok(other) => errors.push(Error::of_reply(&other)),

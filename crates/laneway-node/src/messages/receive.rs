@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
@@ -19,6 +20,7 @@ use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
 use crate::budget;
+use crate::routing::slots::keep_pinned;
 use crate::routing::{Patience, unexpected};
 use crate::waiting::Interest;
 
@@ -174,25 +176,25 @@ impl<'a> Receiver<'a> {
             lease,
             batches: Vec::new(),
         };
-        match receiver.find_recorded_reply().await? {
-            Some(partition) if matches!(retry, Retry::Attempt(_)) => {
-                Box::pin(receiver.repeat(partition)).await?
+
+        while lease.replay_key.is_some() {
+            let (result, outdated) = owner
+                .router
+                .with_table(
+                    owner.router.slots(),
+                    receiver.take_recorded(matches!(retry, Retry::Attempt(_))),
+                )
+                .await;
+            if !outdated {
+                result?;
+                break;
             }
-            Some(partition) => receiver.take(partition).await?,
-            None => receiver.sweep().await?,
+            (receiver.lease, receiver.batches) = (lease, Vec::new());
+        }
+        if !receiver.has_result() {
+            receiver.sweep().await?;
         }
         Ok(receiver)
-    }
-
-    /// Takes the messages of an earlier attempt again, or else new ones.
-    async fn repeat(&mut self, partition: PartitionId) -> Result<(), Error> {
-        self.lease.renews = true;
-        self.take(partition).await?;
-        if self.has_result() {
-            return Ok(());
-        }
-        self.lease.replay_key = None;
-        self.sweep().await
     }
 
     fn has_result(&self) -> bool {
@@ -206,16 +208,25 @@ impl<'a> Receiver<'a> {
             || self.lease.replay_key.is_some() && self.has_result()
     }
 
-    async fn find_recorded_reply(&self) -> Result<Option<PartitionId>, Error> {
-        if self.lease.replay_key.is_none() {
-            return Ok(None);
+    /// Repeats the response to this key, if there was one. After a split, each half has the reply and its own messages.
+    /// An attempt that `renews` drops its key if those messages are gone, so that it gets new ones.
+    async fn take_recorded(&mut self, renews: bool) -> Result<(), Error> {
+        let (router, probe) = (&self.owner.router, Probe(self.lease));
+        let found = try_join_all(router.partition_ids().map(|id| router.at_leader(id, probe))).await?;
+        let (table, mut origin) = (router.slots(), None);
+        for (partition, found) in table.ids().zip(found) {
+            if found == Found::RecordedReply {
+                let origin = *origin.get_or_insert(partition);
+                if self.lease.receive.messages_max > 0 && table.lineage(partition).any(|id| id == origin) {
+                    self.lease.renews = renews;
+                    self.take(partition).await?;
+                }
+            }
         }
-        let router = &self.owner.router;
-        let found = Box::pin(router.ask_all(Probe(self.lease))).await?;
-        Ok(router
-            .partition_ids()
-            .zip(found)
-            .find_map(|(partition, found)| (found == Found::RecordedReply).then_some(partition)))
+        if self.lease.renews && !self.has_result() {
+            self.lease.replay_key = None;
+        }
+        Ok(())
     }
 
     /// Tries the partitions that have a leader, starting at a random one.
@@ -279,6 +290,16 @@ impl<'a> Receiver<'a> {
     /// Returns with a result, or when every partition has confirmed that it has nothing.
     async fn confirm_empty(&mut self) -> Result<(), Error> {
         let router = &self.owner.router;
+        loop {
+            match router.with_table(router.slots(), self.probe_all()).await {
+                (Err(error), true) if error.code == ErrorCode::NoLeader => {}
+                (result, _) => return result,
+            }
+        }
+    }
+
+    async fn probe_all(&mut self) -> Result<(), Error> {
+        let router = &self.owner.router;
         let probe = Probe(self.lease);
         let ask = |partition| {
             router
@@ -332,7 +353,7 @@ impl<'a> Receiver<'a> {
             messages: Vec::new(),
         };
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let Some(batch) = tokio::spawn(batch.fill())
+        let Some(batch) = tokio::spawn(keep_pinned(batch.fill()))
             .await
             .map_err(|error| unexpected(&error))??
         else {

@@ -3,6 +3,7 @@
 //! All progress is in the partitions, so a new coordinator starts from nothing, and two at once only go faster.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -54,10 +55,15 @@ impl Messages {
 
     /// Steps the partitions in turn until the redrive ends or another node coordinates.
     async fn drive(&self, queue: QueueId, id: ResourceId) {
-        let mut partitions: VecDeque<_> = self.router.partition_ids().collect();
+        let mut table = self.router.slots();
+        let mut partitions: VecDeque<_> = table.ids().collect();
         let mut counts = RedriveCounts::default();
         let mut due = Instant::now();
         while let Some(rate) = self.coordinated_rate(queue, id) {
+            if table.count() < self.replicas.partition_count() {
+                table = self.router.slots();
+                (partitions, counts) = (table.ids().collect(), RedriveCounts::default());
+            }
             let Some(partition) = partitions.pop_front() else {
                 let finish = AdminAction::Change(queue, QueueAction::FinishRedrive(id, counts));
                 if let Err(error) = self.administer(None, finish).await {
@@ -74,10 +80,8 @@ impl Messages {
                 task,
                 messages_max: rate.div_ceil(BATCHES_PER_SECOND),
             };
-            let stepped = self
-                .router
-                .at_leader_with(self, Instant::now(), partition, step)
-                .await;
+            let stepped = self.router.at_leader_with(self, Instant::now(), partition, step);
+            let (stepped, _) = self.router.with_table(Arc::clone(&table), stepped).await;
             match stepped.unwrap_or_else(|error| Err(error.into())) {
                 Ok(Stepped::Finished(share)) => {
                     counts += share;

@@ -44,6 +44,8 @@ struct HeldBatch {
     queue: Arc<Queue>,
     redrive: ActiveRedrive,
     number: u64,
+    /// Messages at first, including those deleted since.
+    size: u64,
     messages: Vec<Held>,
 }
 
@@ -124,6 +126,7 @@ impl Step {
             queue,
             redrive,
             number: progress.batch,
+            size: progress.held.len() as u64,
             messages: messages.collect(),
         }))
     }
@@ -137,13 +140,13 @@ impl Step {
         let positions = batch.messages.iter().map(|held| held.position).collect();
         let stored = leader.read(positions, u64::MAX).await?;
         let spans = batch.spans(owner, &stored);
+        // One table for the whole batch: a partition imports it once, so it must get its whole share.
+        let table = owner.router.slots();
         let mut parts: BTreeMap<PartitionId, (Vec<_>, Vec<u8>)> = BTreeMap::new();
         for (held, stored) in batch.messages.iter().zip(stored) {
             let position = held.position;
             if let Some(stored) = stored {
-                let (copies, blob) = parts
-                    .entry(owner.router.partition_of_slot(batch.slot_of(held)))
-                    .or_default();
+                let (copies, blob) = parts.entry(table.owner(batch.slot_of(held))).or_default();
                 copies.push(batch.copy(held, stored, blob));
             } else if leader
                 .query(move |tables, _| tables.state_at(queue, position))
@@ -164,15 +167,7 @@ impl Step {
             apply.version = version;
             owner.apply(partition, apply)
         });
-        let mut result = Imported::default();
-        for reply in try_join_all(imports).await? {
-            let MessageReply::Imported(imported) = reply else {
-                return Err(Error::of_reply(&reply));
-            };
-            result.moved += imported.moved;
-            result.expired += imported.expired;
-            result.rejected.extend(imported.rejected);
-        }
+        let result = batch.sum(try_join_all(imports).await?)?;
         let moved = result.moved;
         leader
             .run(
@@ -202,6 +197,25 @@ impl HeldBatch {
             })
         });
         spans.collect()
+    }
+
+    fn sum(&self, replies: Vec<MessageReply>) -> Result<Imported, Error> {
+        let mut sum = Imported::default();
+        for reply in replies {
+            let MessageReply::Imported(imported) = reply else {
+                return Err(Error::of_reply(&reply));
+            };
+            sum.moved += imported.moved;
+            sum.expired += imported.expired;
+            sum.rejected.extend(imported.rejected);
+        }
+        // If a destination was split after its import, both halves repeat its result.
+        sum.rejected.sort_unstable();
+        sum.rejected.dedup();
+        let accepted = self.size.saturating_sub(sum.rejected.len() as u64);
+        sum.expired = sum.expired.min(accepted);
+        sum.moved = sum.moved.min(accepted - sum.expired);
+        Ok(sum)
     }
 
     /// Must give the same slot on every attempt.

@@ -8,12 +8,13 @@ use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::{
     Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
 };
+use laneway_core::slots::SlotTable;
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
-use super::idempotency::{hash64, hash128, idempotency};
+use super::idempotency::{hash64, hash128, idempotency, slot_of_key};
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::spans;
@@ -94,21 +95,24 @@ impl Messages {
         }
         let mut results = vec![None; messages.len()];
         let mut failures = Vec::new();
-        let mut parts = self.route(&queue, messages, idempotency, &mut results);
+        let mut table = self.router.slots();
+        let mut parts = Self::route(&table, &queue, messages, idempotency, &mut results);
         // The usual send goes to the key's own partition alone, and binds the key in the same command.
         let bind_inline =
-            idempotency.filter(|given| parts.keys().eq([&self.partition_of_key(&queue, *given)]));
+            idempotency.filter(|given| parts.keys().eq([&table.owner(slot_of_key(&queue, *given))]));
         if bind_inline.is_none() && !parts.is_empty() {
             self.bind_key(&queue, idempotency).await?;
         }
         for attempts_left in (0..=REVALIDATIONS_MAX).rev() {
             let calls: Vec<_> = parts
                 .iter()
-                .map(|(partition, part)| self.apply(*partition, command(&queue, part, bind_inline)))
+                .map(|(partition, part)| {
+                    self.apply_by(&table, *partition, command(&queue, part, bind_inline))
+                })
                 .collect();
             let replies = join_all(calls).await;
             for (part, reply) in parts.values().zip(replies) {
-                let sent = match reply {
+                let sent = match reply.unwrap_or(Ok(MessageReply::Rejected(Rejection::Outdated))) {
                     Ok(MessageReply::Rejected(Rejection::Outdated)) if attempts_left > 0 => continue,
                     Ok(MessageReply::Sent(sent)) if sent.len() == part.len() => Ok(sent),
                     Ok(other) => Err(Error::of_reply(&other)),
@@ -131,7 +135,8 @@ impl Messages {
                     break;
                 }
             }
-            parts = self.route(&queue, messages, idempotency, &mut results);
+            table = self.router.slots();
+            parts = Self::route(&table, &queue, messages, idempotency, &mut results);
         }
         let results: Vec<_> = results.into_iter().flatten().collect();
         match Error::worst(failures) {
@@ -142,7 +147,7 @@ impl Messages {
 
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
     fn route<'a>(
-        &self,
+        table: &SlotTable,
         queue: &Queue,
         messages: &'a [NewMessage],
         idempotency: Option<Idempotency>,
@@ -158,9 +163,7 @@ impl Messages {
                 continue;
             }
             let routed = Routed::new(queue, index, message, idempotency, batch_hash);
-            let part = parts
-                .entry(self.router.partition_of_slot(routed.lane.0))
-                .or_default();
+            let part = parts.entry(table.owner(routed.lane.0)).or_default();
             match routed.item.dedup_key.and_then(|key| {
                 part.iter_mut()
                     .find(|earlier| earlier.item.dedup_key == Some(key))

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use laneway_core::ids::PartitionId;
 use laneway_core::messages::{MessageReply, Operation, Settle};
+use laneway_core::slots::SlotTable;
 
 use super::idempotency::idempotency;
 use super::leader::Apply;
@@ -13,6 +15,8 @@ use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
 
+/// A receipt and its index in the request.
+type Indexed = (usize, Receipt);
 type SettleResult = Result<(), SettleError>;
 
 impl Messages {
@@ -47,44 +51,71 @@ impl Messages {
         let replay_key = self
             .bind_key(&queue, idempotency(key, ("settle", queue.id), request)?)
             .await?;
-        let mut parts: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
-        for (index, (text, action)) in request.receipts.iter().enumerate() {
-            if let Ok(receipt) = text.parse::<Receipt>() {
-                let (indexes, receipts) = parts
-                    .entry(self.router.partition_of_lane(receipt.position.lane))
-                    .or_default();
-                indexes.push(index);
-                receipts.push((receipt, action.clone()));
-            }
-        }
-        let calls = parts.into_iter().map(|(partition, (indexes, receipts))| {
-            let settle = Operation::Settle(Settle {
-                receipts,
-                lenient: request.lenient,
-            });
-            (
-                indexes,
-                self.apply(partition, Apply::new(&queue, replay_key, settle)),
-            )
-        });
-        let (indexes, calls): (Vec<_>, Vec<_>) = calls.unzip();
-        let replies = join_all(calls).await;
+        let parsed = request.receipts.iter().enumerate();
+        let valid: Vec<Indexed> = parsed
+            .filter_map(|(index, (text, _))| Some((index, text.parse().ok()?)))
+            .collect();
+        let mut pending = valid.clone();
         let mut all = vec![Err(SettleError::Malformed); request.receipts.len()];
-        let mut failures = Vec::new();
-        for (indexes, reply) in indexes.iter().zip(replies) {
-            if let Ok(MessageReply::Settled { results, .. }) = reply {
-                for (index, result) in indexes.iter().zip(results) {
-                    all[*index] = result.map_err(SettleError::Rejected);
+        let (mut failures, mut all_failed) = (Vec::new(), true);
+        while !pending.is_empty() {
+            let table = self.router.slots();
+            let mut parts: BTreeMap<_, Vec<Indexed>> = BTreeMap::new();
+            for item in std::mem::take(&mut pending) {
+                parts
+                    .entry(table.owner(item.1.position.lane.slot()))
+                    .or_default()
+                    .push(item);
+            }
+            let calls = parts.iter().map(|(partition, part)| {
+                let receipts = part
+                    .iter()
+                    .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
+                let settle = Operation::Settle(Settle {
+                    receipts: receipts.collect(),
+                    lenient: request.lenient,
+                });
+                self.apply_by(&table, *partition, Apply::new(&queue, replay_key, settle))
+            });
+            let replies = join_all(calls.collect::<Vec<_>>()).await;
+            for ((partition, part), reply) in parts.into_iter().zip(replies) {
+                match reply {
+                    None => pending.extend(part),
+                    Some(Ok(MessageReply::Settled { results, .. })) => {
+                        all_failed = false;
+                        for (index, result) in covered(&table, partition, &valid, results.len())
+                            .into_iter()
+                            .zip(results)
+                        {
+                            all[index] = result.map_err(SettleError::Rejected);
+                        }
+                    }
+                    Some(reply) => {
+                        let error = reply.map_or_else(|error| error, |other| Error::of_reply(&other));
+                        for (index, _) in part {
+                            all[index] = Err(SettleError::Failed(error.clone()));
+                        }
+                        failures.push(error);
+                    }
                 }
-                continue;
             }
-            let error = reply.map_or_else(|error| error, |other| Error::of_reply(&other));
-            for index in indexes {
-                all[*index] = Err(SettleError::Failed(error.clone()));
-            }
-            failures.push(error);
         }
-        let all_failed = failures.len() == indexes.len();
         Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
     }
+}
+
+/// The indexes that a partition's results stand for. A reply that was recorded before a split covers both halves.
+fn covered(table: &SlotTable, partition: PartitionId, receipts: &[Indexed], results: usize) -> Vec<usize> {
+    let indexes_at = |count| -> Vec<usize> {
+        let then = |id| table.predecessor(id, count);
+        let here = receipts
+            .iter()
+            .filter(|(_, receipt)| then(table.owner(receipt.position.lane.slot())) == then(partition));
+        here.map(|(index, _)| *index).collect()
+    };
+    (table.initial()..=table.count())
+        .rev()
+        .map(indexes_at)
+        .find(|indexes| indexes.len() == results)
+        .unwrap_or_default()
 }

@@ -64,7 +64,7 @@ impl Messages {
         }
         let mut apply = Apply::new(queue, None, Operation::Transfer(transfers)).with_blob(blob);
         apply.version = version;
-        match self.apply(self.router.partition_of_lane(lane), apply).await? {
+        match self.apply_at(lane.slot(), apply).await? {
             MessageReply::Settled { results, .. } => Ok(results),
             other => Err(Error::of_reply(&other)),
         }

@@ -272,6 +272,7 @@ impl Foundation {
         ));
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key),
+            growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
             keyring,
             inspector: Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages)),

@@ -14,7 +14,7 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, Verb};
-use crate::{access, cluster, encryption, lanes, messages, registry, relay, routing, waiting};
+use crate::{access, cluster, encryption, growth, lanes, messages, registry, relay, routing, waiting};
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
 
@@ -93,6 +93,9 @@ verbs! {
         132: cluster::placement::ChangeLayout => cluster,
         133: cluster::placement::IsRemoved => replicas,
         134: cluster::totals::ReadTotals => replicas,
+        150: routing::slots::PartitionCount => replicas,
+        151: growth::SplitPartition => replicas,
+        152: growth::Obstacle => growth,
         160: routing::features::RaiseLevel => router,
         180: lanes::spans::TraceDeadLetters => replicas,
     }
@@ -107,6 +110,7 @@ verbs! {
         141: routing::layout::KnownLayout => cluster.send_layout,
         142: cluster::placement::NodeReport => cluster.send_report,
         143: cluster::placement::OpenReplica => cluster.open_replica,
+        153: growth::DiskCheck => growth.serve_disk_check,
         161: routing::features::PinLevel => router.serve_pin,
     }
 }
@@ -145,10 +149,14 @@ impl PeerService for NodeService {
 
 /// Requests are forwarded once at most: a node that does not lead rejects, and the gateway looks for the leader again.
 async fn run<R: AtLeader<H>, H>(replicas: &Replicas, host: &H, body: Bytes) -> Result<Vec<Bytes>, String> {
-    let (_, group, body) = wire::open_request(body).map_err(|error| error.to_string())?;
+    let (_, group, routed_by, body) = wire::open_request(body).map_err(|error| error.to_string())?;
     let request: R = wire::decode_request(body).map_err(|error| error.to_string())?;
     if !replicas.leads(group) {
         return Err(format!("this node does not lead partition {group}"));
     }
-    Ok(wire::encode_answer::<R, H>(request.run(host, group).await))
+    Ok(wire::encode_answer::<R, H>(
+        replicas
+            .fenced(group, routed_by, R::WRITES, || request.run(host, group))
+            .await,
+    ))
 }

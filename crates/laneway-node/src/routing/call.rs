@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
+use laneway_replica::Replicas;
 
 use super::AtLeader;
 use super::wire::{self, WireError};
@@ -18,6 +19,9 @@ pub(super) trait Call: Send {
 
 pub(super) struct TypedCall<'a, H, R: AtLeader<H>> {
     pub(super) host: &'a H,
+    pub(super) replicas: &'a Replicas,
+    /// See [`Replicas::fenced`].
+    pub(super) routed_by: u16,
     pub(super) request: R,
     pub(super) answer: Option<R::Answer>,
 }
@@ -29,13 +33,18 @@ impl<H: Sync, R: AtLeader<H>> Call for TypedCall<'_, H, R> {
 
     fn run(&mut self, group: PartitionId) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
-            self.answer = Some(self.request.clone().run(self.host, group).await?);
+            let run = || self.request.clone().run(self.host, group);
+            self.answer = Some(
+                self.replicas
+                    .fenced(group, self.routed_by, R::WRITES, run)
+                    .await?,
+            );
             Ok(())
         })
     }
 
     fn encode(&self, group: PartitionId) -> Vec<Bytes> {
-        wire::encode_request(group, self.request.clone())
+        wire::encode_routed(group, self.routed_by, self.request.clone())
     }
 
     fn decode(&mut self, response: Bytes) -> Result<Result<(), RequestError>, WireError> {

@@ -103,7 +103,15 @@ impl Router {
         leader_by: Option<Instant>,
     ) -> Option<&Arc<PartitionHandle>> {
         let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-        for partition in self.partition_ids().filter_map(|id| self.replicas.handle(id)) {
+        // The table must be as new as the change. Partitions that are published later take the change before they serve.
+        drop(self.catalog_reaches(version).await);
+        for partition in self
+            .replicas
+            .catalog
+            .slots()
+            .ids()
+            .filter_map(|id| self.replicas.handle(id))
+        {
             if partition.known_catalog_version() >= version {
                 continue;
             }

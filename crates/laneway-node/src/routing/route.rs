@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{PartitionId, Slot};
 use laneway_raft::{Group, Leadership, PeerCallError, node_number};
 use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::call::{Call, TypedCall};
-use super::{AtLeader, Router, wire};
+use super::{AtLeader, Router, slots, wire};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 
 /// Pause before the leader is asked again when no change of leadership is seen.
@@ -190,12 +190,45 @@ impl Router {
         request: R,
     ) -> Result<R::Answer, RequestError> {
         let mut call = TypedCall {
+            replicas: &self.replicas,
+            routed_by: slots::routed_by(),
             host,
             request,
             answer: None,
         };
-        self.route(leader_by, group, &mut call).await?;
+        self.route(leader_by, group, &mut call)
+            .await
+            .map_err(slots::note_outdated)?;
         Ok(call.answer.expect("a successful call stores its response"))
+    }
+
+    /// [`Self::at_leader`] of the partition that owns `slot`, following the slot through splits.
+    pub(crate) async fn at_slot<R: AtLeader>(
+        &self,
+        slot: Slot,
+        request: R,
+    ) -> Result<R::Answer, RequestError> {
+        let replicas = &*self.replicas;
+        let mut call = TypedCall {
+            replicas,
+            routed_by: 0,
+            host: replicas,
+            request,
+            answer: None,
+        };
+        loop {
+            let table = replicas.catalog.slots();
+            call.routed_by = table.count();
+            let Err(error) = self
+                .route(self.leader_deadline(), table.owner(slot), &mut call)
+                .await
+            else {
+                return Ok(call.answer.expect("a successful call stores its response"));
+            };
+            if !error.is(ErrorCode::WrongPartition) || !self.await_table_beyond(table.count()).await {
+                return Err(slots::note_outdated(error));
+            }
+        }
     }
 
     /// Until when a request that starts now waits for a leader.

@@ -1,5 +1,5 @@
-//! The bytes of requests and answers between nodes: `verb u8 ‖ group u16 LE ‖ head bytes u32 LE ‖ head ‖ payload`; an answer
-//! has neither verb nor group.
+//! The bytes of requests and answers between nodes: `verb u8 ‖ group u16 LE ‖ slot table u16 LE ‖ head bytes u32 LE ‖ head ‖ payload`; an answer
+//! starts at the head bytes.
 
 use bytes::{Buf, Bytes};
 use laneway_core::ids::PartitionId;
@@ -23,18 +23,29 @@ pub(crate) enum WireError {
     Payload,
 }
 
-pub(crate) fn encode_request<R: AtLeader<H>, H>(group: PartitionId, mut request: R) -> Vec<Bytes> {
+pub(crate) fn encode_request<R: AtLeader<H>, H>(group: PartitionId, request: R) -> Vec<Bytes> {
+    encode_routed(group, u16::MAX, request)
+}
+
+/// A request whose group was chosen by the slot table of `routed_by` partitions.
+pub(crate) fn encode_routed<R: AtLeader<H>, H>(
+    group: PartitionId,
+    routed_by: u16,
+    mut request: R,
+) -> Vec<Bytes> {
     let payload = request.take_payload();
     let mut start = vec![R::NUMBER];
     start.extend_from_slice(&group.0.to_le_bytes());
+    start.extend_from_slice(&routed_by.to_le_bytes());
     with_payload(start, &request, payload)
 }
 
-/// Verb, group, and the rest.
-pub(crate) fn open_request(mut body: Bytes) -> Result<(u8, PartitionId, Bytes), WireError> {
+/// Verb, group, slot table, and the rest.
+pub(crate) fn open_request(mut body: Bytes) -> Result<(u8, PartitionId, u16, Bytes), WireError> {
     let verb = body.try_get_u8().map_err(|_| WireError::Short)?;
     let group = body.try_get_u16_le().map_err(|_| WireError::Short)?;
-    Ok((verb, PartitionId(group), body))
+    let routed_by = body.try_get_u16_le().map_err(|_| WireError::Short)?;
+    Ok((verb, PartitionId(group), routed_by, body))
 }
 
 pub(crate) fn decode_request<R: AtLeader<H>, H>(body: Bytes) -> Result<R, WireError> {

@@ -3,6 +3,7 @@
 mod auto_ack;
 mod basics;
 mod damage;
+mod growth;
 mod limits;
 mod messages;
 mod nack;

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod delivery;
+mod growth;
 mod redrive;
 
 use std::time::Duration;

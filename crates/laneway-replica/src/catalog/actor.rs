@@ -308,6 +308,7 @@ impl RunningCatalog {
             }
             machine.version().0
         };
+        self.handle.refresh_slots();
         self.handle
             .version
             .send_if_modified(|known| std::mem::replace(known, version) != version);

@@ -50,6 +50,7 @@ impl OpenedCatalog {
         settle(&context, PartitionId::CATALOG, generation, ends_at)?;
         let version = machine.version();
         *handle.machine_mut() = machine;
+        handle.refresh_slots();
         handle.version.send_replace(version.0);
         let (mut applied, mut membership, mut checkpoint) = (None, Bytes::new(), None);
         if let Some(manifest) = manifest {

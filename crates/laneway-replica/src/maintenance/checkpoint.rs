@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::{ROWS_WAIT, Round, RoundError};
 use crate::catalog::{CatalogHandle, CatalogMsg, CatalogPart};
-use crate::partition::{CheckpointPart, LogPosition, PartitionHandle, PartitionMsg};
+use crate::partition::{CheckpointPart, LogPosition, PartitionHandle, PartitionMsg, Stores};
 use crate::replica::ReplicaContext;
 use crate::snapshot::ReplicaDisk;
 
@@ -116,6 +116,7 @@ impl Round {
         let full = export.is_some() || self.wants_full(&files.store, partition.id);
         let (to, mut parts) = mpsc::unbounded_channel();
         let stores = partition.stores().map_err(|_| RoundError::NoActor)?;
+        let epoch = partition.gate.epoch();
         if !partition.cast(PartitionMsg::BeginCheckpoint { full, to }) {
             return Err(RoundError::NoActor);
         }
@@ -165,8 +166,7 @@ impl Round {
             for dedup in &manifest.dedup {
                 OutgoingSnapshot::link(&*context.vfs, &files.dir, into, &dedup.to_string())?;
             }
-            stores.payloads.export(into)?;
-            Ok(())
+            export_payloads(partition, &stores, epoch, into)
         });
         if export.is_none() {
             self.purge(partition.group(), partition.id, name.index).await;
@@ -238,6 +238,22 @@ impl Round {
             self.snapshots().making(partition, Some(applied.index));
         }
     }
+}
+
+/// Fails if the partition was split after `epoch`: the receiver would replay the split without the child's payloads.
+fn export_payloads(
+    partition: &PartitionHandle,
+    stores: &Stores,
+    epoch: u16,
+    into: &Path,
+) -> Result<(), RoundError> {
+    stores.payloads.export(into)?;
+    if partition.gate.epoch() != epoch {
+        return Err(RoundError::NotExported(
+            "the partition was split meanwhile".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 async fn next<T>(parts: &mut UnboundedReceiver<T>) -> Result<T, RoundError> {

@@ -137,6 +137,7 @@ impl Stores {
 pub struct PartitionHandle {
     pub id: PartitionId,
     pub(crate) admission: Admission,
+    pub(crate) gate: super::gate::SplitGate,
     /// This node has a replica. Otherwise only `remote` is in use.
     pub(crate) hosted: AtomicBool,
     pub remote: crate::Remote,
@@ -179,6 +180,7 @@ impl PartitionHandle {
         Arc::new(Self {
             id,
             admission: Admission::new(limits),
+            gate: super::gate::SplitGate::default(),
             hosted: AtomicBool::new(false),
             remote: crate::Remote::default(),
             catalog_version: watch::Sender::new(0),

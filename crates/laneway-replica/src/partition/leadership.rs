@@ -10,7 +10,7 @@ use crate::supervisor::SNAPSHOT_PLACED;
 impl Running {
     pub(super) fn raft(&mut self, message: FsmMsg) {
         match message {
-            FsmMsg::Apply { entries, done } => self.apply(entries, done),
+            FsmMsg::Apply { entries, done } => self.apply_with_splits(entries, done),
             FsmMsg::ProposalFailed { proposal, definite } => self.proposal_failed(proposal, definite),
             FsmMsg::LeadershipChanged(leadership) => self.leadership_changed(&leadership),
             FsmMsg::Checkpoint { reply } => drop(reply.send(self.checkpoint.clone())),

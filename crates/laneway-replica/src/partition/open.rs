@@ -136,17 +136,7 @@ impl Opened {
         let dir = &found.dir;
         let (checkpoints, manifest) =
             CheckpointStore::open(Arc::clone(&context.vfs), dir.clone(), partition)?;
-        let payloads = PayloadStore::open(
-            Arc::clone(&context.vfs),
-            context.wal.clone(),
-            Arc::clone(&context.rows),
-            dir.clone(),
-            partition,
-            PayloadOptions {
-                runs_in_memory_max: context.storage.runs_in_memory_max,
-                ..PayloadOptions::default()
-            },
-        )?;
+        let payloads = open_payloads(&context, partition, dir)?;
         let dedup_files = manifest
             .as_ref()
             .map(|manifest| manifest.dedup.clone())
@@ -184,6 +174,11 @@ impl Opened {
         handle
             .catalog_version
             .send_replace(opened.machine.catalog_version().0);
+        let epoch = opened.machine.split_epoch();
+        let before = handle.gate.set_epoch(epoch);
+        if handle.applied_index.load(Ordering::Acquire) > 0 {
+            opened.context.forks.skipped(partition, before, epoch);
+        }
         let index = opened.applied.map_or(0, |applied| applied.index);
         handle.applied_index.store(index, Ordering::Release);
         handle.checkpoint_index.store(index, Ordering::Release);
@@ -277,6 +272,26 @@ impl Opened {
         });
         Ok((actor, group_task))
     }
+}
+
+fn open_payloads(
+    context: &ReplicaContext,
+    partition: laneway_core::ids::PartitionId,
+    dir: &Path,
+) -> Result<PayloadStore, OpenError> {
+    let options = PayloadOptions {
+        runs_in_memory_max: context.storage.runs_in_memory_max,
+        ..PayloadOptions::default()
+    };
+    Ok(PayloadStore::open_with_ancestors(
+        Arc::clone(&context.vfs),
+        context.wal.clone(),
+        Arc::clone(&context.rows),
+        dir.to_owned(),
+        partition,
+        &context.forks.ancestors(partition),
+        options,
+    )?)
 }
 
 /// What there is of a checkpoint.

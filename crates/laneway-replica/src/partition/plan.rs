@@ -32,6 +32,9 @@ pub(super) enum Plan {
 
 impl Running {
     pub(super) fn plan(&mut self, ask: Ask, draft: &mut Draft) -> Plan {
+        if let Some(rejection) = self.reject_while_draining(&ask) {
+            return rejection;
+        }
         match ask {
             Ask::Push(push) => self.plan_push(push, draft),
             Ask::Claim(claim) => self.plan_claim(&claim, draft),

@@ -58,6 +58,7 @@ pub struct Running {
     pub machine: PartitionMachine,
     pub(super) stores: Arc<Stores>,
     pub(super) wal: Wal,
+    pub(super) context: crate::replica::ReplicaContext,
     pub(super) group: Option<Group>,
     pub(super) ready: Readiness,
     pub(super) counters: Arc<NodeCounters>,
@@ -129,6 +130,7 @@ impl Running {
             handle,
             machine,
             stores,
+            context: context.clone(),
             wal: context.wal,
             group: None,
             ready: Readiness::new(context.ready),
@@ -199,13 +201,18 @@ impl Running {
             };
             let mut draft = Draft::new(stamps, self.next_proposal);
             while draft.bytes < self.limits.entry_bytes_max as usize {
+                // A split is alone in its entry, so that replicas can write the child just before they apply it.
+                let is_split = self.queue.front().is_some_and(|(ask, _)| ask.is_split());
+                if is_split && !draft.commands.is_empty() {
+                    break;
+                }
                 let Some((ask, caller)) = self.queue.pop_front() else {
                     break;
                 };
                 self.own_queued -= usize::from(caller.is_none());
                 self.draft(ask, caller, &mut draft);
                 // It moves the start of new lanes, so the offsets of later pushes cannot be predicted.
-                if matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
+                if is_split || matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
                     break;
                 }
             }

@@ -49,6 +49,7 @@ impl Replicas {
 
     /// Opens a replica that gets all its data from the partition's leader.
     pub async fn open_empty(&self, id: PartitionId) -> Result<(), OpenError> {
+        self.forgo_fork(id).await?;
         self.open_partition(id).await
     }
 
@@ -184,7 +185,7 @@ fn recover_tombstone(context: &ReplicaContext, id: PartitionId) -> Result<Option
     Ok(Some(tombstone))
 }
 
-async fn on_disk<T: Send + 'static>(
+pub(super) async fn on_disk<T: Send + 'static>(
     context: &ReplicaContext,
     id: PartitionId,
     work: fn(&ReplicaContext, PartitionId) -> Result<T, OpenError>,

@@ -10,7 +10,7 @@ use laneway_storage::rows::RowStore;
 use laneway_storage::wal::Wal;
 use ractor::{Actor, ActorRef};
 
-use super::{PartitionTable, Replicas, hosting};
+use super::{Forks, PartitionTable, Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::maintenance::{Disk, Maintenance, Work};
@@ -78,6 +78,7 @@ impl Setup {
             raft: Arc::new(self.raft),
             peers: self.peers,
             snapshots: Arc::default(),
+            forks: Arc::new(Forks::new(self.partitions)),
             voters: vec![self.raft_id],
         }
     }
@@ -97,7 +98,10 @@ impl Replicas {
             ..context.clone()
         };
         let (limits, data_dir) = (&context.limits, &context.data_dir);
-        let catalog = (CatalogHandle::new(limits), in_dir(data_dir.join("catalog")));
+        let catalog = (
+            CatalogHandle::new(limits, count),
+            in_dir(data_dir.join("catalog")),
+        );
         let table = Arc::new(PartitionTable::new(Arc::clone(limits)));
         let ids = hosting::find_hosted(&context, count).await?;
         let handles = ids.into_iter().filter_map(|id| table.host(id));
@@ -132,7 +136,7 @@ impl Replicas {
             counters: context.counters,
             catalog: catalog_handle,
             table,
-            initial_partitions: count,
+
             disk,
             wal: context.wal,
             vfs: context.vfs,
@@ -225,6 +229,7 @@ fn background(replicas: &Arc<Replicas>) -> Vec<tokio::task::JoinHandle<()>> {
     let catalog = Arc::clone(&replicas.catalog);
     vec![
         replicas.spawn_per_partition(move |partition| propagator::propagate(Arc::clone(&catalog), partition)),
+        tokio::spawn(Arc::clone(replicas).open_forks()),
         tokio::spawn(propagator::forget_tombstones(Arc::clone(replicas))),
         tokio::spawn(expiry::run(
             Arc::clone(&replicas.catalog),

@@ -65,6 +65,10 @@ pub(super) enum ClusterCommand {
     ///
     /// Cannot be undone: the previous release no longer starts.
     Finalize,
+    /// Grow the partition count by splitting partitions, while the cluster serves.
+    ///
+    /// Cannot be undone. The cluster continues if this command is interrupted; repeat it to watch again.
+    Grow(super::grow::GrowArgs),
     /// Transfer leadership to a node.
     TransferLeader {
         /// Only this partition: a number or `catalog` [default: all, and the catalog].
@@ -94,6 +98,7 @@ pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool
         }
         ClusterCommand::Features => return super::upgrade::features(client, json).await,
         ClusterCommand::Finalize => return super::upgrade::finalize(client, json).await,
+        ClusterCommand::Grow(args) => return super::grow::run(client, args, json).await,
         ClusterCommand::ConfirmClock => {
             let done = client.confirm_clock(client.status().await?.node).await?;
             return shown(json, &done, |done| {

@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::Kind::Number;
 use super::{Operation, describe, doc};
+use crate::growth::{GrowRequest, GrowthResponse};
 use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, FeaturesResponse,
@@ -40,6 +41,10 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines (local callers only)")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
+    get "/api/v1/cluster/growth" => admin::growth::status, Monitor, "cluster",
+        doc("Get the partition count and the progress of its growth").json::<GrowthResponse>();
+    post "/admin/v1/cluster/growth" => admin::growth::grow, Cluster, "cluster",
+        doc("Grow the partition count (local callers only)").body::<GrowRequest>().json::<GrowthResponse>();
     get "/admin/v1/cluster" => admin::cluster::status, Cluster, "cluster",
         doc("Get nodes, groups and replicas (local callers only)").json::<ClusterResponse>();
     get "/api/v1/cluster/placement" => admin::placement::show, Monitor, "cluster",

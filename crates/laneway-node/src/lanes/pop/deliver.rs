@@ -20,6 +20,7 @@ use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, R
 use crate::budget;
 use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::{Lanes, PopReply};
+use crate::routing::slots::keep_pinned;
 use crate::routing::{AtLeader, refused, unexpected, unreadable};
 
 /// A claim with its messages.
@@ -177,7 +178,7 @@ impl Lanes {
     ) -> Result<Option<PopReply>, RequestError> {
         let gateway = self.clone();
         // A task of its own: who stops waiting for it drops the answer, not the question.
-        let claiming = tokio::spawn(async move {
+        let claiming = tokio::spawn(keep_pinned(async move {
             let lease_id = claim.ask.lease_id;
             let delivered = gateway
                 .router
@@ -203,7 +204,7 @@ impl Lanes {
                 };
                 At { position, answer }
             }))
-        });
+        }));
         let claimed = claiming.await.unwrap_or_else(|error| Err(unreadable(&error)))?;
         Ok(claimed.map(At::noted))
     }

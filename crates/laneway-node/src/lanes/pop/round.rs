@@ -96,6 +96,23 @@ impl<'a> Round<'a> {
     ///
     /// An empty response needs linearizable reads: a deposed leader finds nothing, too.
     pub(super) async fn ask_leaders(&mut self) {
+        let router = &*self.lanes.router;
+        loop {
+            let before = (self.done.clone(), self.transient.clone());
+            let ((), outdated) = router.with_table(router.slots(), self.ask_leaders_once()).await;
+            if !outdated || self.batch.is_some() {
+                return;
+            }
+            self.done = before.0;
+            self.transient = self
+                .transient
+                .take()
+                .filter(|error| error.class == ErrorClass::OutcomeUnknown)
+                .or(before.1);
+        }
+    }
+
+    async fn ask_leaders_once(&mut self) {
         if self.is_full() {
             return;
         }

@@ -67,7 +67,7 @@ impl Lanes {
         let mut earlier = None;
         loop {
             let ack = PlainCommand::Ack(ack.clone());
-            let (error, is_pending) = match self.router.at_leader(guard.partition(), ack).await {
+            let (error, is_pending) = match self.router.at_slot(lane.slot(), ack).await {
                 Ok(At {
                     answer: Reply::Refused(Refusal::BundlePending),
                     ..

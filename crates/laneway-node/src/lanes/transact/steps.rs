@@ -13,6 +13,7 @@ use super::super::plain::PlainCommand;
 use super::{Halt, Queues, Share, Shares, Sorted};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::Lanes;
+use crate::routing::slots::unpinned;
 use crate::routing::{refused, unexpected};
 
 /// Between two attempts to learn what became of a step.
@@ -129,7 +130,7 @@ impl Lanes {
             others: others.to_vec(),
             block: Default::default(),
         });
-        let At { position, answer } = self.router.at_leader(partition, finish).await?;
+        let At { position, answer } = unpinned(self.router.at_leader(partition, finish)).await?;
         match answer {
             Reply::BundleFinished(answer) => Ok(At { position, answer }),
             Reply::Refused(refusal) => Err(refused(refusal)),

@@ -77,7 +77,7 @@ fn push_survives_and_its_payload_is_shared() {
     let block = sent.block.clone();
     let pieces = encode_request(PartitionId(3), sent);
     assert!(pieces.iter().any(|piece| piece.as_ptr() == block.as_ptr()));
-    let (verb, group, rest) = open_request(joined(pieces)).unwrap();
+    let (verb, group, _, rest) = open_request(joined(pieces)).unwrap();
     assert_eq!((verb, group), (PushAsk::NUMBER, PartitionId(3)));
     assert_eq!(decode_request::<PushAsk, _>(rest).unwrap().block, block);
 }
@@ -102,7 +102,7 @@ fn refusals_survive_with_their_codes() {
 
 #[test]
 fn cut_lengthened_or_flipped_messages_are_refused_or_harmless() {
-    let (_, _, request) = open_request(joined(encode_request(PartitionId(3), push()))).unwrap();
+    let (.., request) = open_request(joined(encode_request(PartitionId(3), push()))).unwrap();
     let answer = joined(encode_answer::<Claim, _>(Ok(Some(delivered()))));
     for end in 0..request.len() {
         assert!(

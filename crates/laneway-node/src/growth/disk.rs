@@ -1,0 +1,83 @@
+//! Whether the disks have room for splits.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_core::ids::PartitionId;
+use laneway_core::slots::SlotTable;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::Growth;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::Verb;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks a node about the splits from `count` to `target` partitions. The response is its objection, or empty.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct DiskCheck {
+    pub(super) count: u16,
+    pub(super) target: u16,
+}
+
+impl Growth {
+    /// A node that does not respond is no obstacle: it catches up when it is back and has room.
+    pub(super) async fn check_disks(&self, check: DiskCheck) -> Result<(), RequestError> {
+        let mut objection = self.disk_objection(check);
+        if let Some(peers) = &self.router.peers {
+            let request = vec![
+                Bytes::from_static(&[DiskCheck::NUMBER]),
+                codec::encode(&check).into(),
+            ];
+            let calls: Vec<_> = peers
+                .nodes()
+                .map(|node| peers.call(node, TIMEOUT, request.clone()))
+                .collect();
+            let remote = join_all(calls)
+                .await
+                .into_iter()
+                .flatten()
+                .find(|text| !text.is_empty());
+            objection = objection.or_else(|| remote.map(|text| String::from_utf8_lossy(&text).into_owned()));
+        }
+        objection.map_or(Ok(()), |text| {
+            Err(RequestError::of(
+                ErrorClass::StorageFull,
+                ErrorCode::StorageFull,
+                text,
+            ))
+        })
+    }
+
+    pub(crate) async fn serve_disk_check(&self, _from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
+        let check = codec::decode(request).map_err(|error| error.to_string())?;
+        Ok(vec![self.disk_objection(check).unwrap_or_default().into()])
+    }
+
+    /// The halves share their files at first. Compaction may then copy the backlog once, and each child the dedup rows.
+    fn disk_objection(&self, check: DiskCheck) -> Option<String> {
+        let replicas = &self.router.replicas;
+        let table = SlotTable::new(self.router.slots().initial(), check.target);
+        let bytes_for = |id| {
+            let children = (check.count..table.count())
+                .filter(|child| table.predecessor(PartitionId(*child), check.count) == id)
+                .count() as u64;
+            let stores = replicas.partition(id).filter(|_| children > 0)?.stores().ok()?;
+            let dedup = stores.dedup.stats();
+            Some(
+                stores.payloads.stats().backlog_live_bytes
+                    + children * (dedup.file_bytes + dedup.memory_bytes),
+            )
+        };
+        let needed = table.ids().filter_map(bytes_for).reduce(u64::saturating_add)?
+            + replicas.checkpoint_bytes.load(Ordering::Relaxed);
+        let (free, reserved) = (replicas.disk.free_bytes(), replicas.limits.disk_free_bytes_min);
+        let node = self.router.standing.identity().node;
+        (replicas.disk.is_low() || needed.saturating_add(reserved) > free).then(|| {
+            format!("splitting needs up to {needed} bytes on node {node}, where {free} are free and {reserved} are reserved; free up space first")
+        })
+    }
+}

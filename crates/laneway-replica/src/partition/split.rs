@@ -1,0 +1,105 @@
+//! The actor's part of a split. Every replica makes the child durable before it applies the entry.
+
+use std::time::Duration;
+
+use laneway_core::command::Command;
+use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::reply::{Refusal, Reply};
+use laneway_core::slots::Split;
+use laneway_raft::{CheckpointName, CommittedEntry, CommittedPayload, FsmMsg, offload};
+use laneway_storage::fork::Fork;
+use laneway_storage::{codec, failpoint};
+use tokio::sync::oneshot;
+
+use super::plan::Plan;
+use super::{Ask, OpenError, PartitionMsg, Running};
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+impl Ask {
+    pub(super) fn is_split(&self) -> bool {
+        matches!(self, Self::Command(Command::Split(_), _))
+    }
+}
+
+impl Running {
+    /// The rejection of a request that would hold up the split that is being prepared.
+    pub(super) fn reject_while_draining(&self, ask: &Ask) -> Option<Plan> {
+        match ask {
+            _ if !self.handle.gate.is_draining() => None,
+            Ask::Bundle(bundle) if bundle.prepare.is_some() => {
+                Some(Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))))
+            }
+            Ask::Command(
+                Command::Messages(MessageCommand::Queue {
+                    operation: Operation::Hold { .. },
+                    ..
+                }),
+                _,
+            ) => {
+                let error = RequestError::of(
+                    ErrorClass::Unavailable,
+                    ErrorCode::Retry,
+                    "the partition is being split",
+                );
+                Some(Plan::Answer(Err(error)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Applies committed entries. If a child cannot be written, the entries from its split on wait for another attempt.
+    pub(super) fn apply_with_splits(&mut self, mut entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
+        while let Some((at, split)) = first_split(&entries) {
+            self.apply(entries.drain(..at).collect(), oneshot::channel().0);
+            if let Err(error) = offload(usize::MAX, || self.fork(split)) {
+                tracing::warn!(partition = %self.id, child = %split.child, %error, "cannot write the new partition, will retry");
+                self.myself.send_after(RETRY_PAUSE, || {
+                    PartitionMsg::Raft(FsmMsg::Apply { entries, done })
+                });
+                return;
+            }
+            offload(usize::MAX, || {
+                self.apply(vec![entries.remove(0)], oneshot::channel().0)
+            });
+            failpoint::hit("split-applied");
+            self.republish_ready();
+        }
+        self.apply(entries, done);
+    }
+
+    fn fork(&mut self, split: Split) -> Result<(), OpenError> {
+        if self.machine.check_split(split).is_err() {
+            return Ok(());
+        }
+        failpoint::hit("split-committed");
+        let start = CheckpointName::forked(&self.membership)
+            .map_err(|error| OpenError::Start(split.child, error.to_string()))?;
+        let fork = Fork {
+            child: split.child,
+            applied: (start.index, start.term, start.leader),
+            membership: start.membership,
+            payloads: &self.stores.payloads,
+            dedup: &self.stores.dedup,
+        };
+        self.context
+            .forks
+            .create(&self.context, fork, self.machine.child_rows(split))?;
+        self.handle.gate.set_epoch(split.count());
+        // Their gateways route them again.
+        self.refuse_queued();
+        tracing::info!(partition = %self.id, child = %split.child, "partition is split");
+        Ok(())
+    }
+}
+
+fn first_split(entries: &[CommittedEntry]) -> Option<(usize, Split)> {
+    entries
+        .iter()
+        .enumerate()
+        .find_map(|(at, entry)| match &entry.payload {
+            CommittedPayload::Normal(body) => Some((at, codec::decode_split(body)?)),
+            CommittedPayload::Blank | CommittedPayload::Membership(_) => None,
+        })
+}
