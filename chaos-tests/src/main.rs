@@ -10,7 +10,9 @@ use chaos_tests::matrix::args::MatrixArgs;
 use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
-use chaos_tests::{backlog, clock, cluster, crowd, kill9, leases, load, matrix, messages, soak};
+use chaos_tests::{
+    backlog, clock, cluster, crowd, kill9, leases, load, matrix, messages, scale, soak, split_pause,
+};
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -47,6 +49,10 @@ enum Command {
     Load(LoadArgs),
     /// Measures very many waiting pops, very many queues, and one large lane beside many small ones.
     Crowd(CrowdArgs),
+    /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills in each phase.
+    Scale(ScaleArgs),
+    /// Measures how long a split pauses a partition with many lanes.
+    SplitPause(SplitPauseArgs),
     /// Judges a history again, with the journals beside it.
     Judge {
         /// A `history.jsonl`, or the folder that holds one.
@@ -290,6 +296,25 @@ struct CrowdArgs {
     large: usize,
 }
 
+#[derive(Debug, Args)]
+struct ScaleArgs {
+    #[command(flatten)]
+    common: Common,
+    /// Start from data that this older binary writes.
+    #[arg(long, value_name = "PATH")]
+    from_binary: Option<PathBuf>,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+#[derive(Debug, Args)]
+struct SplitPauseArgs {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    options: split_pause::Options,
+}
+
 fn main() -> ExitCode {
     match run(Cli::parse()) {
         Ok(true) => ExitCode::SUCCESS,
@@ -313,6 +338,10 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Backlog(args) => run_backlog(&args),
         Command::Load(args) => run_load(args),
         Command::Crowd(args) => run_crowd(&args),
+        Command::Scale(args) => run_scale(&args),
+        Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
+            until_stopped(THREADS, split_pause::run(&args.options, &binary, dir))
+        }),
         Command::Judge { file } => {
             let judgement = kill9::judge(&file)?;
             judgement.print();
@@ -406,6 +435,21 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
     in_folder(common, |dir, binary| {
         let work = messages::run(options, &binary, run.storage.settings(), run.seed, dir);
         until_stopped(THREADS, work).map(|()| true)
+    })
+}
+
+fn run_scale(args: &ScaleArgs) -> anyhow::Result<bool> {
+    say(format_args!("scale {}", args.run));
+    let older = args.from_binary.as_deref().map(broker).transpose()?;
+    in_folder(&args.common, |dir, binary| {
+        let work = scale::run(
+            &binary,
+            older.as_deref(),
+            args.run.storage.settings(),
+            args.run.seed,
+            dir,
+        );
+        until_stopped(THREADS, Box::pin(work))
     })
 }
 

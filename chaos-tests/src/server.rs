@@ -417,7 +417,7 @@ fn status_bytes(status: &str, key: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-fn free_port() -> anyhow::Result<u16> {
+pub(crate) fn free_port() -> anyhow::Result<u16> {
     const TRIES: usize = 100;
     for _ in 0..TRIES {
         let port = rand::rng().random_range(PORTS);

@@ -314,6 +314,11 @@ impl Nodes {
         Ok(())
     }
 
+    /// How the node is started next.
+    pub(crate) fn options_mut(&mut self, node: u16) -> anyhow::Result<&mut ServerOptions> {
+        Ok(&mut self.slot(node)?.options)
+    }
+
     /// Removes the data of a node that does not run.
     pub(crate) fn wipe(&mut self, node: u16) -> anyhow::Result<()> {
         let slot = self.slot(node)?;
@@ -346,7 +351,7 @@ impl Nodes {
         Ok(Connection::new(Machine::admin_authority()).in_namespace(Some(namespace)))
     }
 
-    async fn get<T: DeserializeOwned>(&self, node: u16, path: &str) -> anyhow::Result<T> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, node: u16, path: &str) -> anyhow::Result<T> {
         let slot = self.slots.iter().find(|slot| slot.node == node);
         let slot = slot.with_context(|| format!("there is no node {node}"))?;
         let mut connection = self.admin(slot)?;
@@ -419,10 +424,14 @@ impl Nodes {
 
     /// Asks `at` for a change of the cluster.
     pub(crate) async fn change(&self, at: u16, body: &serde_json::Value) -> anyhow::Result<Answer> {
+        self.post(at, "/admin/v1/cluster/changes", body).await
+    }
+
+    pub(crate) async fn post(&self, at: u16, path: &str, body: &serde_json::Value) -> anyhow::Result<Answer> {
         let slot = self.slots.iter().find(|slot| slot.node == at);
         let slot = slot.with_context(|| format!("there is no node {at}"))?;
         let body = Bytes::from(body.to_string());
-        let call = Call::post("/admin/v1/cluster/changes", body, CHANGE_DEADLINE);
+        let call = Call::post(path, body, CHANGE_DEADLINE);
         Ok(self.admin(slot)?.call(call).await?)
     }
 

@@ -38,6 +38,15 @@ pub(crate) async fn sample(nodes: &Nodes, recorder: &Recorder) -> Vec<DigestSeen
 
 /// Waits until all nodes showed the same digest of every group at the same applied index. Errors: what differs.
 pub(crate) async fn converge(nodes: &Nodes, recorder: &Recorder) -> Result<Duration, String> {
+    converge_on(nodes, recorder, nodes.all().len()).await
+}
+
+/// The same, when each group has `copies` replicas.
+pub(crate) async fn converge_on(
+    nodes: &Nodes,
+    recorder: &Recorder,
+    copies: usize,
+) -> Result<Duration, String> {
     let started = Instant::now();
     let mut seen: BTreeMap<(String, u64), BTreeMap<u64, String>> = BTreeMap::new();
     let mut last = Vec::new();
@@ -57,7 +66,7 @@ pub(crate) async fn converge(nodes: &Nodes, recorder: &Recorder) -> Result<Durat
         if let Some((at, of_nodes)) = differing {
             return Err(format!("replicas differ at {at:?}: {of_nodes:?}"));
         }
-        if all_agree(&seen, &last, nodes.all().len()) {
+        if all_agree(&seen, &last, copies) {
             return Ok(started.elapsed());
         }
         tokio::time::sleep(CONVERGE_POLL).await;

@@ -130,6 +130,12 @@ impl Fleet {
     /// Drains all groups, each with a client of its own, then lists the dead letters and looks for leaks. `patience` is how
     /// often each drain may meet a failure.
     pub(crate) async fn drain_all(&mut self, patience: u32) -> anyhow::Result<()> {
+        let nodes: Vec<_> = self.shared.nodes.iter().map(|address| address.node).collect();
+        self.drain(&nodes, patience).await
+    }
+
+    /// The same, when only `nodes` are running.
+    pub(crate) async fn drain(&mut self, nodes: &[u16], patience: u32) -> anyhow::Result<()> {
         let started = Instant::now();
         self.set(Phase::Up);
         let mut drains = JoinSet::new();
@@ -148,8 +154,8 @@ impl Fleet {
                 .await
                 .map_err(Error::msg)?;
         }
-        for address in self.shared.nodes.clone() {
-            note_leftovers(&mut self.client_at(address.node).broker, address.node).await?;
+        for &node in nodes {
+            note_leftovers(&mut self.client_at(node).broker, node).await?;
         }
         say(format_args!(
             "drained in {:.1} s; failures met meanwhile: {met}",

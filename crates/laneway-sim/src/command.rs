@@ -4,21 +4,22 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use laneway_sim::sim::{Report, RunOptions, run};
+use laneway_sim::sim::{Report, RunOptions, run, run_with_splits};
 
 /// Simulated seconds of load and faults when nothing else is said.
 const SECONDS_DEFAULT: u64 = 60;
 
-const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
+const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
 
 pub(crate) fn main() -> ExitCode {
-    let options = match parse(std::env::args().skip(1)) {
+    let (options, splits) = match parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(why) => {
             eprintln!("laneway-sim: {why}\n{USAGE}");
             return ExitCode::FAILURE;
         }
     };
+    let run = if splits { run_with_splits } else { run };
     match run(&options) {
         Ok(report) => tell(&report),
         Err(error) => {
@@ -28,7 +29,7 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<RunOptions, String> {
+fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, bool), String> {
     let mut options = RunOptions {
         seed: 0,
         nodes: None,
@@ -38,7 +39,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<RunOptions, String> 
         history: None,
         show: None,
     };
-    let mut seeded = false;
+    let (mut seeded, mut splits) = (false, false);
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| format!("{word} lacks its value"))?;
         match word.as_str() {
@@ -48,6 +49,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<RunOptions, String> 
             }
             "--nodes" => options.nodes = Some(number(&word, &value)?),
             "--seconds" => options.seconds = number(&word, &value)?,
+            "--splits" => splits = number(&word, &value)?,
             "--trace" => options.trace = Some(value.into()),
             "--deep" => options.deep = number(&word, &value)?,
             "--history" => options.history = Some(value.into()),
@@ -61,7 +63,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<RunOptions, String> 
     if options.nodes.is_some_and(|nodes| nodes != 3 && nodes != 5) {
         return Err("a simulation has 3 or 5 nodes".to_owned());
     }
-    Ok(options)
+    Ok((options, splits))
 }
 
 fn number<T: FromStr>(word: &str, value: &str) -> Result<T, String> {

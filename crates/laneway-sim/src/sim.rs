@@ -32,6 +32,7 @@ pub use self::report::{Report, RunError};
 
 use self::clock::micros;
 use self::faults::Nemesis;
+use self::load::growth::SplitFaults;
 use self::load::{Phase, Shared};
 use self::machine::{Machine, Process};
 use self::net::{Streams, host_name};
@@ -46,6 +47,15 @@ const AFTER_FAULTS_MAX: Duration = Duration::from_secs(400);
 
 /// Runs one seed to its end. Once per process: it takes the place of the process's randomness and of its log.
 pub fn run(options: &RunOptions) -> Result<Report, RunError> {
+    run_seed(options, None)
+}
+
+/// Like [`run`], while partitions are split. The reference model knows no splits, so journals are not replayed through it.
+pub fn run_with_splits(options: &RunOptions) -> Result<Report, RunError> {
+    run_seed(options, Some(SplitFaults::of(options.seed)))
+}
+
+fn run_seed(options: &RunOptions, splits: Option<SplitFaults>) -> Result<Report, RunError> {
     entropy::seed(options.seed);
     let (settings, mut rng) = Settings::draw(options);
     let trace = Trace::new(options.deep, options.show, options.trace.as_deref())?;
@@ -74,6 +84,9 @@ pub fn run(options: &RunOptions) -> Result<Report, RunError> {
         odd: RefCell::default(),
         phase: phase_seen,
         seed: rng.random(),
+        steps: steps.clone(),
+        splits,
+        scripted: Cell::new(splits.is_some_and(|faults| faults != SplitFaults::Random)),
         answers_lost: Cell::new(0),
         counts: RefCell::new([("answer lost", 0)].into()),
         missing: Cell::new(None),
@@ -137,11 +150,14 @@ impl Run<'_> {
                 self.shared.answers_lost.set(self.settings.answers_lost);
                 self.phase.send_replace(Phase::Load);
             }
-            if phase == Phase::Load && now >= faults_end {
+            let scripted = self.shared.scripted.get();
+            if scripted {
+                faults_end = faults_end.max(now);
+            } else if phase == Phase::Load && now >= faults_end {
                 self.nemesis.heal(&mut sim);
                 self.phase.send_replace(Phase::Healed);
             }
-            self.nemesis.tick(&mut sim, phase == Phase::Load);
+            self.nemesis.tick(&mut sim, phase == Phase::Load && !scripted);
             if now.saturating_sub(faults_end) > AFTER_FAULTS_MAX {
                 return Err(format!(
                     "not at its end {AFTER_FAULTS_MAX:?} after the last fault"
@@ -157,7 +173,12 @@ impl Run<'_> {
             write_history(path, &history)?;
         }
         let mut failures = Vec::new();
-        for machine in &self.shared.machines {
+        for machine in self
+            .shared
+            .machines
+            .iter()
+            .filter(|_| self.shared.splits.is_none())
+        {
             failures.extend(machine.read_journals(&mut history.journals).err());
         }
         let verdict = judge(&history);

@@ -49,6 +49,9 @@ pub(crate) struct SimArgs {
     /// Leaves out the seeds of seeds.txt.
     #[arg(long)]
     skip_regressions: bool,
+    /// Splits partitions in every run. Of three consecutive seeds, two cut the power at each step of a split.
+    #[arg(long)]
+    splits: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -108,7 +111,12 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     sums.tell();
     let never = sums.never_met();
     if !sums.failed.is_empty() {
-        bail!("{} of {} seeds failed", sums.failed.len(), sums.runs);
+        let mode = if args.splits {
+            "; repeat them with --splits"
+        } else {
+            ""
+        };
+        bail!("{} of {} seeds failed{mode}", sums.failed.len(), sums.runs);
     }
     if sums.runs >= SEEDS_FOR_ALL_FAULTS && !never.is_empty() {
         bail!("kinds of fault that no seed met: {}", never.join(", "));
@@ -199,6 +207,9 @@ impl Runs<'_> {
         command.args(seed.words());
         if let Some(trace) = trace {
             command.arg("--trace").arg(trace);
+        }
+        if self.args.splits {
+            command.args(["--splits", "true"]);
         }
         if self.args.deep {
             command.args(["--deep", "true"]);

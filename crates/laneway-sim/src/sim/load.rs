@@ -3,6 +3,7 @@
 mod broker;
 mod client;
 mod convert;
+pub(super) mod growth;
 mod lifecycle;
 mod messages;
 mod plan;
@@ -56,6 +57,10 @@ pub(super) struct Shared {
     pub(super) odd: RefCell<Vec<String>>,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) seed: u64,
+    pub(super) steps: super::steps::Steps,
+    pub(super) splits: Option<growth::SplitFaults>,
+    /// A client is causing the faults. The load goes on until it is done, without random ones.
+    pub(super) scripted: std::cell::Cell<bool>,
     /// Share of answers that get lost on their way to the client, in thousandths.
     pub(super) answers_lost: std::cell::Cell<u32>,
     /// How often each disturbance on the client side happened, for the report.
@@ -125,6 +130,9 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     }
     let message_queues = tokio::task::spawn_local(messages::run(client.clone()));
     loaded.set(true);
+    if let Some(faults) = shared.splits {
+        growth::run(client().broker, faults).await?;
+    }
     let mut phase = shared.phase.clone();
     phase
         .wait_for(|phase| *phase == Phase::Healed)

@@ -66,7 +66,7 @@ pub(super) struct Machine {
     pub(super) process: RefCell<Process>,
     jobs: RefCell<Option<mpsc::UnboundedSender<Job>>>,
     nodes: u16,
-    partitions: u16,
+    pub(super) partitions: u16,
     streams: Streams,
     steps: Steps,
 }

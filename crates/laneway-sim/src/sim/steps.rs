@@ -17,6 +17,8 @@ struct State {
     /// Those that any machine has come to.
     met: BTreeSet<&'static str>,
     cut: Option<Cut>,
+    /// A step at which the first machine to reach it loses power, and whether all others do too.
+    first: Option<(&'static str, bool)>,
     /// Machines that lost their power at a step, and at which.
     off: BTreeMap<u16, &'static str>,
 }
@@ -67,6 +69,15 @@ impl Steps {
         self.lock().cut = Some(Cut { node, step, times });
     }
 
+    /// Takes the power from the first machine to reach this step, or from `all` at that moment.
+    pub(super) fn cut_first(&self, step: &'static str, all: bool) {
+        self.lock().first = Some((step, all));
+    }
+
+    pub(super) fn is_first_pending(&self) -> bool {
+        self.lock().first.is_some()
+    }
+
     pub(super) fn cancel(&self) {
         self.lock().cut = None;
     }
@@ -81,6 +92,17 @@ impl State {
     #[cfg(feature = "failpoints")]
     fn comes_to(&mut self, step: &'static str) {
         self.met.insert(step);
+        if let Some((_, all)) = self.first.take_if(|first| first.0 == step) {
+            let here = Handle::current().id();
+            for (node, (_, disk)) in self
+                .processes
+                .iter()
+                .filter(|(_, process)| all || process.0 == here)
+            {
+                disk.power_off();
+                self.off.insert(*node, step);
+            }
+        }
         let Some(cut) = self.cut.as_mut().filter(|cut| cut.step == step) else {
             return;
         };

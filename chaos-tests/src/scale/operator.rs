@@ -1,0 +1,170 @@
+//! The changes to the cluster, and the kills during each.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use laneway_sim::oracle::history::{Fault, FaultKind, Record};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::cluster::READY_MAX;
+use crate::cluster::nodes::{CATALOG, Nodes};
+use crate::recorder::Recorder;
+use crate::stats::say;
+
+const PLACEMENT: &str = "/admin/v1/cluster/placement";
+const GROW: &str = "/admin/v1/cluster/growth";
+const GROWTH: &str = "/api/v1/cluster/growth";
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(200);
+/// A member from start to end, which gets all requests.
+const CONTACT: u16 = 3;
+
+pub(super) struct Operator<'a> {
+    nodes: &'a mut Nodes,
+    recorder: &'a Recorder,
+    rng: StdRng,
+    kills: u32,
+    started: Instant,
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(nodes: &'a mut Nodes, recorder: &'a Recorder, seed: u64) -> Self {
+        Self {
+            nodes,
+            recorder,
+            rng: StdRng::seed_from_u64(seed),
+            kills: 0,
+            started: Instant::now(),
+        }
+    }
+
+    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+        self.request(PLACEMENT, json!({"action": "configure", "replicas": 3}))
+            .await?;
+        for node in 4..=6 {
+            let peer = self.start(node)?;
+            self.request(
+                PLACEMENT,
+                json!({"action": "add-node", "node": node, "peer": peer}),
+            )
+            .await?;
+        }
+        self.kill_and_settle("3 to 6 nodes").await?;
+
+        self.request(GROW, json!({"partitions": 16})).await?;
+        for partitions in [8, 12, 16] {
+            self.kill().await?;
+            self.wait_for(GROWTH, |growth| growth["partitions"].as_u64() >= Some(partitions))
+                .await?;
+        }
+        self.settle("4 to 16 partitions").await?;
+
+        self.nodes.kill(&[2])?;
+        self.nodes.wipe(2)?;
+        let peer = self.start(7)?;
+        self.request(
+            PLACEMENT,
+            json!({"action": "replace-node", "node": 2, "with": 7, "peer": peer}),
+        )
+        .await?;
+        self.kill_and_settle("dead node replaced").await?;
+
+        let leaving = [1, 4, 5];
+        for node in leaving {
+            self.request(PLACEMENT, json!({"action": "remove-node", "node": node}))
+                .await?;
+        }
+        self.kill_and_settle("6 to 3 nodes").await?;
+        self.nodes.kill(&leaving)?;
+        self.nodes.ready_all(READY_MAX).await.map(drop)
+    }
+
+    /// Returns its peer address.
+    fn start(&mut self, node: u16) -> anyhow::Result<String> {
+        self.nodes.start(node)?;
+        let member = self
+            .nodes
+            .options_mut(node)?
+            .member
+            .as_ref()
+            .context("the node has no peers")?;
+        Ok(member.peers[usize::from(node) - 1].clone())
+    }
+
+    async fn kill_and_settle(&mut self, phase: &str) -> anyhow::Result<()> {
+        self.kill().await?;
+        self.kill().await?;
+        self.settle(phase).await
+    }
+
+    async fn settle(&self, phase: &str) -> anyhow::Result<()> {
+        self.wait_for(PLACEMENT, |placement| placement["settled"] == true)
+            .await
+            .context(phase.to_owned())?;
+        say(format_args!(
+            "{phase}: done after {} s and {} kills",
+            self.started.elapsed().as_secs(),
+            self.kills
+        ));
+        Ok(())
+    }
+
+    /// Kills and restarts the coordinator and any node in turn.
+    async fn kill(&mut self) -> anyhow::Result<()> {
+        sleep(Duration::from_millis(self.rng.random_range(200..1200))).await;
+        let node = match self.kills % 2 {
+            0 => self.nodes.leader_of(CATALOG, READY_MAX).await?,
+            _ => *self
+                .nodes
+                .lively()
+                .choose(&mut self.rng)
+                .context("no node runs")?,
+        };
+        let from = self.recorder.now();
+        self.nodes.kill(&[node])?;
+        self.kills += 1;
+        sleep(Duration::from_millis(self.rng.random_range(0..1500))).await;
+        self.nodes.start(node)?;
+        // Another node may be dead or still starting, so no quorum is promised.
+        self.recorder.record(&Record::Fault(Fault {
+            kind: FaultKind::Kill,
+            name: "kill".to_owned(),
+            nodes: vec![node.into()],
+            from,
+            until: Some(self.recorder.now()),
+            quorum: false,
+        }));
+        Ok(())
+    }
+
+    async fn request(&self, path: &str, body: Value) -> anyhow::Result<()> {
+        let started = Instant::now();
+        self.recorder.note(body.to_string());
+        loop {
+            let problem = match self.nodes.post(CONTACT, path, &body).await {
+                Ok(response) if response.status == 200 => return Ok(()),
+                Ok(response) => response.brief(),
+                Err(error) => error.to_string(),
+            };
+            ensure!(started.elapsed() < READY_MAX, "{body} is not accepted: {problem}");
+            sleep(POLL).await;
+        }
+    }
+
+    async fn wait_for(&self, path: &str, reached: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            let last = match self.nodes.get::<Value>(CONTACT, path).await {
+                Ok(status) if reached(&status) => return Ok(()),
+                Ok(status) => status.to_string(),
+                Err(error) => error.to_string(),
+            };
+            ensure!(started.elapsed() < STEP_TIMEOUT, "no end in sight: {last}");
+            sleep(POLL).await;
+        }
+    }
+}
