@@ -22,8 +22,7 @@ use crate::server::{Settings, free_port};
 use crate::stats::say;
 use crate::workload::setup::Fleet;
 
-/// Three founders, three more and one replacement.
-const NODES: u16 = 7;
+const NODES: u16 = 6;
 const FOUNDERS: [u16; 3] = [1, 2, 3];
 const WARM_UP: Duration = Duration::from_secs(5);
 const DRAIN_FAILURES_MAX: u32 = 50;

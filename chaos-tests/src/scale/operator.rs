@@ -13,9 +13,11 @@ use tokio::time::sleep;
 use crate::cluster::READY_MAX;
 use crate::cluster::nodes::{CATALOG, Nodes};
 use crate::recorder::Recorder;
+use crate::server::free_port;
 use crate::stats::say;
 
 const PLACEMENT: &str = "/admin/v1/cluster/placement";
+const PROGRESS: &str = "/api/v1/cluster/placement";
 const GROW: &str = "/admin/v1/cluster/growth";
 const GROWTH: &str = "/api/v1/cluster/growth";
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
@@ -65,10 +67,11 @@ impl<'a> Operator<'a> {
 
         self.nodes.kill(&[2])?;
         self.nodes.wipe(2)?;
-        let peer = self.start(7)?;
+        self.readdress(2)?;
+        let peer = self.start(2)?;
         self.request(
             PLACEMENT,
-            json!({"action": "replace-node", "node": 2, "with": 7, "peer": peer}),
+            json!({"action": "replace-node", "node": 2, "peer": peer}),
         )
         .await?;
         self.kill_and_settle("dead node replaced").await?;
@@ -81,6 +84,20 @@ impl<'a> Operator<'a> {
         self.kill_and_settle("6 to 3 nodes").await?;
         self.nodes.kill(&leaving)?;
         self.nodes.ready_all(READY_MAX).await.map(drop)
+    }
+
+    /// Gives a node a peer address that no other node's files have.
+    fn readdress(&mut self, node: u16) -> anyhow::Result<()> {
+        let member = self
+            .nodes
+            .options_mut(node)?
+            .member
+            .as_mut()
+            .context("the node has no peers")?;
+        let mut peers = member.peers.to_vec();
+        peers[usize::from(node) - 1] = format!("127.0.0.1:{}", free_port()?);
+        member.peers = peers.into();
+        Ok(())
     }
 
     /// Returns its peer address.
@@ -102,7 +119,7 @@ impl<'a> Operator<'a> {
     }
 
     async fn settle(&self, phase: &str) -> anyhow::Result<()> {
-        self.wait_for(PLACEMENT, |placement| placement["settled"] == true)
+        self.wait_for(PROGRESS, |placement| placement["settled"] == true)
             .await
             .context(phase.to_owned())?;
         say(format_args!(

@@ -66,8 +66,12 @@ impl Router {
 
     /// Pings the partition's nodes early, because a request waits for its leader.
     pub(super) fn refresh_hint(&self, partition: PartitionId) {
+        // A new partition is on its parent's nodes until it is assigned.
+        let table = self.slots();
         if let Some(layout) = self.layout()
-            && let Some(assignment) = layout.assignments.get(&partition)
+            && let Some(assignment) = table
+                .lineage(partition)
+                .find_map(|id| layout.assignments.get(&id))
         {
             assignment
                 .voters

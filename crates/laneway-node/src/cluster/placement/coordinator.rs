@@ -175,7 +175,9 @@ impl Cluster {
 
     /// The leaving nodes that no group counts on any more.
     fn idle_leavers(&self, layout: &Layout, survey: &Survey) -> Vec<u16> {
-        if !survey.leaderless.is_empty() {
+        // A partition that the survey lacks may have inherited the node from its parent.
+        let newest = PartitionId(self.replicas.catalog.growth().target - 1);
+        if !survey.leaderless.is_empty() || !survey.groups.contains_key(&newest) {
             return Vec::new();
         }
         let is_idle = |node: &u16| {
