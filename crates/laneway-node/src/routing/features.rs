@@ -54,7 +54,7 @@ impl Router {
     }
 
     /// The level and its entry's revision.
-    fn stored_level(&self) -> Option<(FeatureLevel, u64)> {
+    pub(crate) fn stored_level(&self) -> Option<(FeatureLevel, u64)> {
         let machine = self.replicas.catalog.machine();
         let entry = machine.registry_entry(TABLE, KEY)?;
         let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);

@@ -109,6 +109,29 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::handshake::{Class, Hello};
+
+    /// Every later release must read these bytes.
+    #[test]
+    fn hello_format_is_fixed() {
+        let bytes = [2, 3, 1, b'c', 4, 5, 6, 7, 1, 0, 8, 9, 1, 2];
+        let Hello {
+            class,
+            to,
+            from,
+            offer,
+        } = laneway_storage::codec::decode(&bytes).unwrap();
+        assert_eq!(
+            (class, to, &*from.cluster, from.founded),
+            (Class::Bulk, 3, "c", true)
+        );
+        assert_eq!(
+            [from.cluster_id, from.fingerprint, from.raft_id, from.process],
+            [4, 5, 6, 7]
+        );
+        assert_eq!(offer.protocols, Range { min: 8, max: 9 });
+        assert_eq!(offer.levels, Range { min: 1, max: 2 });
+    }
 
     #[test]
     fn offers_need_a_common_protocol_and_level() {

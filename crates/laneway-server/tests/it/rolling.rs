@@ -1,10 +1,11 @@
 //! Rolling upgrades. `feature_level_max` makes this binary act as the previous release.
 
 use crate::broker::{eventually, output};
-use crate::deployed::Deployed;
+use crate::deployed::{Deployed, block_on};
 
 const OLD: &str = "feature_level_max = 1";
 const NEW: &str = "";
+const GROW: &str = "cluster grow --partitions 2 --no-wait";
 
 /// Retries, because a stall can make a member miss the request.
 #[track_caller]
@@ -47,6 +48,7 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
         "cluster features",
         Ok("level 1: all nodes are upgraded"),
     );
+    wait_for_output(&cluster, GROW, Err("needs feature level 2"));
     cluster.nodes.remove(&3);
     wait_for_output(&cluster, "cluster finalize", Err("node 3 did not confirm"));
     roll(&mut cluster, &[3, 2, 1], OLD);
@@ -76,6 +78,12 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
 
     roll(&mut cluster, &[3], NEW);
     eventually(|| (cluster.metric(3, "laneway_feature_level") == 2).then_some(()));
+    eventually(|| cluster.ctl(1, GROW).ok());
+    eventually(|| {
+        let groups = block_on(cluster.client("https", 3).cluster()).ok()?.groups;
+        groups.into_iter().find(|group| group.partition == "1")?.leader
+    });
+    load.advance();
     load.verify(|| cluster.client("https", 3));
 }
 

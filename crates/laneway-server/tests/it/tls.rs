@@ -8,9 +8,18 @@ use crate::deployed::{Deployed, assert_fails, block_on};
 
 const CANNOT_CONNECT: &str = "cannot connect to peer";
 
+/// Its election timeout is long, so that a stalled machine fails no request.
 fn started(size: u16) -> Deployed {
     let mut cluster = Deployed::init(size);
-    (1..=size).for_each(|node| cluster.start(node, "", ""));
+    for node in 1..=size {
+        let file = format!("node-{node}/cluster.toml");
+        cluster.write(
+            &file,
+            &(cluster.read(&file)
+                + "[raft]\nheartbeat_ms = 500\nelection_ms_min = 4000\nelection_ms_max = 6000"),
+        );
+        cluster.start(node, "", "");
+    }
     cluster.wait_ready("https");
     cluster
 }

@@ -9,13 +9,15 @@ use crate::routing::Router;
 /// A node that cannot elect itself, such as on a full disk, must still start and report why.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until a node without peers leads every group, so that its first status is not "unavailable".
+/// Waits until a node without peers leads every group and has a feature level, so that its first status is final.
 pub(super) async fn wait_if_alone(router: &Router) {
     if router.peers.is_some() {
         return;
     }
     let deadline = Instant::now() + WAIT_MAX;
-    while router.group_ids().any(|group| router.lack_of(group).is_some()) && Instant::now() < deadline {
+    let is_ready =
+        || router.stored_level().is_some() && router.group_ids().all(|group| router.lack_of(group).is_none());
+    while !is_ready() && Instant::now() < deadline {
         sleep(Duration::from_millis(2)).await;
     }
 }
