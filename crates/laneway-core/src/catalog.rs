@@ -8,6 +8,7 @@
 
 mod access;
 mod checkpoint;
+mod controls;
 mod discovery;
 mod groups;
 mod messages;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessCommand, AccessReply};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue};
+use crate::controls::{ControlsPatch, ControlsRow};
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminCommand, AdminError, AdminReply, Queue};
 use crate::registry::{Write, WriteError};
@@ -124,6 +126,8 @@ pub enum CatalogCommand {
     Access(AccessCommand),
     /// 45: changes an entry of the registry.
     Registry(Write),
+    /// 60: changes a lane queue's controls.
+    Controls(QueueId, ControlsPatch),
 }
 
 impl CatalogCommand {
@@ -143,6 +147,7 @@ impl CatalogCommand {
             Self::Messages(_) => 20,
             Self::Access(_) => 35,
             Self::Registry(_) => 45,
+            Self::Controls(..) => 60,
         }
     }
 
@@ -227,6 +232,8 @@ pub enum CatalogChange {
     DeleteGroup(DeleteGroup),
     /// A message queue was made or changed.
     PutMessageQueue(Arc<Queue>),
+    /// A lane queue's controls were changed.
+    PutControls(Box<QueueRow>, ControlsRow),
 }
 
 impl CatalogChange {
@@ -234,6 +241,7 @@ impl CatalogChange {
     pub fn version(&self) -> CatalogVersion {
         match self {
             Self::PutQueue(put) => put.version,
+            Self::PutControls(_, row) => row.version,
             Self::PutMessageQueue(queue) => queue.version,
             Self::DeleteQueue(delete) => delete.version,
             Self::RegisterGroup { group, .. } => group.version,
@@ -271,6 +279,7 @@ enum Changed {
     Tombstone(QueueId),
     GroupTombstone,
     MessageQueue(QueueId),
+    Controls(QueueId),
 }
 
 /// The pure machine of the catalog.
@@ -335,6 +344,7 @@ impl CatalogMachine {
             CatalogCommand::Access(command) => CatalogReply::Access(self.apply_access(command)),
             CatalogCommand::Registry(write) => CatalogReply::Registry(self.write_registry(write)),
             CatalogCommand::Tick => CatalogReply::Done,
+            CatalogCommand::Controls(queue, patch) => self.set_controls(queue, patch),
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {
                 self.set_group_start(&queue, &group, start)
@@ -401,6 +411,10 @@ impl CatalogMachine {
             Changed::MessageQueue(id) => CatalogChange::PutMessageQueue(Arc::clone(
                 self.messages().queue(id).expect("a listed change has its row"),
             )),
+            Changed::Controls(id) => CatalogChange::PutControls(
+                Box::new(self.tables.queues[&id].clone()),
+                self.tables.controls[&id],
+            ),
             Changed::Tombstone(queue) => CatalogChange::DeleteQueue(DeleteQueue { queue, version }),
             Changed::Group(id) => CatalogChange::RegisterGroup {
                 queue: self.tables.queues[&id].clone(),
@@ -542,6 +556,7 @@ impl CatalogMachine {
         };
         self.changes.remove(&row_version);
         self.remove_row(CatalogRowKey::Queue(id));
+        self.remove_controls(id);
         for version in self.groups.remove(&id).unwrap_or_default().into_values() {
             self.changes.remove(&version);
             self.remove_row(CatalogRowKey::Group(id, version));

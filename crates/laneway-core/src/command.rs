@@ -5,6 +5,7 @@ mod nack;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::controls::ControlCommand;
 use crate::ids::{BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId};
 use crate::messages::MessageCommand;
 use crate::settings::{GroupRow, QueueRow};
@@ -78,6 +79,8 @@ pub enum Command {
     Messages(MessageCommand),
     /// 80: always alone in its entry.
     Split(Split),
+    /// 60
+    Controls(ControlCommand),
 }
 
 impl Command {
@@ -109,6 +112,7 @@ impl Command {
             Self::BundleV2(_) => 41,
             Self::PrepareBundleV2(_) => 42,
             Self::ReclaimLanes(_) => 43,
+            Self::Controls(_) => 60,
         }
     }
 
@@ -131,6 +135,7 @@ impl Command {
             | Self::Sweep(_)
             | Self::Split(_)
             | Self::Trim(_)
+            | Self::Controls(_)
             | Self::ReclaimLanes(_)
             | Self::BundleV2(_)
             | Self::PrepareBundleV2(_)

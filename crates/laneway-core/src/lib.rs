@@ -16,6 +16,7 @@
 pub mod access;
 pub mod catalog;
 pub mod command;
+pub mod controls;
 mod digest;
 pub mod dump;
 pub mod ids;

@@ -12,9 +12,11 @@ mod bundle;
 mod cataloging;
 mod checkpoint;
 mod claim;
+mod controls;
 mod counts;
 mod dead_letter;
 mod expiry;
+mod failures;
 mod holds;
 mod index;
 mod kept;
@@ -161,6 +163,7 @@ impl PartitionMachine {
             Command::DeleteQueue(delete) => self.delete_queue(&delete),
             Command::RegisterGroup(register) => self.register_group(&register),
             Command::Messages(command) => self.apply_message_command(command),
+            Command::Controls(command) => self.apply_control(command),
             Command::Tick => Outcome::reply(Reply::Ticked),
             Command::Split(split) => self.split(split),
             Command::Sweep(sweep) => self.sweep(sweep),
@@ -235,9 +238,15 @@ impl PartitionMachine {
     }
 
     /// What a claim at `stamps` could take of a lane: `[from, end)`, `None` when that is nothing.
-    fn deliverable(&self, lane: &LaneRow, group: GroupNumber, stamps: Stamps) -> Option<(Offset, Offset)> {
+    fn deliverable(
+        &self,
+        id: LaneId,
+        lane: &LaneRow,
+        group: GroupNumber,
+        stamps: Stamps,
+    ) -> Option<(Offset, Offset)> {
         let state = &lane.groups[group.at()];
-        if state.live_lease(stamps.lease).is_some() {
+        if state.live_lease(stamps.lease).is_some() || self.allowed_from(id, lane, group)? > stamps.wall {
             return None;
         }
         let from = state.cursor.max(lane.head);
@@ -249,15 +258,19 @@ impl PartitionMachine {
     ///
     /// A lane that stays claimable keeps its place; one that becomes so goes to the end.
     fn refresh(&mut self, lane_id: LaneId, group: GroupNumber, effects: &mut Vec<Effect>) {
+        self.prune_failures(lane_id, group);
         let lane = &self.tables.lanes[&lane_id];
         let queue = lane.queue;
         let state = &lane.groups[group.at()];
         let from = state.cursor.max(lane.head);
-        let idle = state.lease.is_some() || from >= lane.tail;
+        let allowed_from = self.allowed_from(lane_id, lane, group);
+        let idle = state.lease.is_some() || from >= lane.tail || allowed_from.is_none();
         let ripe_at = if idle {
             WallTime(0)
         } else {
-            self.holds(queue).ripe_at(lane, from)
+            self.holds(queue)
+                .ripe_at(lane, from)
+                .max(allowed_from.unwrap_or_default())
         };
         let wanted = if idle {
             Standing::Idle

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Bundle, NackContext, RequestKey};
+use crate::controls::{ControlKey, ControlRow};
 use crate::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot,
 };
@@ -51,6 +52,8 @@ pub enum RowKey {
     Messages(MessageKey),
     /// The latest split that the partition took part in, as parent or child.
     Split,
+    /// A lane queue's controls, or a lane's failures.
+    Controls(ControlKey),
 }
 
 /// A row.
@@ -86,6 +89,8 @@ pub enum Row {
     Messages(MessageRow),
     /// Of [`RowKey::Split`].
     Split(Split),
+    /// Of [`RowKey::Controls`].
+    Controls(ControlRow),
 }
 
 /// Counters and stamps of the whole partition.

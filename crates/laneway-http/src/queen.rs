@@ -2,7 +2,10 @@
 
 pub(crate) mod ack;
 mod binary;
+pub(crate) mod bulk;
 pub(crate) mod configure;
+pub(crate) mod controls;
+pub(crate) mod diagnose;
 pub(crate) mod extend;
 pub(crate) mod fetch;
 pub(crate) mod figures;

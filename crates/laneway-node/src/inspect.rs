@@ -84,7 +84,7 @@ impl Inspector {
                     kind: Kind::Lane,
                     name: row.name.clone(),
                     id: row.id,
-                    paused: false,
+                    paused: catalog.controls(row.id).paused,
                     row: None,
                     is_dead_letter_queue: false,
                 });

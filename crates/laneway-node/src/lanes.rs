@@ -6,6 +6,7 @@ pub(crate) mod browse;
 pub(crate) mod busy;
 mod claim_guard;
 mod configure;
+pub mod controls;
 pub(crate) mod dead_letters;
 pub(crate) mod fetch;
 mod groups;

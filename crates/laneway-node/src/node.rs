@@ -25,6 +25,7 @@ use crate::encryption::Keyring;
 use crate::growth::Growth;
 use crate::inspect::Inspector;
 use crate::lanes::Lanes;
+use crate::lanes::controls::LaneControls;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
 use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
@@ -111,6 +112,13 @@ impl Node {
         &self.inner.growth
     }
 
+    /// Operator controls of lane queues.
+    pub fn lane_controls(&self) -> LaneControls {
+        LaneControls {
+            lanes: Lanes::clone(&self.inner.lanes),
+        }
+    }
+
     /// The message queues.
     pub fn message_queues(&self) -> &Messages {
         &self.inner.messages
@@ -132,6 +140,7 @@ impl Node {
         let inner = &self.inner;
         let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.extend(inner.lanes.spawn_tasks());
+        tasks.extend(self.lane_controls().spawn_tasks());
         tasks.extend(inner.messages.spawn_tasks());
         tasks.push(tokio::spawn(Arc::clone(&inner.growth).coordinate()));
         tasks.extend(inner.cluster.spawn_tasks());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use laneway_core::catalog::{CatalogChange, CatalogCommand};
 use laneway_core::command::{Command, RegisterGroup};
+use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::MessageCommand;
 use laneway_core::partition::{LaneScan, LaneView, Visit};
@@ -69,6 +70,7 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
         }
         commands.push(match change {
             CatalogChange::PutQueue(put) => Command::PutQueue(put),
+            CatalogChange::PutControls(queue, row) => Command::Controls(ControlCommand::Put(queue, row)),
             CatalogChange::PutMessageQueue(queue) => Command::Messages(MessageCommand::PutQueue(queue)),
             CatalogChange::DeleteQueue(delete) => Command::DeleteQueue(delete),
             CatalogChange::RegisterGroup { queue, mut group } => {

@@ -239,6 +239,7 @@ impl Model {
             Command::RegisterGroup(register) => self.register_group(register),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick => Reply::Ticked,
+            Command::Controls(_) => unreachable!("this model covers the default controls only"),
             Command::Messages(_) => unreachable!("this model covers lane queues only"),
             Command::Split(_) => unreachable!("runs that split are judged without journals"),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),

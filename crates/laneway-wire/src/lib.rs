@@ -11,6 +11,7 @@ pub mod access;
 mod ack;
 mod cluster;
 mod configure;
+pub mod controls;
 mod deployment;
 mod error;
 mod extend;

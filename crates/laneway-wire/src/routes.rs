@@ -13,12 +13,14 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 mod access;
 mod admin;
+mod controls;
 mod inspect;
 mod queen;
 mod queues;
 
 const TABLES: &[&[Operation]] = &[
     queen::OPERATIONS,
+    controls::OPERATIONS,
     queues::OPERATIONS,
     inspect::OPERATIONS,
     admin::OPERATIONS,

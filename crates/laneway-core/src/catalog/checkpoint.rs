@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CatalogMachine, Changed, GroupRecord, MessageCatalog};
 use crate::access::{AccessRow, AccessRowKey};
+use crate::controls::ControlsRow;
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminKey, AdminRow};
@@ -38,6 +39,8 @@ pub enum CatalogRowKey {
     Access(AccessRowKey),
     /// A row of the registry.
     Registry(RegistryKey),
+    /// A lane queue's controls.
+    Controls(QueueId),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -63,6 +66,8 @@ pub enum CatalogRow {
     Access(AccessRow),
     /// Of [`CatalogRowKey::Registry`].
     Registry(RegistryRow),
+    /// Of [`CatalogRowKey::Controls`].
+    Controls(ControlsRow),
 }
 
 /// Stamps and version.
@@ -126,6 +131,7 @@ pub(super) struct CatalogTables {
     pub(super) tombstones: BTreeMap<QueueId, CatalogTombstoneRow>,
     pub(super) group_tombstones: BTreeMap<CatalogVersion, GroupTombstoneRow>,
     pub(super) conflating: BTreeMap<QueueId, ConflatingRow>,
+    pub(super) controls: BTreeMap<QueueId, ControlsRow>,
     pub(super) messages: MessageCatalog,
     pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
     pub(super) access: BTreeMap<AccessRowKey, AccessRow>,
@@ -137,6 +143,7 @@ impl CatalogTables {
     pub(super) fn contains(&self, key: CatalogRowKey) -> bool {
         match key {
             CatalogRowKey::Meta => true,
+            CatalogRowKey::Controls(queue) => self.controls.contains_key(&queue),
             CatalogRowKey::GroupRecord(version) => self.group_records.contains_key(&version),
             CatalogRowKey::Queue(queue) => self.queues.contains_key(&queue),
             CatalogRowKey::Group(queue, version) => self.groups.contains_key(&(queue, version)),
@@ -152,6 +159,7 @@ impl CatalogTables {
     pub(super) fn row(&self, key: CatalogRowKey) -> Option<CatalogRow> {
         match key {
             CatalogRowKey::Meta => Some(CatalogRow::Meta(self.meta)),
+            CatalogRowKey::Controls(queue) => self.controls.get(&queue).copied().map(CatalogRow::Controls),
             CatalogRowKey::GroupRecord(version) => self
                 .group_records
                 .get(&version)
@@ -206,6 +214,9 @@ impl CatalogTables {
             (CatalogRowKey::Conflating(queue), CatalogRow::Conflating(row)) => {
                 self.conflating.insert(queue, row);
             }
+            (CatalogRowKey::Controls(queue), CatalogRow::Controls(row)) => {
+                self.controls.insert(queue, row);
+            }
             (CatalogRowKey::Messages(key), CatalogRow::Messages(row)) => return self.messages.put(key, row),
             (CatalogRowKey::Access(key), CatalogRow::Access(row)) if row.fits(key) => {
                 self.access.insert(key, row);
@@ -221,6 +232,7 @@ impl CatalogTables {
     pub(super) fn remove(&mut self, key: CatalogRowKey) {
         match key {
             CatalogRowKey::Meta => self.has_meta = false,
+            CatalogRowKey::Controls(queue) => drop(self.controls.remove(&queue)),
             CatalogRowKey::GroupRecord(version) => drop(self.group_records.remove(&version)),
             CatalogRowKey::Queue(queue) => drop(self.queues.remove(&queue)),
             CatalogRowKey::Group(queue, version) => drop(self.groups.remove(&(queue, version))),
@@ -249,6 +261,7 @@ impl CatalogTables {
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
+                | CatalogRowKey::Controls(_)
                 | CatalogRowKey::Messages(_)
                 | CatalogRowKey::Access(_)
                 | CatalogRowKey::Registry(_),
@@ -264,6 +277,7 @@ impl CatalogTables {
                 | CatalogRowKey::Tombstone(_)
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
+                | CatalogRowKey::Controls(_)
                 | CatalogRowKey::Messages(_)
                 | CatalogRowKey::Access(_)
                 | CatalogRowKey::Registry(_),
@@ -294,6 +308,7 @@ impl CatalogTables {
             .chain(self.group_records.keys().copied().map(CatalogRowKey::GroupRecord))
             .chain(self.access.keys().copied().map(CatalogRowKey::Access))
             .chain(self.registry.keys().copied().map(CatalogRowKey::Registry))
+            .chain(self.controls.keys().copied().map(CatalogRowKey::Controls))
             .filter(beyond)
     }
 }
@@ -381,6 +396,10 @@ impl CatalogMachine {
         }
         for (&version, row) in &self.tables.group_tombstones {
             versions.push((version, Changed::GroupTombstone, row.queue));
+        }
+        for (&queue, row) in &self.tables.controls {
+            self.queue_by_id(queue).ok_or(CatalogLoadError::Queue { queue })?;
+            versions.push((row.version, Changed::Controls(queue), queue));
         }
         for row in self.messages().queues() {
             versions.push((row.version, Changed::MessageQueue(row.queue_id()), row.queue_id()));

@@ -72,6 +72,8 @@ struct Verdict {
     ends_lease: bool,
     retries: Retries,
     files: Option<Signal>,
+    /// The failure that is charged to the retry budget.
+    charged: Option<Signal>,
     /// Messages that the cursor passes only because a later one failed.
     unacked: Range<Offset>,
 }
@@ -217,6 +219,7 @@ impl PartitionMachine {
             ends_lease: true,
             retries: Retries::Reset,
             files: Some(signal),
+            charged: None,
             unacked: before.cursor.max(self.tables.lanes[&ack.lane].head)..signal.offset,
         };
         match signal.status {
@@ -228,6 +231,7 @@ impl PartitionMachine {
             AckStatus::Failed if retries_used < settings.retry_limit => Verdict {
                 ends_lease: true,
                 retries: Retries::Charge,
+                charged: Some(signal),
                 ..before
             },
             AckStatus::Failed if settings.keeps_dead_letters() => past,
@@ -252,6 +256,9 @@ impl PartitionMachine {
             for offset in (verdict.unacked.start.0..verdict.unacked.end.0).map(Offset) {
                 changes.push(self.file(Filing::unacked(ack, context, offset, retries_used)));
             }
+        }
+        if let Some(signal) = verdict.charged.filter(|_| context.is_some()) {
+            self.record_nack(ack.lane, group, signal.offset, error_of(ack, context, signal));
         }
         if let Some(signal) = verdict.files {
             changes.push(self.file(filing(ack, context, signal, retries_used)));
@@ -339,6 +346,7 @@ fn prefix(items: &[AckItem], found: &[Found], cursor: Offset, end: Option<Offset
         ends_lease: false,
         retries: Retries::Same,
         files: None,
+        charged: None,
         unacked: done_to..done_to,
     }
 }
@@ -360,19 +368,20 @@ fn answer(status: AckStatus, found: Found, filed: bool) -> AckedItem {
     }
 }
 
+fn error_of<'a>(ack: &'a Ack, context: Option<&'a NackContext>, signal: Signal) -> Option<&'a str> {
+    let other = || ack.items.iter().find_map(|item| item.error.as_deref());
+    let own = ack.items[signal.item].error.as_deref();
+    own.or_else(other).or_else(|| context?.request_error.as_deref())
+}
+
 fn filing(ack: &Ack, context: Option<&NackContext>, signal: Signal, retries_used: u32) -> Filing {
     let head = &ack.items[signal.item];
-    let other = || ack.items.iter().find_map(|item| item.error.as_deref());
     Filing {
         lane: ack.lane,
         offset: signal.offset,
         group: ack.group.clone(),
         transaction_id: head.transaction_id.clone().unwrap_or_default(),
-        reason: head
-            .error
-            .as_deref()
-            .or_else(other)
-            .or_else(|| context?.request_error.as_deref())
+        reason: error_of(ack, context, signal)
             .unwrap_or(REASON_DEFAULT)
             .to_owned(),
         retries_used,

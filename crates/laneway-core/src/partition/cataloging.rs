@@ -12,6 +12,7 @@ use super::PartitionMachine;
 use super::holds::Holds;
 use super::index::{GroupNumber, QueueIndex};
 use crate::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
+use crate::controls::ControlKey;
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use crate::reply::{Effect, Outcome, Reply};
 use crate::rows::{GroupState, RowKey, TombstoneRow};
@@ -69,6 +70,7 @@ impl PartitionMachine {
         if let Some(index) = self.index.queues.remove(&id) {
             self.remove_row(RowKey::Queue(id));
             self.remove_offset_floors(id);
+            self.remove_control_row(ControlKey::Queue(id));
             for number in index.order.iter() {
                 self.remove_row(RowKey::Group(id, number.0));
             }
@@ -159,6 +161,7 @@ impl PartitionMachine {
         let last = u32::try_from(index.groups.len() - 1).expect("the catalog bounds groups");
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         for &lane in &lanes {
+            self.clear_failures(lane, gone);
             for number in gone.0..=last {
                 self.unindex_group(queue, lane, GroupNumber(number));
             }

@@ -13,6 +13,8 @@ struct Terms {
     lease_id: LeaseId,
     deadline: LeaseTime,
     auto_ack: bool,
+    /// Conflating groups claim whole lanes, and deliver only the last message.
+    whole_lanes: bool,
 }
 
 impl PartitionMachine {
@@ -45,6 +47,7 @@ impl PartitionMachine {
             lease_id: claim.lease_id,
             deadline: self.deadline(lease_ms),
             auto_ack: claim.auto_ack,
+            whole_lanes: claim.messages_max == u32::MAX,
         };
         let mut left = u64::from(claim.messages_max);
         let mut effects = Vec::new();
@@ -66,7 +69,7 @@ impl PartitionMachine {
         }
     }
 
-    /// Takes at most `messages_max` of a lane; changes nothing when it can take none.
+    /// Takes at most `messages_max` of a lane.
     fn claim_lane(
         &mut self,
         id: LaneId,
@@ -75,13 +78,20 @@ impl PartitionMachine {
         messages_max: u64,
         effects: &mut Vec<Effect>,
     ) -> Option<ClaimedLane> {
-        let (from, end) = self.deliverable(&self.tables.lanes[&id], group, self.stamps())?;
-        let batch_end = end.min(from.plus(messages_max));
+        let (from, end) = self.deliverable(id, &self.tables.lanes[&id], group, self.stamps())?;
+        let mut batch_end = end.min(from.plus(messages_max));
         if from >= batch_end {
             return None;
         }
         self.end_lapsed_lease(id, group);
         self.set_standing(id, group, Standing::Idle);
+        if self.is_suspect(id, group) {
+            // The expiry just recorded may have exceeded the limit.
+            self.allowed_from(id, &self.tables.lanes[&id], group)?;
+            if !terms.whole_lanes {
+                batch_end = from.plus(1);
+            }
+        }
         let lane = self.lane_mut(id);
         let name = lane.name.to_string();
         let state = &mut lane.groups[group.at()];

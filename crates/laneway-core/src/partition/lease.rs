@@ -21,6 +21,7 @@ impl PartitionMachine {
     /// Ends a lease that has lapsed, if there is one.
     pub(super) fn end_lapsed_lease(&mut self, lane: LaneId, group: GroupNumber) {
         if self.tables.lanes[&lane].groups[group.at()].lease.is_some() {
+            self.record_expiry(lane, group);
             self.meta_mut().leases_expired += 1;
             self.end_lease(lane, group);
         }

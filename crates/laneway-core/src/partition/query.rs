@@ -163,7 +163,7 @@ impl PartitionMachine {
         };
         let finds = |lane: LaneId| {
             let row = self.live_lane(lane).filter(|row| row.queue == queue);
-            row.is_some_and(|row| self.deliverable(row, number, now).is_some())
+            row.is_some_and(|row| self.deliverable(lane, row, number, now).is_some())
         };
         if let Some(lane) = lane {
             return finds(lane);
@@ -209,7 +209,7 @@ impl PartitionMachine {
         let Some(number) = self.group_number(row.queue, group) else {
             return 0;
         };
-        self.deliverable(row, number, self.stamps())
+        self.deliverable(lane, row, number, self.stamps())
             .map_or(0, |(from, end)| end.0 - from.0)
     }
 
@@ -255,6 +255,19 @@ impl PartitionMachine {
         let index = queue.and_then(|queue| self.index.queues.get(&queue));
         let of_queue = index.into_iter().flat_map(|index| &index.dead_letters);
         all.chain(of_queue.map(|id| &self.tables.dead_letters[id]))
+    }
+
+    /// Dead letters of a live queue by id, from `first` on.
+    pub fn dead_letters_starting_at(
+        &self,
+        queue: QueueId,
+        first: DeadLetterId,
+    ) -> impl Iterator<Item = &DeadLetter> {
+        let index = self.index.queues.get(&queue);
+        let ids = index
+            .into_iter()
+            .flat_map(move |index| index.dead_letters.range(first..));
+        ids.map(|id| &self.tables.dead_letters[id])
     }
 
     /// Dead letters of a lane of a live queue, by offset, then id.

@@ -43,6 +43,7 @@ impl PartitionMachine {
         let mut effects = Vec::new();
         for id in &lanes {
             self.end_lease(*id, group);
+            self.clear_failures(*id, group);
             let lane = self.lane_mut(*id);
             let cursor = match &offsets {
                 None => lane.tail,

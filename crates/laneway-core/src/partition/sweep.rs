@@ -3,6 +3,7 @@
 use super::PartitionMachine;
 use super::index::{GroupNumber, name_hash};
 use crate::command::Sweep;
+use crate::controls::ControlKey;
 use crate::ids::{DeadLetterId, LaneId, Offset, QueueId};
 use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::RowKey;
@@ -76,6 +77,7 @@ impl PartitionMachine {
         if self.tables.lane_starts.contains_key(&id) {
             self.remove_row(RowKey::LaneStart(id));
         }
+        self.remove_control_row(ControlKey::Failures(id));
         self.remove_row(RowKey::Lane(id));
     }
 }

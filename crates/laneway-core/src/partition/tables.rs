@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::MessageTables;
+use super::controls::ControlTable;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
@@ -31,6 +32,7 @@ pub(super) struct Tables {
     pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
     pub(super) lane_starts: BTreeMap<LaneId, Offset>,
     pub(super) messages: MessageTables,
+    pub(super) controls: ControlTable,
 }
 
 impl Tables {
@@ -52,6 +54,7 @@ impl Tables {
             offset_floors: BTreeMap::new(),
             lane_starts: BTreeMap::new(),
             messages: MessageTables::default(),
+            controls: ControlTable::default(),
         }
     }
 
@@ -72,6 +75,7 @@ impl Tables {
             RowKey::OffsetFloor(queue, slot) => self.offset_floors.contains_key(&(queue, slot)),
             RowKey::LaneStart(lane) => self.lane_starts.contains_key(&lane),
             RowKey::Messages(key) => self.messages.contains(key),
+            RowKey::Controls(key) => self.controls.get(key).is_some(),
         }
     }
 
@@ -116,6 +120,7 @@ impl Tables {
                 .map(Row::OffsetFloor),
             RowKey::LaneStart(lane) => self.lane_starts.get(&lane).copied().map(Row::LaneStart),
             RowKey::Messages(key) => self.messages.row(key).map(Row::Messages),
+            RowKey::Controls(key) => self.controls.get(key).cloned().map(Row::Controls),
         }
     }
 
@@ -164,6 +169,7 @@ impl Tables {
                 self.lane_starts.insert(lane, row);
             }
             (RowKey::Messages(key), Row::Messages(row)) => return self.messages.put(key, row),
+            (RowKey::Controls(key), Row::Controls(row)) => return self.controls.put(key, row),
             (_, _) => return false,
         }
         true
@@ -186,6 +192,7 @@ impl Tables {
             RowKey::OffsetFloor(queue, slot) => drop(self.offset_floors.remove(&(queue, slot))),
             RowKey::LaneStart(lane) => drop(self.lane_starts.remove(&lane)),
             RowKey::Messages(key) => self.messages.remove(key),
+            RowKey::Controls(key) => drop(self.controls.remove(key)),
         }
     }
 
@@ -259,6 +266,7 @@ impl Tables {
             .chain(self.side_keys_after(after))
             .chain(self.messages.keys_after(after))
             .chain(self.split.map(|_| RowKey::Split).filter(|key| after < Some(*key)))
+            .chain(self.controls.keys_after(after))
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.

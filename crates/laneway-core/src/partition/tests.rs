@@ -6,6 +6,7 @@ mod bundle;
 mod cataloging;
 mod checkpoint;
 mod claim;
+mod controls;
 mod dead_letter;
 mod fuzz;
 mod holds;

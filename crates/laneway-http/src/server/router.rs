@@ -51,6 +51,7 @@ macro_rules! bind {
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut routes = Vec::new();
     routes.extend(laneway_wire::queen_routes!(bind));
+    routes.extend(laneway_wire::controls_routes!(bind));
     routes.extend(laneway_wire::queues_routes!(bind));
     routes.extend(laneway_wire::inspect_routes!(bind));
     routes.extend(laneway_wire::admin_routes!(bind));

@@ -25,7 +25,12 @@ const CHECKED_BY_HANDLER: [&str; 10] = [
 ];
 
 /// Routes that `?queue=` limits to one queue.
-const FILTERED_BY_QUERY: [&str; 3] = ["/api/v1/messages", "/api/v1/dlq", "/api/v1/resources/partitions"];
+const FILTERED_BY_QUERY: [&str; 4] = [
+    "/api/v1/messages",
+    "/api/v1/dlq",
+    "/api/v1/dlq/tasks",
+    "/api/v1/resources/partitions",
+];
 
 /// What the URI of a Queen request is limited to.
 pub(super) enum Target {

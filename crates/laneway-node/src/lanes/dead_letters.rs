@@ -39,12 +39,12 @@ const READ_AT_ONCE: usize = 8;
 /// A dead letter with the names of where it was.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Named {
-    row: DeadLetter,
+    pub(super) row: DeadLetter,
     queue: String,
     lane: String,
 }
 
-fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
+pub(super) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
     let queue = running.machine.queue(row.queue)?.name.clone();
     let lane = running.machine.lane(row.lane)?.name.to_owned();
     Some(Named {
@@ -280,36 +280,47 @@ impl AtLeader<Lanes> for Replay {
             drop(shared);
             return move_away(gateway.clone(), group, which, Destination::default()).await;
         }
-        let (lane, offset) = (named.row.lane, named.row.offset);
-        let Some(message) = read_some(partition, lane, offset, offset.plus(1)).await?.pop() else {
+        let Some(frame) = replay_frame(gateway, partition, &named).await? else {
             return Ok(nothing);
         };
-        // The queue may have turned encryption on after this message was stored.
-        let queue = named.row.queue;
-        let encrypts = move |running: &Running| {
-            running
-                .machine
-                .queue(queue)
-                .is_some_and(|row| row.settings.encryption_enabled)
-        };
-        let mut payload = message.payload;
-        if !is_sealed(&payload) && partition.look(encrypts).await? {
-            payload = gateway.keyring.seal(&named.queue, &payload)?;
-        }
-        let mut frame = BytesMut::with_capacity(payload.len() + 64);
-        let id = replay_transaction_id(&named.row);
-        let producer = message.producer.as_deref();
-        codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
-        let replayed = replay_row(partition, request, named.row.id, frame.freeze()).await?;
-        if let Some(reply) = &replayed.answer {
-            gateway.trace_replay(message.trace_id, message.id, &reply.queue, reply.message_id);
-        }
-        Ok(replayed)
+        replay_row(partition, request, named.row.id, frame).await
     }
 }
 
+/// A dead letter's message as a replay stores it; `None` if it is gone.
+pub(super) async fn replay_frame(
+    gateway: &Lanes,
+    partition: &Arc<PartitionHandle>,
+    named: &Named,
+) -> Result<Option<Bytes>, RequestError> {
+    let (lane, offset) = (named.row.lane, named.row.offset);
+    let Some(message) = read_some(partition, lane, offset, offset.plus(1)).await?.pop() else {
+        return Ok(None);
+    };
+    // The queue may have turned encryption on after this message was stored.
+    let queue = named.row.queue;
+    let encrypts = move |running: &Running| {
+        running
+            .machine
+            .queue(queue)
+            .is_some_and(|row| row.settings.encryption_enabled)
+    };
+    let mut payload = message.payload;
+    if !is_sealed(&payload) && partition.look(encrypts).await? {
+        payload = gateway.keyring.seal(&named.queue, &payload)?;
+    }
+    let mut frame = BytesMut::with_capacity(payload.len() + 64);
+    let id = replay_transaction_id(&named.row);
+    let producer = message.producer.as_deref();
+    codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
+    Ok(Some(frame.freeze()))
+}
+
 /// Whether its lane has a message that is this one replayed, perhaps mended: an earlier try got no further.
-async fn has_replayed(partition: &Arc<PartitionHandle>, named: &Named) -> Result<bool, RequestError> {
+pub(super) async fn has_replayed(
+    partition: &Arc<PartitionHandle>,
+    named: &Named,
+) -> Result<bool, RequestError> {
     let stores = partition.stores()?;
     let key = DedupStore::key(named.row.queue, &named.lane, &replay_transaction_id(&named.row));
     let vfs = Arc::clone(&stores.vfs);
@@ -414,7 +425,7 @@ async fn is_stored(gateway: &Lanes, item: &PushItem, pushed: &Pushed) -> Result<
     Ok(stored.is_none_or(|message| message.payload == item.payload))
 }
 
-async fn replay_row(
+pub(super) async fn replay_row(
     partition: &Arc<PartitionHandle>,
     request: Option<RequestKey>,
     id: DeadLetterId,

@@ -148,7 +148,7 @@ fn standing(running: &Running, lane: LaneId, offset: Offset) -> Option<Standing>
 }
 
 /// A deadline as a time of day.
-fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
+pub(super) fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
     WallTime(now.wall.0.saturating_add(deadline.0.saturating_sub(now.lease.0)))
 }
 

@@ -34,11 +34,7 @@ impl AtLeader for SearchLetters {
             let step = partition.look(move |running| {
                 let mut visited = 0;
                 while let Some(&queue) = queues.last() {
-                    for row in running
-                        .machine
-                        .dead_letters(Some(queue))
-                        .skip_while(|row| row.id < from)
-                    {
+                    for row in running.machine.dead_letters_starting_at(queue, from) {
                         if visited == ROWS_PER_STEP {
                             return (queues, row.id, matches);
                         }

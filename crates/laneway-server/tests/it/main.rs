@@ -5,6 +5,7 @@
 mod access;
 mod broker;
 mod clients_page;
+mod controls;
 mod ctl;
 mod ctl_queues;
 mod deployed;

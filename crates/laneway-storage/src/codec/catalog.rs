@@ -48,6 +48,7 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
         CatalogCommand::RegisterGroup { queue, group, start } => encode_into(out, &(queue, group, start)),
         CatalogCommand::ForgetTombstones { up_to } => encode_into(out, up_to),
         CatalogCommand::Tick => {}
+        CatalogCommand::Controls(queue, patch) => encode_into(out, &(queue, patch)),
         CatalogCommand::Groups(command) => encode_into(out, command),
         CatalogCommand::Access(command) => encode_into(out, command),
         CatalogCommand::Registry(write) => encode_into(out, write),
@@ -98,6 +99,10 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> 
         20 => CatalogCommand::Messages(decode_from(bytes)?),
         35 => CatalogCommand::Access(decode_from(bytes)?),
         45 => CatalogCommand::Registry(decode_from(bytes)?),
+        60 => {
+            let (queue, patch) = decode_from(bytes)?;
+            CatalogCommand::Controls(queue, patch)
+        }
         found => return Err(DecodeError::Tag { found }),
     })
 }

@@ -5,6 +5,7 @@
 mod codec;
 mod golden;
 mod golden_access;
+mod golden_controls;
 mod golden_groups;
 mod golden_messages;
 mod golden_registry;

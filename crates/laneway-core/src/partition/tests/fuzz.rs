@@ -409,15 +409,15 @@ fn foresee(machine: &PartitionMachine, command: &Command) -> Option<bool> {
 
 /// Compares everything derived with what a load would derive, and standings with their definition.
 fn check_derived(machine: &PartitionMachine) {
-    for lane in machine
+    for (&id, lane) in machine
         .tables
         .lanes
-        .values()
-        .filter(|lane| machine.index.queues.contains_key(&lane.queue))
+        .iter()
+        .filter(|(_, lane)| machine.index.queues.contains_key(&lane.queue))
     {
         for (number, state) in (0..).map(GroupNumber).zip(&lane.groups) {
             let swept = state.lease.is_none();
-            let deliverable = machine.deliverable(lane, number, machine.stamps()).is_some();
+            let deliverable = machine.deliverable(id, lane, number, machine.stamps()).is_some();
             match state.standing {
                 Standing::Ready(_) => assert!(swept && deliverable, "{lane:?}"),
                 Standing::Held(until) => {

@@ -1,0 +1,171 @@
+//! The rows and commands of [`crate::controls`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::PartitionMachine;
+use super::dead_letter::Filing;
+use super::tables::beyond;
+use crate::command::Trim;
+use crate::controls::{
+    ControlCommand, ControlKey, ControlRow, Controls, ControlsRow, DeadLetterExpired, REASON_EXPIRED,
+};
+use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use crate::reply::{Outcome, Reply};
+use crate::rows::RowKey;
+use crate::settings::QueueRow;
+
+#[derive(Debug, Default)]
+pub(super) struct ControlTable {
+    rows: BTreeMap<ControlKey, ControlRow>,
+    /// Derived: lanes on which a group has exceeded the expiry limit.
+    pub(super) exhausted: BTreeSet<LaneId>,
+}
+
+impl ControlTable {
+    pub(super) fn get(&self, key: ControlKey) -> Option<&ControlRow> {
+        self.rows.get(&key)
+    }
+
+    /// Returns false if the row does not fit its key.
+    pub(super) fn put(&mut self, key: ControlKey, row: ControlRow) -> bool {
+        match (key, &row) {
+            (ControlKey::Queue(_), ControlRow::Queue(_)) => {}
+            (ControlKey::Failures(lane), ControlRow::Failures(groups)) => {
+                if groups
+                    .values()
+                    .filter_map(|failures| failures.expiries)
+                    .any(|expiries| expiries.exhausted)
+                {
+                    self.exhausted.insert(lane);
+                } else {
+                    self.exhausted.remove(&lane);
+                }
+            }
+            (_, _) => return false,
+        }
+        self.rows.insert(key, row);
+        true
+    }
+
+    pub(super) fn remove(&mut self, key: ControlKey) -> Option<ControlRow> {
+        if let ControlKey::Failures(lane) = key {
+            self.exhausted.remove(&lane);
+        }
+        self.rows.remove(&key)
+    }
+
+    pub(super) fn keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
+        beyond(&self.rows, after, RowKey::Controls, |key| {
+            let RowKey::Controls(key) = key else { return None };
+            Some(key)
+        })
+    }
+}
+
+impl PartitionMachine {
+    pub fn controls(&self, queue: QueueId) -> Controls {
+        match self.tables.controls.get(ControlKey::Queue(queue)) {
+            Some(ControlRow::Queue(controls)) => *controls,
+            Some(ControlRow::Failures(_)) | None => Controls::default(),
+        }
+    }
+
+    pub(super) fn apply_control(&mut self, command: ControlCommand) -> Outcome {
+        match command {
+            ControlCommand::Put(queue, row) => self.put_controls(&queue, row),
+            ControlCommand::Purge(queue, lanes) => self.purge(queue, lanes),
+            ControlCommand::DeadLetterExpired(expired) => self.dead_letter_expired(expired),
+        }
+    }
+
+    pub(super) fn remove_control_row(&mut self, key: ControlKey) {
+        if self.tables.controls.get(key).is_some() {
+            self.remove_row(RowKey::Controls(key));
+        }
+    }
+
+    fn put_controls(&mut self, queue: &QueueRow, row: ControlsRow) -> Outcome {
+        let mut outcome = Outcome::reply(Reply::CatalogTaken);
+        if !self.advance(row.version) {
+            return outcome;
+        }
+        self.take_row(queue, CatalogVersion(0), &mut outcome.effects);
+        let key = ControlKey::Queue(queue.id);
+        self.touch(RowKey::Controls(key));
+        self.tables.controls.put(key, ControlRow::Queue(row.controls));
+        let lanes: Vec<LaneId> = self.lanes_of(queue.id).map(|(id, _)| id).collect();
+        for lane in lanes {
+            self.refresh_all(lane, queue.id, &mut outcome.effects);
+        }
+        outcome
+    }
+
+    fn purge(&mut self, queue: QueueId, lanes: Vec<(LaneId, Offset)>) -> Outcome {
+        let trim = Trim {
+            queue,
+            completed_only: false,
+            lanes,
+        };
+        let mut outcome = self.trim(&trim);
+        for (id, _) in trim.lanes {
+            let Some(head) = self
+                .live_lane(id)
+                .filter(|lane| lane.queue == queue)
+                .map(|lane| lane.head)
+            else {
+                continue;
+            };
+            for &group in self.index.queues[&queue].order.clone().iter() {
+                let lease = self.tables.lanes[&id].groups[group.at()].lease.as_deref();
+                if lease.is_some_and(|lease| lease.batch_end <= head && !lease.is_held()) {
+                    self.end_lease(id, group);
+                    self.refresh(id, group, &mut outcome.effects);
+                }
+            }
+        }
+        outcome
+    }
+
+    fn dead_letter_expired(&mut self, expired: DeadLetterExpired) -> Outcome {
+        let DeadLetterExpired {
+            lane,
+            group,
+            expiries,
+            offset,
+            transaction_id,
+        } = expired;
+        let mut outcome = Outcome::reply(Reply::Ticked);
+        let Some(row) = self.live_lane(lane) else {
+            return outcome;
+        };
+        let Some(&number) = self.index.queues[&row.queue].by_name.get(&group) else {
+            return outcome;
+        };
+        let state = &row.groups[number.at()];
+        let is_current = self
+            .failures(lane, &group)
+            .is_some_and(|failures| failures.expiries == Some(expiries));
+        // A lease here belongs to an undecided transaction, which may still settle the message.
+        if !is_current || state.lease.is_some() || !(expiries.offset..expiries.batch_end).contains(&offset) {
+            return outcome;
+        }
+        let (retries_used, reason) = (state.retries_used, REASON_EXPIRED.to_owned());
+        outcome.changes.push(self.file(Filing {
+            lane,
+            offset,
+            group,
+            transaction_id,
+            reason,
+            retries_used,
+        }));
+        let settled = offset.0 + 1 - expiries.offset.0;
+        self.meta_mut().settled += settled;
+        let state = &mut self.lane_mut(lane).groups[number.at()];
+        state.cursor = offset.plus(1);
+        state.consumed += settled;
+        state.retries_used = 0;
+        state.attempt = 0;
+        self.refresh(lane, number, &mut outcome.effects);
+        outcome
+    }
+}

@@ -1,0 +1,83 @@
+//! What operators do with lane queues: pause, tune retries, diagnose, purge, and replay or discard dead letters in bulk.
+
+mod coordinator;
+pub(crate) mod diagnose;
+mod expired;
+pub(crate) mod purge;
+pub(crate) mod selection;
+pub(crate) mod step;
+mod task;
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use laneway_core::catalog::CatalogCommand;
+pub use laneway_core::controls::{Controls, ControlsPatch};
+use laneway_core::ids::QueueId;
+use tokio::task::JoinHandle;
+
+use super::Lanes;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+pub use diagnose::{Header, LaneLease, LanePage, LaneQuery, LaneReport, LaneState};
+pub use purge::Purged;
+pub use selection::Filter;
+pub use task::{Action, NewTask, Task, TaskStatus};
+
+/// How often the background tasks check for work, and how long they wait after an error.
+const POLL: Duration = Duration::from_millis(250);
+
+type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
+
+/// See [`crate::Node::lane_controls`]. Cheap to clone. An unknown queue is a `NotFound` error.
+#[derive(Clone, Debug)]
+pub struct LaneControls {
+    pub(crate) lanes: Lanes,
+}
+
+impl LaneControls {
+    pub fn get<'a>(&'a self, queue: &'a str) -> Response<'a, Controls> {
+        Box::pin(async move { Ok(self.local(self.resolve(queue).await?)) })
+    }
+
+    /// Returns once every partition has applied the change.
+    pub fn set<'a>(&'a self, queue: &'a str, patch: ControlsPatch) -> Response<'a, Controls> {
+        Box::pin(async move {
+            let (router, queue) = (&self.lanes.router, self.resolve(queue).await?);
+            let (_, version) = router
+                .propose_to_catalog(CatalogCommand::Controls(queue, patch))
+                .await?
+                .noted();
+            router.taken_everywhere(version).await?;
+            Ok(self.local(queue))
+        })
+    }
+
+    /// Reads this node's replica of the catalog, which may lag.
+    pub fn is_paused(&self, queue: &str) -> bool {
+        self.lanes
+            .known_queue(queue)
+            .is_some_and(|row| self.local(row.id).paused)
+    }
+
+    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 2] {
+        [
+            tokio::spawn(self.clone().coordinate()),
+            tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone())),
+        ]
+    }
+
+    fn local(&self, queue: QueueId) -> Controls {
+        self.lanes.replicas.catalog.machine().controls(queue)
+    }
+
+    async fn resolve(&self, queue: &str) -> Result<QueueId, RequestError> {
+        self.lanes.router.catalog_up_to_date().await?;
+        let row = self.lanes.known_queue(queue);
+        row.map(|row| row.id)
+            .ok_or_else(|| not_found(&format!("there is no lane queue {queue:?}")))
+    }
+}
+
+fn not_found(message: &str) -> RequestError {
+    RequestError::of(ErrorClass::NotFound, ErrorCode::NotFound, message)
+}
