@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-fn queue_path(name: &str) -> String {
+pub(crate) fn queue_path(name: &str) -> String {
     let mut path = String::from("/api/v1/resources/queues");
     push_segment(&mut path, name);
     path

@@ -1,4 +1,4 @@
-//! The command line. Exit codes: 0 done, 1 refused or failed, 2 wrong usage.
+//! The command line. Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 no messages.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
 use crate::config::tyo::TyoSetup;
@@ -43,7 +43,13 @@ enum Command {
         file: PathBuf,
     },
     /// Inspect and manage a running cluster.
-    Ctl(CtlArgs),
+    Ctl(Box<CtlArgs>),
+    /// Print a shell completion script.
+    #[command(after_help = "Example:\n  source <(laneway completions bash)")]
+    Completions {
+        #[arg(ignore_case = true)]
+        shell: clap_complete::Shell,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +78,9 @@ struct DevArgs {
     /// ACK timeout of tyo-mq subscriptions that set none.
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "tyo_listen", value_parser = flags::ack_timeout_ms)]
     tyo_ack_timeout: u64,
+    /// Run sample producers and workers, some of which fail, on queues named demo-*.
+    #[arg(long)]
+    demo: bool,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -120,7 +129,13 @@ pub fn run(cli: Cli) -> Result<()> {
             writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
             Ok(())
         }
-        Command::Ctl(args) => ctl::run(args),
+        Command::Ctl(args) => ctl::run(*args),
+        Command::Completions { shell } => {
+            // The generator panics if it cannot write.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "laneway", &mut script);
+            ctl::printed(io::stdout().write_all(&script))
+        }
     }
 }
 
@@ -133,6 +148,7 @@ fn dev(args: DevArgs) -> Result<()> {
         listen,
         tyo_listen,
         tyo_ack_timeout,
+        demo,
         log: LogArgs { log_format },
     } = args;
     let tyo = TyoSetup::dev(tyo_listen, tyo_ack_timeout)?;
@@ -144,12 +160,14 @@ fn dev(args: DevArgs) -> Result<()> {
             partitions,
             log_format,
         };
-        return dev::run_with(&options, replicas, tyo.as_ref());
+        return dev::run_with(&options, replicas, tyo.as_ref(), demo);
     }
     dev::refuse_data_of_several(&data)?;
     logging::install(log_format)?;
     let setup = Config::dev(data, partitions.unwrap_or(0), listen).into();
-    run::run_setup(Setup { tyo, ..setup }, false)
+    run::run_and_notify(Setup { tyo, ..setup }, false, &|address| {
+        dev::welcome(vec![address], demo)
+    })
 }
 
 /// What a checked configuration means, for people: one line, and more about the other nodes.
@@ -178,8 +196,6 @@ fn summary(config: &Config) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -7,7 +7,7 @@
 //! What the parent has to say goes to standard output, the nodes' log lines to standard error, each with its node.
 
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -26,6 +26,7 @@ use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
 
+mod demo;
 mod lines;
 mod plan;
 
@@ -89,10 +90,15 @@ impl Stopping {
 ///
 /// Errors: one line that says why nothing was started and what to do.
 pub fn run(options: &DevNodes) -> Result<()> {
-    run_with(options, None, None)
+    run_with(options, None, None, false)
 }
 
-pub(crate) fn run_with(options: &DevNodes, replicas: Option<u16>, tyo: Option<&TyoSetup>) -> Result<()> {
+pub(crate) fn run_with(
+    options: &DevNodes,
+    replicas: Option<u16>,
+    tyo: Option<&TyoSetup>,
+    demo: bool,
+) -> Result<()> {
     raise_open_files(OPEN_FILES_WANTED);
     anyhow::ensure!(
         replicas <= Some(options.nodes),
@@ -107,10 +113,28 @@ pub(crate) fn run_with(options: &DevNodes, replicas: Option<u16>, tyo: Option<&T
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(supervise(plan, options.log_format, notes))
+        .block_on(supervise(plan, options.log_format, notes, demo))
 }
 
-async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>) -> Result<()> {
+/// Prints the console's link, and starts the demo on the current runtime if it was asked for.
+pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, demo: bool) {
+    for node in nodes.iter_mut().filter(|node| node.ip().is_unspecified()) {
+        node.set_ip(if node.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    if let Some(first) = nodes.first() {
+        say(format_args!("console: http://{first}/console/"));
+    }
+    if demo {
+        tokio::spawn(demo::run(nodes));
+    }
+}
+
+async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: bool) -> Result<()> {
+    let addresses = plan.nodes.iter().map(|node| node.http).collect();
     // Before there is anything to stop.
     let mut signals = Signals::watch(false)?;
     let program = std::env::current_exe().context("cannot find this program's path")?;
@@ -132,6 +156,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>) -> Res
     for note in notes {
         say(note);
     }
+    welcome(addresses, demo);
     let count = keepers.len();
     say(format_args!("{count} node(s) started; Ctrl-C stops them"));
     let mut stopping = Stopping::default();

@@ -32,6 +32,11 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     u32::try_from(Unit::Seconds.parse(text)?).map_err(|_| "too long".to_owned())
 }
 
+/// A duration in milliseconds, written as `250ms` or `2s`. A bare number is seconds.
+pub(crate) fn millis(text: &str) -> Result<u32, String> {
+    u32::try_from(ack_timeout_ms(text)?).map_err(|_| "too long".to_owned())
+}
+
 /// A size in bytes, written as `2048` or `2KiB`.
 pub(crate) fn bytes(text: &str) -> Result<u32, String> {
     u32::try_from(Unit::Bytes.parse(text)?).map_err(|_| "too large".to_owned())

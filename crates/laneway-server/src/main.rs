@@ -17,7 +17,7 @@ fn main() -> ExitCode {
         Err(error) => {
             // Nobody is left to tell when standard error is closed.
             let _ = writeln!(std::io::stderr(), "laneway: {error:#}");
-            ExitCode::FAILURE
+            laneway_server::ctl::exit_code(&error).into()
         }
     }
 }

@@ -36,7 +36,16 @@ pub fn run(config: Config, until_input_ends: bool) -> Result<()> {
     run_setup(config.into(), until_input_ends)
 }
 
-pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> {
+pub(crate) fn run_setup(setup: Setup, until_input_ends: bool) -> Result<()> {
+    run_and_notify(setup, until_input_ends, &|_| ())
+}
+
+/// Calls `listening` with the HTTP address, inside the node's runtime.
+pub(crate) fn run_and_notify(
+    mut setup: Setup,
+    until_input_ends: bool,
+    listening: &dyn Fn(SocketAddr),
+) -> Result<()> {
     let connections = &mut setup.config.http.connections_max;
     let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
     let wanted = u64::try_from(connections.saturating_add(tyo_connections)).unwrap_or(u64::MAX);
@@ -59,21 +68,25 @@ pub(crate) fn run_setup(mut setup: Setup, until_input_ends: bool) -> Result<()> 
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(serve_with_tracing(setup, until_input_ends))
+        .block_on(serve_with_tracing(setup, until_input_ends, listening))
 }
 
-async fn serve_with_tracing(mut setup: Setup, until_input_ends: bool) -> Result<()> {
+async fn serve_with_tracing(
+    mut setup: Setup,
+    until_input_ends: bool,
+    listening: &dyn Fn(SocketAddr),
+) -> Result<()> {
     let start = |options| Exporter::start(options, setup.config.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
     setup.node.spans = exporter.clone().map(|exporter| exporter as _);
-    let served = Box::pin(serve(setup, until_input_ends)).await;
+    let served = Box::pin(serve(setup, until_input_ends, listening)).await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
     }
     served
 }
 
-async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
+async fn serve(mut setup: Setup, until_input_ends: bool, listening: &dyn Fn(SocketAddr)) -> Result<()> {
     let mut options = setup.config.node.clone();
     options.data_dir = absolute(&options.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
@@ -109,6 +122,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool) -> Result<()> {
     let gateway = laneway_http::serve_with(listener, node.clone(), setup.config.http, setup.http, stopped);
     let serving = tokio::spawn(gateway);
     info!(%address, authentication, tls = %setup.tls, "listening");
+    listening(address);
     let failure = loop {
         tokio::select! {
             _ = hangups.recv() => reloader.reload().await,

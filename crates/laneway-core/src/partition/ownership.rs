@@ -39,6 +39,7 @@ impl PartitionMachine {
             | Command::Tick
             | Command::Sweep(_)
             | Command::Trim(_)
+            | Command::Controls(_)
             | Command::ReclaimLanes(_)
             | Command::FinishBundle(_)
             | Command::ForgetBundle(_)

@@ -4,6 +4,7 @@
 //! keys reveal no slot. Totals stay with the parent, so their sums over the cluster do not change.
 
 use super::PartitionMachine;
+use crate::controls::ControlKey;
 use crate::ids::{LaneId, Slot};
 use crate::messages::MessageKey;
 use crate::reply::{Outcome, Reply, StoreChange};
@@ -110,15 +111,17 @@ impl PartitionMachine {
     fn slot_of(&self, key: RowKey) -> Option<Slot> {
         match key {
             RowKey::Slot(slot) | RowKey::OffsetFloor(_, slot) => Some(slot),
-            RowKey::Lane(lane) | RowKey::LaneStart(lane) | RowKey::Messages(MessageKey::Lane(lane)) => {
-                Some(lane.slot())
-            }
+            RowKey::Lane(lane)
+            | RowKey::LaneStart(lane)
+            | RowKey::Controls(ControlKey::Failures(lane))
+            | RowKey::Messages(MessageKey::Lane(lane)) => Some(lane.slot()),
             RowKey::Messages(MessageKey::Page(page)) => Some(page.lane.slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
             RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
             RowKey::Meta
             | RowKey::Split
             | RowKey::Queue(_)
+            | RowKey::Controls(ControlKey::Queue(_))
             | RowKey::Group(..)
             | RowKey::Tombstone(_)
             | RowKey::Request(_)

@@ -280,19 +280,42 @@ impl AtLeader<Lanes> for Replay {
             drop(shared);
             return move_away(gateway.clone(), group, which, Destination::default()).await;
         }
-        let Some(frame) = replay_frame(gateway, partition, &named).await? else {
+        let Some(prepared) = prepare_replay(gateway, partition, &named).await? else {
             return Ok(nothing);
         };
-        replay_row(partition, request, named.row.id, frame).await
+        prepared.commit(gateway, partition, request).await
     }
 }
 
-/// A dead letter's message as a replay stores it; `None` if it is gone.
-pub(super) async fn replay_frame(
+/// A dead letter's message as a replay stores it.
+pub(super) struct PreparedReplay {
+    row: DeadLetterId,
+    original: MessageId,
+    trace_id: Option<u128>,
+    pub(super) frame: Bytes,
+}
+
+impl PreparedReplay {
+    pub(super) async fn commit(
+        self,
+        gateway: &Lanes,
+        partition: &Arc<PartitionHandle>,
+        request: Option<RequestKey>,
+    ) -> Result<At<Option<ReplayReply>>, RequestError> {
+        let replayed = replay_row(partition, request, self.row, self.frame).await?;
+        if let Some(reply) = &replayed.answer {
+            gateway.trace_replay(self.trace_id, self.original, &reply.queue, reply.message_id);
+        }
+        Ok(replayed)
+    }
+}
+
+/// `None` if the message is gone.
+pub(super) async fn prepare_replay(
     gateway: &Lanes,
     partition: &Arc<PartitionHandle>,
     named: &Named,
-) -> Result<Option<Bytes>, RequestError> {
+) -> Result<Option<PreparedReplay>, RequestError> {
     let (lane, offset) = (named.row.lane, named.row.offset);
     let Some(message) = read_some(partition, lane, offset, offset.plus(1)).await?.pop() else {
         return Ok(None);
@@ -313,7 +336,12 @@ pub(super) async fn replay_frame(
     let id = replay_transaction_id(&named.row);
     let producer = message.producer.as_deref();
     codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
-    Ok(Some(frame.freeze()))
+    Ok(Some(PreparedReplay {
+        row: named.row.id,
+        original: message.id,
+        trace_id: message.trace_id,
+        frame: frame.freeze(),
+    }))
 }
 
 /// Whether its lane has a message that is this one replayed, perhaps mended: an earlier try got no further.
@@ -425,7 +453,7 @@ async fn is_stored(gateway: &Lanes, item: &PushItem, pushed: &Pushed) -> Result<
     Ok(stored.is_none_or(|message| message.payload == item.payload))
 }
 
-pub(super) async fn replay_row(
+async fn replay_row(
     partition: &Arc<PartitionHandle>,
     request: Option<RequestKey>,
     id: DeadLetterId,

@@ -1,5 +1,6 @@
 //! `laneway ctl queues`: one noun for lane queues and message queues.
 
+mod diagnose;
 mod lanes;
 mod lookup;
 mod messages;
@@ -8,17 +9,20 @@ mod send;
 mod settings;
 mod subscriptions;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
+use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::{QueueRequest, QueueType};
 
-use self::lookup::AnyQueue;
+pub(super) use self::lookup::reject_message_queue;
+use self::lookup::{AnyQueue, Kind};
 use self::messages::MessageCommand;
 use self::redrive::RedriveCommand;
 use self::settings::Settings;
 use self::subscriptions::SubscriptionCommand;
 use super::shown;
+use super::terminal::Exit;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
@@ -28,28 +32,45 @@ pub(super) enum QueueCommand {
     Get(AnyQueue),
     /// Delete a queue of either kind, with its messages.
     Delete(AnyQueue),
-    /// Create a message queue. A lane queue is created by its first push.
-    #[command(after_help = "Example:\n  laneway ctl queues create jobs --dlq jobs-dead --max-receives 5")]
+    /// Create a queue of either kind.
+    #[command(after_help = "Examples:
+  laneway ctl queue create jobs --dlq jobs-dead --max-receives 5
+  laneway ctl queue create orders --kind lane --lease-time 30s --retry-delay 1s --lease-expiry-limit 3")]
     Create {
         /// Queue name.
         name: String,
-        /// standard (the default) or fifo.
+        /// A message queue by default, unless a lane queue's setting is given.
+        #[arg(long, ignore_case = true)]
+        kind: Option<Kind>,
+        /// Message queue: standard (the default) or fifo.
         #[arg(long = "type", value_name = "TYPE")]
-        kind: Option<QueueType>,
+        queue_type: Option<QueueType>,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Change a message queue. Settings that are not named stay.
+    /// Change a queue of either kind. Settings that are not named stay.
+    #[command(after_help = "Example:\n  laneway ctl queue update orders --retry-delay 2s")]
     Update {
-        /// Queue name or id.
-        queue: String,
+        #[command(flatten)]
+        which: AnyQueue,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Delete all messages of a message queue.
+    /// Stop deliveries. Producers can continue.
+    #[command(after_help = "Example:\n  laneway ctl queue pause orders")]
+    Pause(AnyQueue),
+    /// Resume deliveries.
+    Resume(AnyQueue),
+    /// List a lane queue's lanes, and explain those that are stuck.
+    Lanes(diagnose::LanesArgs),
+    /// Delete the messages of a queue of either kind.
+    #[command(after_help = "Example:\n  laneway ctl queue purge orders --lane acme")]
     Purge {
-        /// Queue name or id.
-        queue: String,
+        #[command(flatten)]
+        which: AnyQueue,
+        /// Only this lane of a lane queue.
+        #[arg(long)]
+        lane: Option<String>,
     },
     /// Send messages to a message queue.
     #[command(
@@ -72,10 +93,30 @@ impl QueueCommand {
             self,
             Self::List
                 | Self::Get(_)
+                | Self::Lanes(_)
                 | Self::Message(MessageCommand::Peek { .. })
                 | Self::Redrive(RedriveCommand::Get { .. } | RedriveCommand::List { .. })
                 | Self::Subscriptions(SubscriptionCommand::Get(_) | SubscriptionCommand::List { .. })
         )
+    }
+
+    pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
+        Ok(match self {
+            Self::Purge { which, lane } => {
+                let count = purge(client, which, lane.clone(), true).await?;
+                Some(format!("Delete {count} message(s) of {:?}?", which.name))
+            }
+            Self::Delete(which) => {
+                let count = purge(client, which, None, true)
+                    .await
+                    .map_or_else(|_| "all its".to_owned(), |count| count.to_string());
+                Some(format!(
+                    "Delete the queue {:?} with {count} message(s)?",
+                    which.name
+                ))
+            }
+            _ => None,
+        })
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
@@ -92,26 +133,69 @@ impl QueueCommand {
                 }
                 None => lanes::delete(client, &which.name, json).await,
             },
-            Self::Create { name, kind, settings } => {
+            Self::Create {
+                name,
+                kind,
+                queue_type,
+                settings,
+            } => {
+                if kind.map_or_else(|| settings.implies_lanes(), |kind| matches!(kind, Kind::Lane)) {
+                    ensure!(queue_type.is_none(), Exit::Usage("--type is for message queues"));
+                    return lanes::configure(client, name, settings, json).await;
+                }
                 let request = QueueRequest {
                     name: Some(name.clone()),
-                    kind: *kind,
+                    kind: *queue_type,
                     ..settings.request(None)?
                 };
                 settings::show(client, &client.create_message_queue(&request).await?, json).await
             }
-            Self::Update { queue, settings } => {
-                let queue = client.message_queue(queue);
-                let request = settings.request(Some(&queue.get().await?))?;
-                settings::show(client, &queue.update(&request).await?, json).await
+            Self::Update { which, settings } => update(client, which, settings, json).await,
+            Self::Pause(which) => update(client, which, &Settings::paused(true), json).await,
+            Self::Resume(which) => update(client, which, &Settings::paused(false), json).await,
+            Self::Lanes(args) => args.run(client, json).await,
+            Self::Purge { which, lane } => {
+                let purged = purge(client, which, lane.clone(), false).await?;
+                shown(json, &serde_json::json!({"purged": purged}), |_| {
+                    format!("deleted {purged} message(s)\n")
+                })
             }
-            Self::Purge { queue } => shown(json, &client.message_queue(queue).purge().await?, |response| {
-                format!("deleted {} message(s)\n", response.purged)
-            }),
             Self::Send(args) => args.run(client, json).await,
             Self::Message(command) => command.run(client, json).await,
             Self::Redrive(command) => command.run(client, json).await,
             Self::Subscriptions(command) => command.run(client, json).await,
         }
     }
+}
+
+async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bool) -> Result<String> {
+    let Some(queue) = which.message_queue(client).await? else {
+        // Fails on a mistyped name, which configuring would create.
+        client.controls(&which.name).await?;
+        return lanes::configure(client, &which.name, settings, json).await;
+    };
+    let updated = client
+        .message_queue(&queue.id)
+        .update(&settings.request(Some(&queue))?)
+        .await?;
+    settings::show(client, &updated, json).await
+}
+
+/// Returns the number of messages.
+async fn purge(client: &Client, which: &AnyQueue, lane: Option<String>, dry_run: bool) -> Result<u64> {
+    let Some(queue) = which.message_queue(client).await? else {
+        let request = PurgeLanesRequest {
+            partition: lane,
+            dry_run: Some(dry_run),
+        };
+        return Ok(client.purge(&which.name, &request).await?.messages);
+    };
+    ensure!(lane.is_none(), Exit::Usage("--lane is for lane queues"));
+    if dry_run {
+        let counts = queue
+            .approximate
+            .context("cannot count the queue's messages: retry, or pass --yes")?;
+        return Ok(counts.visible + counts.in_flight + counts.delayed);
+    }
+    Ok(client.message_queue(&queue.id).purge().await?.purged)
 }

@@ -30,17 +30,7 @@ impl<const N: usize> Table<N> {
 
 /// One line, no control characters: transaction ids and reasons come from anybody.
 pub(super) fn masked(text: &str) -> String {
-    // Direction overrides and isolates can reorder the rest of the line.
-    let is_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    text.chars()
-        .map(|c| {
-            if c.is_control() || is_direction(c) {
-                '\u{fffd}'
-            } else {
-                c
-            }
-        })
-        .collect()
+    text.replace(super::terminal::is_unsafe, "\u{fffd}")
 }
 
 fn cut(cell: &str) -> String {

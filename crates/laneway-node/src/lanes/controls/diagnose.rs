@@ -153,9 +153,7 @@ impl LaneControls {
     async fn add_header(&self, report: &mut LaneReport) -> Result<(), RequestError> {
         if report.lag > 0 {
             let (router, read) = (&self.lanes.router, ReadHeader(report.lane, report.offset));
-            report.header = router
-                .at_leader(router.partition_of_lane(report.lane), read)
-                .await?;
+            report.header = router.at_slot(report.lane.slot(), read).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::selection::Selection;
 use super::{Action, Lanes};
 use crate::api::{DeadLetterRef, ErrorClass, RequestError};
-use crate::lanes::dead_letters::{Named, delete_row, has_replayed, named, replay_frame, replay_row};
+use crate::lanes::dead_letters::{Named, delete_row, has_replayed, named, prepare_replay};
 use crate::routing::AtLeader;
 
 /// A batch ends with the payload that passes this size.
@@ -80,13 +80,17 @@ impl Stepped {
             }
             if has_replayed(partition, named).await? {
                 interrupted.push(named.row.id);
-            } else if let Some(frame) = self.or_skip(replay_frame(lanes, partition, named).await)? {
-                bytes += frame.len();
-                replays.push(replay_row(partition, None, named.row.id, frame));
+            } else if let Some(prepared) = self.or_skip(prepare_replay(lanes, partition, named).await)? {
+                bytes += prepared.frame.len();
+                replays.push(prepared.commit(lanes, partition, None));
             }
         }
         // They are proposed in order, and share log entries.
-        self.processed = try_join_all(replays).await?.len() as u64;
+        self.processed = try_join_all(replays)
+            .await?
+            .iter()
+            .filter(|replayed| replayed.answer.is_some())
+            .count() as u64;
         drop(shared);
         // An edited replay of these stopped halfway. A single replay knows how to finish it.
         for id in interrupted {

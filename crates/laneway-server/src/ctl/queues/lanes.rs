@@ -1,14 +1,95 @@
-//! Showing and deleting lane queues.
+//! Configuring, showing and deleting lane queues.
+
+use std::time::Duration;
 
 use anyhow::Result;
 use laneway_client::Client;
-use laneway_client::wire::{QueueDetail, QueueList, WithLaneCount};
+use laneway_client::wire::controls::Controls;
+use laneway_client::wire::{ConfigureRequest, QueueDetail, QueueList, WithLaneCount};
 
+use super::settings::Settings;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
 
 pub(super) async fn get(client: &Client, name: &str, json: bool) -> Result<String> {
-    shown(json, &client.queue_with_lane_count(name).await?, describe)
+    let details = client.queue_with_lane_count(name).await?;
+    // A broker of version 0.1 has no controls.
+    let controls = client.controls(name).await.ok().filter(|controls| {
+        controls.paused || controls.retry_backoff_ms > 0 || controls.lease_expiry_limit > 0
+    });
+    let controls = controls
+        .map(|controls| format!("\n{}", control_rows(&controls)))
+        .unwrap_or_default();
+    shown(json, &details, |details| describe(details) + &controls)
+}
+
+/// Creates the queue if needed. Settings that no flag names stay.
+pub(super) async fn configure(
+    client: &Client,
+    name: &str,
+    settings: &Settings,
+    json: bool,
+) -> Result<String> {
+    let (options, patch) = settings.for_lanes()?;
+    let request = ConfigureRequest {
+        queue: name.into(),
+        options,
+        mode: Some("merge".into()),
+        ..ConfigureRequest::default()
+    };
+    let options = client.configure(&request).await?.options;
+    let controls = client.set_controls(name, &patch).await?;
+    let mut table = control_rows(&controls);
+    let retention = if options.retention_enabled {
+        options.retention_seconds
+    } else {
+        0
+    };
+    table.row(["retry limit".to_owned(), options.retry_limit.to_string()]);
+    for (label, seconds) in [
+        ("lease time", options.lease_time),
+        ("delay", options.delayed_processing),
+        ("retention", retention),
+    ] {
+        table.row([label.to_owned(), duration(seconds.saturating_mul(1000))]);
+    }
+    shown(
+        json,
+        &serde_json::json!({"name": name, "options": options, "controls": controls}),
+        |_| table.to_string(),
+    )
+}
+
+fn control_rows(controls: &Controls) -> Table<2> {
+    let mut table = Table::new(["lane queue", &controls.queue]);
+    let mut row = |label: &str, value| table.row([label.to_owned(), value]);
+    row("paused", controls.paused.to_string());
+    row(
+        "retry delay",
+        match controls.retry_backoff_ms {
+            0 => duration(0),
+            ms => format!(
+                "{}, doubling up to {}",
+                duration(ms),
+                duration(controls.retry_backoff_max_ms.max(ms))
+            ),
+        },
+    );
+    row(
+        "lease expiry limit",
+        match controls.lease_expiry_limit {
+            0 => "off".to_owned(),
+            limit => limit.to_string(),
+        },
+    );
+    table
+}
+
+fn duration(ms: u64) -> String {
+    match ms {
+        0 => "off".to_owned(),
+        _ => humantime::format_duration(Duration::from_millis(ms)).to_string(),
+    }
 }
 
 pub(super) async fn delete(client: &Client, name: &str, json: bool) -> Result<String> {

@@ -12,7 +12,7 @@ use crate::ctl::shown;
 use crate::ctl::table::Table;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Kind {
+pub(crate) enum Kind {
     Lane,
     Message,
 }
@@ -45,6 +45,20 @@ impl AnyQueue {
             }
         }
     }
+}
+
+/// Stops a lane queue command from silently creating a twin of a message queue.
+pub(crate) async fn reject_message_queue(client: &Client, name: &str, instead: &str) -> Result<()> {
+    let is_missing = match client.controls(name).await {
+        Err(ClientError::Refused(refusal)) => refusal.status == 404,
+        // Only the push route can name such a queue.
+        Ok(_) | Err(ClientError::DotName { .. }) => false,
+        Err(error) => return Err(error.into()),
+    };
+    if is_missing && client.message_queue(name).get().await.is_ok() {
+        bail!("{name:?} is a message queue: use laneway ctl queue {instead}");
+    }
+    Ok(())
 }
 
 /// `None` if the name is invalid for that kind of queue, not found, or outside the caller's project.

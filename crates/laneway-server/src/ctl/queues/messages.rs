@@ -1,7 +1,5 @@
 //! Receiving, settling and peeking.
 
-use std::io::{self, Write};
-
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use laneway_client::Client;
@@ -10,7 +8,7 @@ use laneway_client::wire::queues::{
 };
 
 use crate::ctl::table::{Table, masked};
-use crate::ctl::{fail_after_printing, shown};
+use crate::ctl::{fail_after_printing, shown, terminal};
 use crate::flags;
 
 #[derive(Debug, Subcommand)]
@@ -137,9 +135,7 @@ impl ReceiveArgs {
             return Ok(report);
         }
         // Print first: a closed pipe must not lose messages.
-        io::stdout()
-            .write_all(report.as_bytes())
-            .context("cannot print, so nothing was acknowledged")?;
+        terminal::print(&report).context("cannot print, so nothing was acknowledged")?;
         let receipts = response.messages.into_iter().map(|message| message.receipt);
         if let Some(problem) = first_failure(&queue.ack(receipts.collect()).await?) {
             bail!("{problem}");

@@ -1,20 +1,14 @@
 //! Starting, following and cancelling redrives.
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
-use indicatif::{ProgressBar, ProgressStyle};
 use laneway_client::wire::queues::{Redrive, RedriveRequest, RedriveStatus};
-use laneway_client::{Client, ClientError, MessageQueue};
+use laneway_client::{Client, MessageQueue};
 
+use crate::ctl::retry::{POLL_INTERVAL, retrying};
 use crate::ctl::table::Table;
+use crate::ctl::terminal::progress;
 use crate::ctl::{fail_after_printing, shown};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How long progress polls may fail: enough for a failover or a restart.
-const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RedriveCommand {
@@ -123,26 +117,16 @@ impl RedriveCommand {
 
 /// Polls until the redrive ends. The bar is drawn only if standard error is a terminal.
 async fn follow(queue: &MessageQueue, mut redrive: Redrive) -> Result<Redrive> {
-    let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} messages, {eta} left")?;
-    let bar = ProgressBar::no_length().with_style(style);
-    let mut last_success = Instant::now();
+    let bar = progress(Some(redrive.remaining));
     while matches!(redrive.status, RedriveStatus::Running | RedriveStatus::Cancelling) {
         let done = redrive.moved + redrive.skipped + redrive.expired;
         bar.set_length(done + redrive.remaining);
         bar.set_position(done);
         tokio::time::sleep(POLL_INTERVAL).await;
-        match queue.redrive(&redrive.id).await {
-            Ok(progress) => (redrive, last_success) = (progress, Instant::now()),
-            Err(error) => {
-                let is_final = matches!(&error, ClientError::Refused(refusal) if refusal.status < 429);
-                if is_final || last_success.elapsed() > OUTAGE_MAX {
-                    bail!(
-                        "cannot follow redrive {}, which may still be running: {error}",
-                        redrive.id
-                    );
-                }
-            }
-        }
+        let id = &redrive.id;
+        let polled = retrying(|| queue.redrive(id)).await;
+        redrive = polled
+            .map_err(|error| anyhow!("cannot follow redrive {id}, which may still be running: {error}"))?;
     }
     Ok(redrive)
 }

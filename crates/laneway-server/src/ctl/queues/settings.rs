@@ -1,27 +1,29 @@
-//! A message queue's settings, as flags and as text.
+//! A queue's settings, as flags and as text.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use laneway_client::Client;
-use laneway_client::wire::Given;
+use laneway_client::wire::controls::ControlsPatch;
 use laneway_client::wire::queues::{
     Backoff, DedupScope, Queue, QueueRequest, QueueType, RedrivePolicy, RetryPolicy,
 };
+use laneway_client::wire::{Given, Int, QueueOptionsPatch};
 
 use super::lookup;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
+use crate::ctl::terminal::Exit;
 use crate::flags;
 
 const RECEIVES_MAX_DEFAULT: u32 = 5;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct Settings {
     /// How long a received message stays hidden, such as 30s.
-    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    #[arg(long, visible_alias = "lease-time", value_name = "DURATION", value_parser = flags::seconds)]
     visibility_timeout: Option<u32>,
     /// Age at which messages expire, such as 4d.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
@@ -53,23 +55,80 @@ pub(crate) struct Settings {
     /// Stop dead-lettering.
     #[arg(long, conflicts_with_all = ["dlq", "max_receives"])]
     no_dlq: bool,
-    /// Delay before a failed message is visible again.
-    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    /// Delay before a failed message is visible again. In a lane queue it doubles with each failure.
+    #[arg(long, value_name = "DURATION", value_parser = flags::millis)]
     retry_delay: Option<u32>,
     /// fixed or exponential.
     #[arg(long)]
     backoff: Option<Backoff>,
     /// Longest retry delay.
-    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = flags::millis)]
     max_retry_delay: Option<u32>,
     /// Retry failed messages at once.
     #[arg(long, conflicts_with_all = ["retry_delay", "backoff", "max_retry_delay"])]
     no_retry_delay: bool,
+    /// Lane queue: failures allowed before a message is dead-lettered.
+    #[arg(long, value_name = "COUNT")]
+    retry_limit: Option<u32>,
+    /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=1000))]
+    lease_expiry_limit: Option<u32>,
 }
 
 impl Settings {
+    pub(super) fn paused(pause: bool) -> Self {
+        Self {
+            pause,
+            resume: !pause,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn implies_lanes(&self) -> bool {
+        self.retry_limit.is_some() || self.lease_expiry_limit.is_some()
+    }
+
+    pub(super) fn for_lanes(&self) -> Result<(QueueOptionsPatch<'static>, ControlsPatch)> {
+        if self.dlq.is_some() || self.max_receives.is_some() || self.no_dlq {
+            bail!(Exit::Usage(
+                "a lane queue keeps its own dead letters: use --retry-limit"
+            ));
+        }
+        if self.max_message_bytes.is_some()
+            || self.content_dedup.is_some()
+            || self.dedup_scope.is_some()
+            || self.backoff.is_some()
+        {
+            bail!(Exit::Usage(
+                "--max-message-bytes, --content-dedup, --dedup-scope and --backoff are for message queues"
+            ));
+        }
+        let int = |value: Option<u32>| value.map(|value| Int(value.into()));
+        let given = |value| int(value).map_or(Given::Absent, Given::Value);
+        let options = QueueOptionsPatch {
+            lease_time: given(self.visibility_timeout),
+            retry_limit: given(self.retry_limit),
+            delayed_processing: given(self.delay),
+            retention_seconds: given(self.retention),
+            retention_enabled: self.retention.map_or(Given::Absent, |_| Given::Value(true)),
+            ..QueueOptionsPatch::default()
+        };
+        let controls = ControlsPatch {
+            paused: (self.pause || self.resume).then_some(self.pause),
+            retry_backoff_ms: int(self.no_retry_delay.then_some(0).or(self.retry_delay)),
+            retry_backoff_max_ms: int(self.max_retry_delay),
+            lease_expiry_limit: int(self.lease_expiry_limit),
+        };
+        Ok((options, controls))
+    }
+
     /// The API replaces a policy as a whole, so parts that no flag names come from `current`.
     pub(super) fn request(&self, current: Option<&Queue>) -> Result<QueueRequest> {
+        if self.implies_lanes() {
+            bail!(Exit::Usage(
+                "--retry-limit and --lease-expiry-limit are for lane queues; use --max-receives"
+            ));
+        }
         Ok(QueueRequest {
             visibility_timeout: self.visibility_timeout,
             retention: self.retention,
@@ -106,9 +165,12 @@ impl Settings {
 
     fn retry(&self, current: &RetryPolicy) -> Given<RetryPolicy> {
         let policy = RetryPolicy {
-            delay: self.retry_delay.or(current.delay),
+            delay: self.retry_delay.map(|ms| ms.div_ceil(1000)).or(current.delay),
             backoff: self.backoff.or(current.backoff),
-            max_delay: self.max_retry_delay.or(current.max_delay),
+            max_delay: self
+                .max_retry_delay
+                .map(|ms| ms.div_ceil(1000))
+                .or(current.max_delay),
         };
         if self.no_retry_delay {
             Given::Null

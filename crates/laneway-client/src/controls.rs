@@ -1,0 +1,96 @@
+//! The controls of lane queues.
+
+use laneway_wire::controls::{
+    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LanePage, PurgeLanesRequest,
+    PurgeLanesResponse, TaskAction, TaskRequest,
+};
+
+use crate::path::{push_query, push_segment};
+use crate::queue::queue_path;
+use crate::{Client, ClientError};
+
+/// Selects rows of [`Client::lanes`].
+#[derive(Clone, Debug, Default)]
+pub struct LaneQuery {
+    /// Part of the lane's name.
+    pub search: Option<String>,
+    pub group: Option<String>,
+    /// A lane state, or `stuck`.
+    pub state: Option<String>,
+    pub limit: Option<u32>,
+    pub skip: u32,
+}
+
+impl Client {
+    pub async fn controls(&self, queue: &str) -> Result<Controls, ClientError> {
+        self.get(&(queue_path(queue) + "/controls")).await
+    }
+
+    /// Pauses or resumes a queue, or changes its backoff or lease expiry limit.
+    pub async fn set_controls(&self, queue: &str, patch: &ControlsPatch) -> Result<Controls, ClientError> {
+        self.patch(&(queue_path(queue) + "/controls"), patch).await
+    }
+
+    /// Lanes with their leases and last errors, worst first.
+    pub async fn lanes(&self, queue: &str, query: &LaneQuery) -> Result<LanePage, ClientError> {
+        let mut path = format!("{}/lanes?offset={}", queue_path(queue), query.skip);
+        let limit = query.limit.map(|limit| limit.to_string());
+        for (name, value) in [
+            ("search", &query.search),
+            ("consumerGroup", &query.group),
+            ("state", &query.state),
+            ("limit", &limit),
+        ] {
+            if let Some(value) = value {
+                push_query(&mut path, name, value);
+            }
+        }
+        self.get(&path).await
+    }
+
+    /// Deletes the messages of a queue or lane. Dead letters stay.
+    pub async fn purge(
+        &self,
+        queue: &str,
+        request: &PurgeLanesRequest,
+    ) -> Result<PurgeLanesResponse, ClientError> {
+        self.post(&(queue_path(queue) + "/purge"), request).await
+    }
+
+    /// Starts a bulk replay or discard of dead letters, which runs on the broker.
+    pub async fn start_task(
+        &self,
+        queue: &str,
+        action: TaskAction,
+        request: &TaskRequest,
+    ) -> Result<DeadLetterTask, ClientError> {
+        let route = match action {
+            TaskAction::Replay => "/dlq/replay",
+            TaskAction::Discard => "/dlq/discard",
+        };
+        self.post(&(queue_path(queue) + route), request).await
+    }
+
+    /// Bulk tasks, newest first.
+    pub async fn tasks(&self, queue: Option<&str>) -> Result<DeadLetterTasks, ClientError> {
+        let mut path = String::from("/api/v1/dlq/tasks");
+        push_query(&mut path, "queue", queue.unwrap_or_default());
+        self.get(&path).await
+    }
+
+    pub async fn task(&self, queue: &str, id: &str) -> Result<DeadLetterTask, ClientError> {
+        self.get(&task_path(queue, id)).await
+    }
+
+    /// The task stops after its current batch.
+    pub async fn cancel_task(&self, queue: &str, id: &str) -> Result<DeadLetterTask, ClientError> {
+        self.post(&(task_path(queue, id) + "/cancel"), &serde_json::Map::new())
+            .await
+    }
+}
+
+fn task_path(queue: &str, id: &str) -> String {
+    let mut path = queue_path(queue) + "/dlq/tasks";
+    push_segment(&mut path, id);
+    path
+}

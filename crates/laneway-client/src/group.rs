@@ -1,0 +1,55 @@
+//! Consumer groups.
+
+use laneway_wire::{DeleteGroupResponse, GroupDetail, GroupRow, SeekRequest, SeekResponse};
+
+use crate::path::push_segment;
+use crate::{Client, ClientError};
+
+const GROUPS: &str = "/api/v1/consumer-groups";
+
+impl Client {
+    /// One row per group and queue.
+    pub async fn groups(&self) -> Result<Vec<GroupRow<'static>>, ClientError> {
+        self.get(GROUPS).await
+    }
+
+    /// A group's lag by queue and lane.
+    pub async fn group(&self, group: &str) -> Result<GroupDetail<'static>, ClientError> {
+        self.get(&group_path(group, None)).await
+    }
+
+    /// Moves a group's cursors in a queue, or in one of its lanes.
+    pub async fn seek(
+        &self,
+        group: &str,
+        queue: &str,
+        lane: Option<&str>,
+        to: &SeekRequest<'_>,
+    ) -> Result<SeekResponse, ClientError> {
+        let mut path = group_path(group, Some(queue));
+        if let Some(lane) = lane {
+            path += "/partitions";
+            push_segment(&mut path, lane);
+        }
+        self.post(&(path + "/seek"), to).await
+    }
+
+    /// Deletes a group from one queue, or from all.
+    pub async fn delete_group(
+        &self,
+        group: &str,
+        queue: Option<&str>,
+    ) -> Result<DeleteGroupResponse, ClientError> {
+        self.delete(&group_path(group, queue)).await
+    }
+}
+
+fn group_path(group: &str, queue: Option<&str>) -> String {
+    let mut path = GROUPS.to_owned();
+    push_segment(&mut path, group);
+    if let Some(queue) = queue {
+        path += "/queues";
+        push_segment(&mut path, queue);
+    }
+    path
+}

@@ -1,0 +1,301 @@
+//! `laneway ctl dlq`: the dead letters of lane queues.
+
+mod bulk;
+
+use std::fmt::Write as _;
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand};
+use laneway_client::wire::controls::{TaskAction, TaskRequest};
+use laneway_client::wire::{
+    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
+    Text,
+};
+use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery};
+
+use self::bulk::{BulkArgs, TaskRef};
+use super::shown;
+use super::table::{Table, masked};
+
+/// Most dead letters skipped by a listing; the broker's limit.
+const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DlqCommand {
+    /// List dead letters, newest first.
+    List(ListArgs),
+    /// Move a dead letter to the end of its lane, or to another queue or lane. With --all, replay many.
+    #[command(
+        alias = "replay",
+        after_help = "Examples:
+  laneway ctl dlq retry --id ID --payload '{}'
+  laneway ctl dlq retry --all --queue orders --error timeout --since 2h --rate 100"
+    )]
+    Retry(RetryArgs),
+    /// Delete the dead letters that match a filter.
+    #[command(after_help = "Example:\n  laneway ctl dlq discard --queue orders --until 7d --dry-run")]
+    Discard {
+        /// Queue name.
+        #[arg(long)]
+        queue: String,
+        /// Only this lane.
+        #[arg(long)]
+        lane: Option<String>,
+        #[command(flatten)]
+        bulk: BulkArgs,
+    },
+    /// List bulk replays and discards, newest first.
+    Tasks {
+        /// Only this queue.
+        #[arg(long)]
+        queue: Option<String>,
+    },
+    /// Show a task's progress until it ends.
+    #[command(after_help = "Example:\n  laneway ctl dlq wait --queue orders")]
+    Wait(TaskRef),
+    /// Stop a task. What it has done stays done.
+    #[command(after_help = "Example:\n  laneway ctl dlq cancel --queue orders")]
+    Cancel(TaskRef),
+    /// Delete a message's dead letters in all consumer groups.
+    Delete {
+        /// Lane id from `dlq list`.
+        #[arg(value_name = "LANE_ID")]
+        lane: String,
+        /// Transaction id.
+        transaction: String,
+    },
+    /// Delete a queue's dead letters.
+    Purge {
+        /// Queue name.
+        #[arg(long)]
+        queue: String,
+        /// Only this consumer group.
+        #[arg(long)]
+        group: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    /// Only this queue.
+    #[arg(long)]
+    queue: Option<String>,
+    /// Only this consumer group.
+    #[arg(long)]
+    group: Option<String>,
+    /// Maximum number of rows.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    /// Rows to skip.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=i64::from(DEAD_LETTERS_SKIPPED_MAX)))]
+    offset: u32,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RetryArgs {
+    /// Lane id from `dlq list`.
+    #[arg(value_name = "LANE_ID", conflicts_with = "bulk")]
+    lane_id: Option<String>,
+    /// Transaction id. Selects the message's newest dead letter.
+    transaction: Option<String>,
+    /// Dead letter id, instead of LANE_ID and TRANSACTION.
+    #[arg(long, conflicts_with_all = ["lane_id", "bulk"])]
+    id: Option<String>,
+    /// Destination queue. With --all: the queue whose dead letters are replayed.
+    #[arg(long)]
+    queue: Option<String>,
+    /// Destination lane. With --all: only this lane.
+    #[arg(long)]
+    lane: Option<String>,
+    /// Replacement payload.
+    #[arg(long, value_name = "JSON")]
+    payload: Option<String>,
+    /// Replay all matching dead letters of --queue, each to its own lane.
+    #[arg(long, requires = "queue", conflicts_with_all = ["lane_id", "id", "payload"])]
+    all: bool,
+    #[command(flatten, next_help_heading = "With --all")]
+    bulk: BulkArgs,
+}
+
+impl DlqCommand {
+    pub(super) fn changes(&self) -> bool {
+        !matches!(self, Self::List(_) | Self::Tasks { .. } | Self::Wait(_))
+    }
+
+    pub(super) async fn question(&self, client: &Client) -> Option<String> {
+        match self {
+            Self::Delete { transaction, .. } => Some(format!("Delete the dead letters of {transaction:?}?")),
+            Self::Purge { queue, group } => {
+                let count = TaskRequest {
+                    consumer_group: group.clone(),
+                    dry_run: Some(true),
+                    ..TaskRequest::default()
+                };
+                // A broker of version 0.1 cannot count them.
+                let count = client.start_task(queue, TaskAction::Discard, &count).await;
+                let count = count.map_or_else(|_| "the".to_owned(), |task| task.total.to_string());
+                Some(format!("Delete {count} dead letter(s) of {queue:?}?"))
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
+        match self {
+            Self::Retry(RetryArgs {
+                all: true,
+                queue: Some(queue),
+                lane,
+                bulk,
+                ..
+            }) => {
+                bulk.run(client, TaskAction::Replay, queue, lane.as_deref(), json, yes)
+                    .await
+            }
+            Self::Discard { queue, lane, bulk } => {
+                bulk.run(client, TaskAction::Discard, queue, lane.as_deref(), json, yes)
+                    .await
+            }
+            Self::Tasks { queue } => shown(json, &client.tasks(queue.as_deref()).await?, bulk::table),
+            Self::Wait(which) => bulk::follow(client, which.find(client).await?, json).await,
+            Self::Cancel(which) => {
+                let task = which.find(client).await?;
+                bulk::follow(
+                    client,
+                    client
+                        .cancel_task(&task.queue, &task.id.unwrap_or_default())
+                        .await?,
+                    json,
+                )
+                .await
+            }
+            Self::List(which) => list_dead_letters(client, which, json).await,
+            Self::Retry(which) => {
+                let payload = which.payload.as_deref().map(serde_json::from_str);
+                let to = ReplayDestination {
+                    queue: which.queue.as_deref().map(Text::from),
+                    partition: which.lane.as_deref().map(Text::from),
+                    payload: payload.transpose().context("--payload is not JSON")?,
+                };
+                shown(json, &client.replay(&which.dead_letter()?, &to).await?, replayed)
+            }
+            Self::Delete { lane, transaction } => shown(
+                json,
+                &client.delete_dead_letters(lane, transaction).await?,
+                deleted,
+            ),
+            Self::Purge { queue, group } => shown(
+                json,
+                &client.purge_dead_letters(queue, group.as_deref()).await?,
+                purged,
+            ),
+        }
+    }
+}
+
+async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Result<String> {
+    let ListArgs { limit, offset, .. } = *which;
+    let query = |limit, skip| DeadLetterQuery {
+        queue: which.queue.clone(),
+        group: which.group.clone(),
+        limit: Some(limit),
+        skip,
+    };
+    let list = client.dead_letters(&query(limit, offset)).await?;
+    if let Some(queue) = &which.queue
+        && list.messages.is_empty()
+        && !json
+        // A listing of no such queue is empty as well.
+        && let Err(ClientError::Refused(refusal)) = client.queue(queue).await
+        && refusal.status == 404
+    {
+        bail!("there is no queue {queue:?}: see laneway ctl queue list");
+    }
+    let mut text = shown(json, &list, dead_letters)?;
+    let next = offset.saturating_add(limit);
+    let full = u32::try_from(list.messages.len()).is_ok_and(|rows| rows >= limit);
+    if !json && full && next <= DEAD_LETTERS_SKIPPED_MAX {
+        let more = client.dead_letters(&query(1, next)).await?;
+        if !more.messages.is_empty() {
+            let _ = writeln!(text, "there are more: --offset {next}");
+        }
+    }
+    Ok(text)
+}
+
+impl RetryArgs {
+    fn dead_letter(&self) -> Result<DeadLetter> {
+        match (&self.id, &self.lane_id, &self.transaction) {
+            (Some(id), _, _) => Ok(DeadLetter::Row(id.clone())),
+            (None, Some(lane), Some(transaction)) => Ok(DeadLetter::Message {
+                lane_id: lane.clone(),
+                transaction_id: transaction.clone(),
+            }),
+            _ => {
+                bail!("give LANE_ID and TRANSACTION, or --id with the row id that `dlq list` shows, or --all")
+            }
+        }
+    }
+}
+
+fn dead_letters(list: &DeadLetterList<'_>) -> String {
+    let mut table = Table::new([
+        "ID",
+        "QUEUE",
+        "LANE",
+        "LANE ID",
+        "GROUP",
+        "TRANSACTION",
+        "RETRIES",
+        "FAILED AT",
+        "REASON",
+    ]);
+    for row in &list.messages {
+        table.row([
+            row.id.clone(),
+            row.queue.to_string(),
+            row.partition.to_string(),
+            row.partition_id.clone(),
+            row.consumer_group.to_string(),
+            row.transaction_id.to_string(),
+            row.retry_count.to_string(),
+            row.failed_at.clone(),
+            row.error_message.to_string(),
+        ]);
+    }
+    table.to_string()
+}
+
+fn replayed(replayed: &ReplayResponse<'_>) -> String {
+    let ReplayResponse {
+        queue,
+        partition,
+        original_transaction_id,
+        replayed_as,
+        ..
+    } = replayed;
+    let original = masked(original_transaction_id);
+    let (transaction, offset) = (masked(&replayed_as.transaction_id), replayed_as.offset);
+    let rest = if replayed.dlq_row_removed {
+        ""
+    } else {
+        "; its dead letter could not be deleted: retry the command"
+    };
+    format!("{original} is now in {queue}/{partition} as {transaction} at offset {offset}{rest}\n")
+}
+
+fn deleted(deleted: &DeleteDeadLettersResponse<'_>) -> String {
+    format!(
+        "deleted {} dead letter(s) of {}\n",
+        deleted.deleted,
+        masked(&deleted.transaction_id)
+    )
+}
+
+fn purged(purged: &PurgeDeadLettersResponse<'_>) -> String {
+    format!(
+        "deleted {} dead letter(s) of queue {}\n",
+        purged.deleted,
+        masked(&purged.queue)
+    )
+}

@@ -1,0 +1,207 @@
+//! `laneway ctl group`: the consumer groups of lane queues.
+
+use std::cmp::Reverse;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+use clap::Subcommand;
+use laneway_client::Client;
+use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest, input};
+
+use super::shown;
+use super::table::Table;
+
+const LANES_SHOWN: usize = 20;
+
+/// A place in a queue's history.
+#[derive(Clone, Debug)]
+pub(super) enum Position {
+    Beginning,
+    End,
+    Time(String),
+}
+
+impl FromStr for Position {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match &*text.trim().to_lowercase() {
+            "beginning" | "start" | "earliest" | "all" => Ok(Self::Beginning),
+            "end" | "latest" | "now" | "new" => Ok(Self::End),
+            _ => time(text).map(Self::Time).or(Err(
+                "expected beginning, end, a time such as 2026-08-01T10:00Z, or an age such as 2h",
+            )),
+        }
+    }
+}
+
+/// Turns an age into a time. A date is left for the broker to parse.
+pub(super) fn time(text: &str) -> Result<String, &'static str> {
+    let text = text.trim();
+    if text.get(4..5) == Some("-") {
+        return Ok(text.to_owned());
+    }
+    // A bare number could be an offset, a year or a Unix time.
+    let age = Some(text.trim_end_matches(" ago")).filter(|age| age.ends_with(char::is_alphabetic));
+    let ms = age.and_then(|age| input::duration(age, Duration::from_millis(1)));
+    let ms = ms.ok_or("expected a time such as 2026-08-01T10:00Z, or an age such as 2h")?;
+    let at = SystemTime::now().checked_sub(Duration::from_millis(ms.unsigned_abs()));
+    Ok(humantime::format_rfc3339_micros(at.unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH)).to_string())
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum GroupCommand {
+    /// List consumer groups with their lag.
+    #[command(after_help = "Example:\n  laneway ctl group list --queue orders")]
+    List {
+        /// Only this queue.
+        #[arg(long)]
+        queue: Option<String>,
+    },
+    /// Show a group's lag, and the lanes that are furthest behind.
+    #[command(after_help = "Example:\n  laneway ctl group lag billing")]
+    Lag {
+        /// Group name.
+        group: String,
+        /// Only this queue.
+        #[arg(long)]
+        queue: Option<String>,
+    },
+    /// Move a group's cursors, to skip messages or to get them again.
+    #[command(after_help = "Example:\n  laneway ctl group seek billing --queue orders --to 2h")]
+    Seek {
+        /// Group name.
+        group: String,
+        /// Queue name.
+        #[arg(long)]
+        queue: String,
+        /// Only this lane.
+        #[arg(long, alias = "partition")]
+        lane: Option<String>,
+        /// beginning, end, a time (UTC unless it has an offset), or an age such as 2h.
+        #[arg(long, value_name = "POSITION")]
+        to: Position,
+    },
+    /// Delete a group's cursors. Its dead letters stay.
+    #[command(after_help = "Example:\n  laneway ctl group delete billing --queue orders")]
+    Delete {
+        /// Group name.
+        group: String,
+        /// Only from this queue.
+        #[arg(long)]
+        queue: Option<String>,
+    },
+}
+
+impl GroupCommand {
+    pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
+        let (verb, group, queue) = match self {
+            Self::List { .. } | Self::Lag { .. } => return Ok(None),
+            Self::Seek { group, queue, .. } => ("Move", group, Some(queue.as_str())),
+            Self::Delete { group, queue } => ("Delete", group, queue.as_deref()),
+        };
+        // A key that is limited to some queues cannot list groups.
+        let lag = rows(client, Some(group), queue).await.map(|rows| {
+            let lag: u64 = rows.iter().map(|row| row.total_lag).sum();
+            format!(", with {lag} unsettled message(s) in {} queue(s)", rows.len())
+        });
+        Ok(Some(format!(
+            "{verb} the cursors of group {group:?}{}?",
+            lag.unwrap_or_default()
+        )))
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        match self {
+            Self::List { queue } => shown(json, &rows(client, None, queue.as_deref()).await?, |rows| {
+                table(rows)
+            }),
+            Self::Lag { group, queue } => {
+                let totals = rows(client, Some(group), queue.as_deref()).await?;
+                ensure!(
+                    !totals.is_empty(),
+                    "there is no group {group:?}: see laneway ctl group list"
+                );
+                let mut lanes = client.group(group).await?;
+                lanes.retain(|name, _| queue.as_deref().is_none_or(|queue| queue == name));
+                let both = serde_json::json!({"totals": totals, "queues": lanes});
+                shown(json, &both, |_| {
+                    format!("{}\n{}", table(&totals), worst_lanes(&lanes))
+                })
+            }
+            Self::Seek {
+                group,
+                queue,
+                lane,
+                to,
+            } => {
+                let timestamp = match to {
+                    Position::Beginning => Some("1970-01-01T00:00:00Z".into()),
+                    Position::End => None,
+                    Position::Time(time) => Some(time.as_str().into()),
+                };
+                let to = SeekRequest {
+                    to_end: Some(timestamp.is_none()),
+                    timestamp,
+                };
+                shown(
+                    json,
+                    &client.seek(group, queue, lane.as_deref(), &to).await?,
+                    |sought| format!("moved {} cursor(s)\n", sought.updated),
+                )
+            }
+            Self::Delete { group, queue } => shown(
+                json,
+                &client.delete_group(group, queue.as_deref()).await?,
+                |deleted| format!("deleted {group} from {} queue(s)\n", deleted.queues.len()),
+            ),
+        }
+    }
+}
+
+async fn rows(client: &Client, group: Option<&str>, queue: Option<&str>) -> Result<Vec<GroupRow<'static>>> {
+    let mut rows = client.groups().await?;
+    rows.retain(|row| {
+        group.is_none_or(|group| group == row.name) && queue.is_none_or(|queue| queue == row.queue_name)
+    });
+    Ok(rows)
+}
+
+fn table(rows: &[GroupRow<'_>]) -> String {
+    let mut table = Table::new(["GROUP", "QUEUE", "LAG", "OLDEST (S)", "LANES BEHIND", "LEASES"]);
+    for row in rows {
+        table.whole_row([
+            row.name.to_string(),
+            row.queue_name.to_string(),
+            row.total_lag.to_string(),
+            row.max_time_lag.to_string(),
+            row.partitions_with_lag.to_string(),
+            row.members.to_string(),
+        ]);
+    }
+    table.to_string()
+}
+
+fn worst_lanes(queues: &GroupDetail<'_>) -> String {
+    let mut lanes: Vec<_> = queues
+        .iter()
+        .flat_map(|(name, queue)| queue.partitions.iter().map(move |lane| (name, lane)))
+        .collect();
+    lanes.sort_by_key(|(_, lane)| Reverse(lane.offset_lag));
+    let mut table = Table::new(["QUEUE", "LANE", "LAG", "OLDEST (S)"]);
+    for (queue, lane) in lanes.iter().take(LANES_SHOWN) {
+        table.row([
+            queue.to_string(),
+            lane.partition.to_string(),
+            lane.offset_lag.to_string(),
+            lane.time_lag_seconds.to_string(),
+        ]);
+    }
+    let more = if lanes.len() > LANES_SHOWN {
+        "there are more: see laneway ctl queue lanes\n"
+    } else {
+        ""
+    };
+    format!("{table}{more}")
+}
