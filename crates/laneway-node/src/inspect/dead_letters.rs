@@ -207,41 +207,38 @@ impl Inspector {
     }
 
     async fn read(&self, queue: &Member, id: LetterId) -> Result<Option<Letter>, Error> {
-        let router = &self.router;
-        let (deadline, partition) = (router.leader_deadline(), router.partition_of_lane(id.lane));
-        Ok(if queue.kind == Kind::Lane {
+        let router = &*self.router;
+        let read = move || async move {
+            let (deadline, partition) = (router.leader_deadline(), router.partition_of_lane(id.lane));
+            if queue.kind == Kind::Lane {
+                return router
+                    .at_leader_with(&*self.lanes, deadline, partition, lanes::ReadLetter(id))
+                    .await;
+            }
+            let request = messages::ReadLetter(queue.holder(), id);
             router
-                .at_leader_with(&*self.lanes, deadline, partition, lanes::ReadLetter(id))
-                .await?
-        } else {
-            router
-                .at_leader_with(
-                    &*self.messages,
-                    deadline,
-                    partition,
-                    messages::ReadLetter(queue.holder(), id),
-                )
-                .await?
-        })
+                .at_leader_with(&*self.messages, deadline, partition, request)
+                .await
+        };
+        Ok(router.routed(read).await?)
     }
 
     async fn resolve_lane(&self, queue: &Member, ids: &[LetterId], action: Action) -> Result<u64, Error> {
         if queue.kind == Kind::Lane {
             return Ok(self.lanes.resolve_letters(ids, action).await?);
         }
-        let request = messages::ResolveLetters {
-            queue: queue.holder(),
-            ids: ids.to_vec(),
-            action,
+        let router = &*self.router;
+        let resolve = move || async move {
+            let request = messages::ResolveLetters {
+                queue: queue.holder(),
+                ids: ids.to_vec(),
+                action,
+            };
+            let partition = router.partition_of_lane(ids[0].lane);
+            router
+                .at_leader_with(&*self.messages, router.leader_deadline(), partition, request)
+                .await
         };
-        let router = &self.router;
-        router
-            .at_leader_with(
-                &*self.messages,
-                router.leader_deadline(),
-                router.partition_of_lane(ids[0].lane),
-                request,
-            )
-            .await?
+        router.routed(resolve).await?
     }
 }

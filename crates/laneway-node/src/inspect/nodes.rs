@@ -34,7 +34,7 @@ impl Inspector {
                 let mut calls = Vec::new();
                 for peer in peers.nodes() {
                     if self.router.raft_id_of(peer).is_some() {
-                        calls.push(peers.call(
+                        calls.push(peers.call_small(
                             peer,
                             PEER_TIMEOUT,
                             vec![Bytes::from_static(&[NodeUsage::NUMBER])],
