@@ -4,7 +4,7 @@
 //! gathered, written, synced, then all its callers are told, in order. The next drain is not written before that, so a
 //! crash can only tear the last one, and whatever is torn nobody was told of.
 //!
-//! Segments are prefilled files of one size, recycled through a pool. Each begins with the small facts of every
+//! Segments are preallocated files, recycled through a pool. Each begins with the small facts of every
 //! partition (vote, committed position, purge position, last index), so that a segment holds the only copy of nothing but
 //! entries, and can go once those are purged and their payloads are elsewhere. A small file names the newest segment, so
 //! that a start notices when files are gone from the end of the log.
@@ -479,6 +479,16 @@ impl Wal {
     /// What is in the active segment's rest is then all the room there is: take no more pushes.
     pub fn reserve(&self) -> bool {
         self.handle.shared.pool.reserve()
+    }
+
+    /// Deletes one surplus spare segment if none was needed during the last ten calls. Call it about once a second. Blocks.
+    pub fn trim_spares(&self) {
+        self.handle.shared.pool.trim();
+    }
+
+    /// Drops the durable entries before `index` from the cache. They can still be read from disk.
+    pub fn evict_before(&self, partition: PartitionId, index: u64) {
+        self.handle.shared.log_write().evict_before(partition, index);
     }
 
     /// Figures since the start.

@@ -211,13 +211,8 @@ impl VfsFile for RealFile {
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
             Ok(()) => Ok(()),
-            // Some file systems cannot; the caller's writes of zeros then allocate.
-            Err(rustix::io::Errno::OPNOTSUPP) => {
-                if self.0.metadata()?.len() < bytes {
-                    self.0.set_len(bytes)?;
-                }
-                Ok(())
-            }
+            // Some file systems allocate only what is written.
+            Err(rustix::io::Errno::OPNOTSUPP) => self.write_zeros(self.len()?, bytes),
             Err(error) => Err(error.into()),
         }
     }

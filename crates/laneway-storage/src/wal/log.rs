@@ -287,6 +287,11 @@ impl LogState {
 
     /// Forgets the oldest bodies of a partition beyond the bound. What is not on disk yet stays.
     pub(crate) fn evict(&mut self, id: PartitionId) {
+        self.evict_before(id, 0);
+    }
+
+    /// The same, and also forgets the bodies of all entries before `index`.
+    pub(crate) fn evict_before(&mut self, id: PartitionId, index: u64) {
         let Self {
             partitions,
             hot,
@@ -296,7 +301,7 @@ impl LogState {
         let Some(log) = partitions.get_mut(&id) else {
             return;
         };
-        while log.cached_bytes > *cache_bytes_max
+        while (log.cached_bytes > *cache_bytes_max || log.cached_first < index)
             && log.cached.front().is_some_and(|front| front.segment != PENDING)
         {
             let Some(cached) = log.cached.pop_front() else {

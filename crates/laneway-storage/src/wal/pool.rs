@@ -1,4 +1,4 @@
-//! Free segment files, prefilled and ready, so that the hot path allocates nothing.
+//! Free segment files, preallocated and ready, so that the hot path allocates nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,24 @@ pub(crate) const FREE_SUFFIX: &str = ".free";
 /// Ending of a file that is being made; removed at the next start.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
-/// Bytes of a new file that are written before they are synced.
-const FILL_STEP_BYTES: u64 = 1024 * 1024;
+/// Bytes of a new file that are written with zeros. The writer fills the rest where that pays.
+pub(crate) const PREFILLED_BYTES: u64 = 1024 * 1024;
+
+/// Size of a log's first files, so that a node with little data takes little space.
+pub(crate) const INITIAL_FILE_BYTES: u64 = 4 * 1024 * 1024;
+
+/// The first segment and its spare.
+const INITIAL_FILES: u64 = 2;
+
+/// Calls of [`Pool::trim`] without a new segment, after which surplus files are deleted.
+const IDLE_TRIMS: u32 = 10;
 
 /// A free file under its pool name.
 #[derive(Debug)]
 pub(crate) struct FreeFile {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn VfsFile>,
+    pub(crate) bytes: u64,
 }
 
 #[derive(Debug)]
@@ -39,6 +49,7 @@ struct PoolState {
     wanted: bool,
     closing: bool,
     warned: bool,
+    trims_since_take: u32,
 }
 
 impl Pool {
@@ -64,10 +75,12 @@ impl Pool {
         }
     }
 
-    /// A ready file, if there is one. Whoever takes the last one wakes the pool's thread.
-    pub(crate) fn take(&self) -> Option<FreeFile> {
+    /// A ready file of at least `bytes_min`, if there is one. Whoever takes the last one wakes the pool's thread.
+    pub(crate) fn take(&self, bytes_min: u64) -> Option<FreeFile> {
         let mut state = self.lock();
-        let file = state.free.pop();
+        state.trims_since_take = 0;
+        let found = state.free.iter().rposition(|free| free.bytes >= bytes_min);
+        let file = found.map(|at| state.free.remove(at));
         if state.free.is_empty() {
             state.wanted = true;
             self.wake.notify_all();
@@ -84,6 +97,24 @@ impl Pool {
         self.lock().free.len()
     }
 
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.lock().free.iter().map(|free| free.bytes).sum()
+    }
+
+    /// See [`super::Wal::trim_spares`].
+    pub(crate) fn trim(&self) {
+        let mut state = self.lock();
+        state.trims_since_take = state.trims_since_take.saturating_add(1);
+        if state.trims_since_take < IDLE_TRIMS || state.free.len() <= 1 {
+            return;
+        }
+        let surplus = state.free.remove(0);
+        drop(state);
+        if let Err(error) = self.vfs.remove(&surplus.path) {
+            tracing::warn!(file = %surplus.path.display(), %error, "cannot delete a spare log segment");
+        }
+    }
+
     /// A pool name that no file has.
     pub(crate) fn new_path(&self) -> PathBuf {
         let mut state = self.lock();
@@ -91,33 +122,35 @@ impl Pool {
         self.dir.join(format!("{:010}{FREE_SUFFIX}", state.next_name))
     }
 
-    /// Makes a file: allocated, written over once, synced, then named.
-    pub(crate) fn create(&self) -> io::Result<FreeFile> {
+    /// Makes a file of at least `bytes_min`: allocated, synced, then named.
+    pub(crate) fn create(&self, bytes_min: u64) -> io::Result<FreeFile> {
+        let is_initial = self.lock().next_name < INITIAL_FILES && bytes_min <= INITIAL_FILE_BYTES;
+        let bytes = if is_initial {
+            self.segment_bytes.min(INITIAL_FILE_BYTES)
+        } else {
+            self.segment_bytes
+        };
         let path = self.new_path();
         let unfinished = path.with_extension(&UNFINISHED_SUFFIX[1..]);
-        let made = self.make(&unfinished, &path);
+        let made = self.make(&unfinished, &path, bytes);
         if made.is_err() {
             // Gives the space back; if that fails too, the next start does it.
             let _ = self.vfs.remove(&unfinished);
         }
-        Ok(FreeFile { path, file: made? })
+        Ok(FreeFile {
+            path,
+            file: made?,
+            bytes,
+        })
     }
 
-    fn make(&self, unfinished: &Path, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
+    fn make(&self, unfinished: &Path, path: &Path, bytes: u64) -> io::Result<Arc<dyn VfsFile>> {
         let file = self.vfs.create(unfinished)?;
         failpoint::hit("pool-created");
-        file.preallocate(self.segment_bytes)?;
-        let mut at = 0;
-        while at < self.segment_bytes {
-            let step = FILL_STEP_BYTES.min(self.segment_bytes - at);
-            file.write_zeros(at, step)?;
-            at += step;
-            if at == self.segment_bytes {
-                failpoint::hit("pool-filled");
-            }
-            // Small steps: the log's own syncs would wait behind the write-back of a whole segment.
-            file.sync_data()?;
-        }
+        file.preallocate(bytes)?;
+        file.write_zeros(0, bytes.min(PREFILLED_BYTES))?;
+        failpoint::hit("pool-filled");
+        file.sync_data()?;
         failpoint::hit("pool-synced");
         self.vfs.rename(unfinished, path)?;
         failpoint::hit("pool-renamed");
@@ -131,7 +164,7 @@ impl Pool {
         if self.free_files() > 0 {
             return true;
         }
-        let made = self.create();
+        let made = self.create(0);
         let mut state = self.lock();
         state.wanted = false;
         match made {

@@ -60,6 +60,8 @@ pub(crate) struct Queue {
     pub(crate) next_sequence: u64,
     next_ticket: u32,
     pub(crate) closing: bool,
+    /// Waking the writer is a system call, which is skipped while it runs.
+    pub(crate) writer_waits: bool,
     pub(crate) failed: Option<WalError>,
 }
 

@@ -10,7 +10,7 @@ use laneway_core::ids::PartitionId;
 use super::format::{Facts, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::log::{LogState, PartitionLog, Segment};
 use super::newest::{Named, Newest};
-use super::pool::{FREE_SUFFIX, FreeFile, Pool, UNFINISHED_SUFFIX};
+use super::pool::{FREE_SUFFIX, FreeFile, INITIAL_FILE_BYTES, Pool, UNFINISHED_SUFFIX};
 use super::queue::Queue;
 use super::reader::{SegmentScan, scan_segment};
 use super::replay::Replay;
@@ -297,10 +297,11 @@ fn open_pool(
         };
         next_name = next_name.max(stem.parse().unwrap_or(0));
         let file = vfs.open(&path).map_err(error)?;
-        if unfinished || file.len().map_err(error)? != segment_bytes {
+        let bytes = file.len().map_err(error)?;
+        if unfinished || ![segment_bytes, segment_bytes.min(INITIAL_FILE_BYTES)].contains(&bytes) {
             vfs.remove(&path).map_err(error)?;
         } else {
-            free.push(FreeFile { path, file });
+            free.push(FreeFile { path, file, bytes });
         }
     }
     Ok(Pool::new(
@@ -363,7 +364,7 @@ fn start(
 }
 
 fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenError> {
-    let created = create_segment(shared, 1, None, 1, &BTreeMap::new(), None);
+    let created = create_segment(shared, 1, None, 1, &BTreeMap::new(), 0);
     let (segment, at) = created.map_err(|stop| match stop {
         Stop::Full => WalOpenError::Full {
             dir: shared.dir.clone(),

@@ -28,7 +28,7 @@ pub(crate) enum Stop {
     Failed(WalError),
 }
 
-/// Makes segment `id` from a free file, or from one of its own size for a record of `oversize` bytes. Its header and state
+/// Makes segment `id` from a free file, or from one of its own size if `room` bytes fit no other. Its header and state
 /// record are synced before it gets its name, the name before the file `newest` says so, and that before it is used.
 /// Returns it and where records go on.
 pub(crate) fn create_segment(
@@ -37,13 +37,13 @@ pub(crate) fn create_segment(
     previous: Option<(u32, usize)>,
     number: u64,
     facts: &BTreeMap<PartitionId, Facts>,
-    oversize: Option<usize>,
+    room: usize,
 ) -> Result<(Segment, usize), Stop> {
     let state = Bytes::from(encode_state(facts.iter()));
     let end = SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + state.len();
     let reserve = reserve_bytes(shared.options.segment_bytes);
-    let wanted = u64::from(position(end + oversize.unwrap_or(0))) + reserve;
-    let oversize = oversize.is_some() || wanted > shared.options.segment_bytes;
+    let wanted = u64::from(position(end + room)) + reserve;
+    let oversize = wanted > shared.options.segment_bytes;
     let full = |error: io::Error| {
         if is_full(&error) {
             Stop::Full
@@ -54,16 +54,12 @@ pub(crate) fn create_segment(
     let free = if oversize {
         create_oversize(shared, wanted).map_err(full)?
     } else {
-        match shared.pool.take() {
+        match shared.pool.take(wanted) {
             Some(free) => free,
-            None => shared.pool.create().map_err(full)?,
+            None => shared.pool.create(wanted).map_err(full)?,
         }
     };
-    let file_bytes = if oversize {
-        wanted
-    } else {
-        shared.options.segment_bytes
-    };
+    let file_bytes = free.bytes;
     // Odd, so that no search for it begins in zeros.
     let life = shared.vfs.nonce() | 1;
     let header = SegmentHeader {
@@ -153,7 +149,7 @@ fn create_oversize(shared: &Shared, bytes: u64) -> io::Result<FreeFile> {
         let _ = shared.vfs.remove(&path);
         return Err(error);
     }
-    Ok(FreeFile { path, file })
+    Ok(FreeFile { path, file, bytes })
 }
 
 /// Length of the part of a segment that only small records may use.

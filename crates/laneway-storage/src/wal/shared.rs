@@ -101,8 +101,11 @@ impl Shared {
         match made {
             Ok(op) => {
                 queue.push(op, done);
+                let writer_waits = std::mem::take(&mut queue.writer_waits);
                 drop(queue);
-                self.wake.notify_one();
+                if writer_waits {
+                    self.wake.notify_one();
+                }
                 if let Some(queued) = self.on_queued.get() {
                     queued();
                 }
@@ -145,6 +148,7 @@ impl Shared {
     pub(crate) fn wait(&self) -> bool {
         let mut queue = self.queue();
         while queue.items.is_empty() && !queue.closing {
+            queue.writer_waits = true;
             queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         !queue.items.is_empty()
@@ -289,6 +293,7 @@ impl Shared {
         self.pool.put(FreeFile {
             path: free,
             file: segment.file,
+            bytes: segment.file_bytes,
         });
         Ok(())
     }
@@ -311,7 +316,7 @@ impl Shared {
         WalStats {
             segments: u64::try_from(segments).expect("a length fits u64"),
             segments_free,
-            file_bytes: segment_bytes + segments_free * self.pool.segment_bytes,
+            file_bytes: segment_bytes + self.pool.free_bytes(),
             entries,
             cached_bytes,
             failed,

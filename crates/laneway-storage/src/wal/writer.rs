@@ -14,11 +14,17 @@ use super::format::{
     Facts, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, encode_state,
 };
 use super::log::Segment;
+use super::pool::PREFILLED_BYTES;
 use super::queue::{Item, Op, Queue};
 use super::roll::{Stop, create_segment, failed, file_end, position, reserve_bytes};
 use super::shared::Shared;
 use super::{WalEntry, WalError};
 use crate::failpoint;
+
+/// After a shorter drain, zeros are written ahead. For longer ones, writing everything twice costs more than it saves.
+const SMALL_DRAIN_BYTES: usize = 16 * 1024;
+
+const FILL_AHEAD_BYTES: u64 = 256 * 1024;
 
 /// What [`WalWriter::step`] did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +43,8 @@ pub struct WalWriter {
     active: Arc<Segment>,
     /// Where the next drain starts.
     at: usize,
+    /// Up to where the active segment is known to be written.
+    filled: u64,
     /// Number of the next drain.
     number: u64,
     /// Small facts as of what is written.
@@ -70,6 +78,7 @@ impl WalWriter {
             at,
             number,
             facts,
+            filled: PREFILLED_BYTES,
             deferred: Vec::new(),
             drain: Drain::default(),
         }
@@ -196,14 +205,13 @@ impl WalWriter {
         let bytes: usize = entries.iter().map(entry_bytes).sum();
         if self.end() + bytes > self.append_end() && bytes <= self.fresh_room() {
             // All of them in one segment, so that a full disk refuses all or none.
-            self.roll(None)?;
+            self.roll(bytes)?;
         }
         let mut ticket = ticket;
         for entry in entries {
             let bytes = entry_bytes(entry);
             if self.end() + bytes > self.append_end() {
-                let oversize = (bytes > self.fresh_room()).then_some(bytes);
-                self.roll(oversize)?;
+                self.roll(bytes)?;
             }
             let header = RecordHeader::new(RecordKind::Entry, partition, &entry.body);
             let header = header.at((entry.index, entry.term, entry.leader));
@@ -255,7 +263,7 @@ impl WalWriter {
         if self.end() + RECORD_HEADER_BYTES + body_bytes <= file_end(&self.active) {
             return Ok(());
         }
-        self.roll(None).map_err(|stop| match stop {
+        self.roll(0).map_err(|stop| match stop {
             Stop::Full => Stop::Failed(failed("the disk is full and the log's reserve is used up")),
             failed => failed,
         })
@@ -305,6 +313,7 @@ impl WalWriter {
                 .file
                 .write_vectored_at(&buffers, u64::from(position(self.at)));
             written.map_err(|error| self.io_failed("write", &error))?;
+            self.fill_ahead();
             failpoint::hit("drain-written");
             self.shared
                 .sync(&self.active)
@@ -321,6 +330,16 @@ impl WalWriter {
             done(Ok(()));
         }
         Ok(())
+    }
+
+    /// The first write to a preallocated block makes the sync update file system metadata too. This pays that once for many drains.
+    fn fill_ahead(&mut self) {
+        let end = u64::from(position(self.end()));
+        if end > self.filled && self.drain.bytes < SMALL_DRAIN_BYTES {
+            self.filled = (end + FILL_AHEAD_BYTES).min(self.active.file_bytes);
+            // Nothing depends on the zeros, and the sync reports a failing disk.
+            let _ = self.active.file.write_zeros(end, self.filled);
+        }
     }
 
     /// Shows readers where the entries are, and lets go of what is needless now.
@@ -361,11 +380,11 @@ impl WalWriter {
         }
     }
 
-    /// Goes on in a new segment: a common one, or one made for a record of `oversize` bytes.
-    fn roll(&mut self, oversize: Option<usize>) -> Result<(), Stop> {
+    /// Goes on in a new segment with `room` bytes for entries.
+    fn roll(&mut self, room: usize) -> Result<(), Stop> {
         self.flush().map_err(Stop::Failed)?;
         let previous = self.active.clone();
-        let segment = self.new_segment(oversize, Some((previous.id, self.at)))?;
+        let segment = self.new_segment(room, Some((previous.id, self.at)))?;
         self.start_segment(segment);
         Ok(())
     }
@@ -376,18 +395,15 @@ impl WalWriter {
             .log_write()
             .put_segment(segment.clone(), u64::from(position(at)), Vec::new());
         self.active = segment;
+        self.filled = PREFILLED_BYTES;
         self.at = at;
         self.number += 1;
     }
 
     /// Makes a segment with header and state record, synced before it gets its name, named durably before it is used.
-    fn new_segment(
-        &self,
-        oversize: Option<usize>,
-        previous: Option<(u32, usize)>,
-    ) -> Result<(Segment, usize), Stop> {
+    fn new_segment(&self, room: usize, previous: Option<(u32, usize)>) -> Result<(Segment, usize), Stop> {
         let id = previous.map_or(1, |(id, _)| id + 1);
-        create_segment(&self.shared, id, previous, self.number, &self.facts, oversize)
+        create_segment(&self.shared, id, previous, self.number, &self.facts, room)
     }
 
     /// Refuses an append for want of space, with all appends of its partition that are queued behind it.

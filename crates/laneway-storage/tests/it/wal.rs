@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod footprint;
 mod full;
 mod model;
 mod newest;
