@@ -74,12 +74,13 @@ struct Inner {
     /// Taken when the group ends: peers that call are told that it is not here.
     registration: Mutex<Option<Registration>>,
     /// The timer task holds the Raft core, so it must end with the last handle.
-    timers: tokio::task::AbortHandle,
+    timer_task: tokio::task::AbortHandle,
+    timers: Arc<Timers>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.timers.abort();
+        self.timer_task.abort();
     }
 }
 
@@ -275,9 +276,9 @@ impl Group {
 
         raft.run();
         tokio::spawn(watcher.run());
-        tokio::spawn(proposer.run(proposed));
+        tokio::spawn(proposer.run(proposed, Arc::clone(&timers)));
         tokio::spawn(reader.run(asked));
-        let timers = tokio::spawn(timers.run(raft.clone(), Weak::clone(&views.unsynced)));
+        let timer_task = tokio::spawn(Arc::clone(&timers).run(raft.clone(), Weak::clone(&views.unsynced)));
         let partition = options.partition;
         let inner = Inner {
             raft,
@@ -290,7 +291,8 @@ impl Group {
             closing,
             snapshots: reached.snapshots,
             registration: Mutex::new(reached.registration),
-            timers: timers.abort_handle(),
+            timer_task: timer_task.abort_handle(),
+            timers,
         };
         Self {
             inner: Arc::new(inner),
@@ -362,6 +364,11 @@ impl Group {
         answer.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
+    /// Tells the followers at once that `index` is committed. A busy leader otherwise tells them within 20 ms.
+    pub fn announce_commit(&self, index: u64) {
+        self.inner.timers.pacing.announce(index);
+    }
+
     /// Who leads, as this node sees it now.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
@@ -383,7 +390,9 @@ impl Group {
             committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
-            since_quorum: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            since_quorum: metrics
+                .last_quorum_acked
+                .map(|at| self.inner.timers.since_quorum(metrics.vote, at.elapsed())),
             waits_for_room: self
                 .inner
                 .views

@@ -3,6 +3,8 @@
 //! openraft asks [`PeerNetwork`] for one [`PeerLink`] per peer and use, and makes every call through it. Without peers (a
 //! cluster of one node) a link answers each call with `Unreachable`, which openraft counts neither as a vote nor as a copy.
 
+mod pacing;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,8 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
+use self::pacing::Paced;
+pub(crate) use self::pacing::Pacing;
 use crate::fsm::CheckpointName;
 use crate::peer::{
     self, PeerCallError, Peers, Verb, WireStream, decode_append_response, decode_appended, decode_voted,
@@ -189,7 +193,10 @@ impl PeerLink {
     fn note(&self, term: u64, appended: &StreamAppendResult<Types>) {
         let Some(peers) = &self.peers else { return };
         match appended {
-            Ok(Some(last)) => peers.matched(self.partition, self.peer, term, last.index),
+            Ok(Some(last)) => {
+                peers.matched(self.partition, self.peer, term, last.index);
+                self.timers.pacing.record_match(self.peer, *last);
+            }
             Err(StreamAppendError::Conflict(at)) => {
                 peers.conflict(self.partition, self.peer, term, at.index);
             }
@@ -209,7 +216,8 @@ impl PeerLink {
             .map_err(|error| failure(&error))?;
         let (sent, expected) = mpsc::unbounded_channel();
         let term = first.vote.leader_id.term;
-        let sending = tokio::spawn(send_all(stream, first, rest, sent));
+        let requests = Paced::new(stream::iter([first]).chain(rest), self.peer, &self.timers.pacing);
+        let sending = tokio::spawn(send_all(stream, requests, sent));
         Ok(Pipeline {
             link: self.clone(),
             term,
@@ -232,16 +240,11 @@ struct Sent {
 }
 
 /// Sends each request once there is room, and tells who reads the answers.
-async fn send_all<S>(
-    stream: WireStream,
-    first: AppendEntriesRequest<Types>,
-    rest: S,
-    sent: mpsc::UnboundedSender<Sent>,
-) where
+async fn send_all<S>(stream: WireStream, mut requests: Paced<S>, sent: mpsc::UnboundedSender<Sent>)
+where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
     let room = Arc::new(Semaphore::new(UNANSWERED_MAX));
-    let mut requests = stream::iter([first]).chain(rest);
     loop {
         let permit = Arc::clone(&room)
             .acquire_owned()
@@ -330,6 +333,7 @@ impl Pipeline {
 impl Drop for Pipeline {
     fn drop(&mut self) {
         self.sending.abort();
+        self.link.timers.pacing.stream_ended();
     }
 }
 

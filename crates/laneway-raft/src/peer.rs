@@ -10,6 +10,7 @@ mod check;
 mod connect;
 mod frame;
 mod handshake;
+mod keepalive;
 mod link;
 mod matched;
 mod message;
@@ -180,6 +181,7 @@ impl Peers {
         });
         inner.set_addresses(&options.addresses);
         tokio::spawn(accept(Arc::clone(&inner), listener));
+        tokio::spawn(keepalive::run(Arc::clone(&inner)));
         Ok(Self { inner })
     }
 

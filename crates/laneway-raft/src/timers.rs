@@ -6,6 +6,7 @@
 
 mod floor;
 mod leader;
+mod quiet;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,11 +16,14 @@ use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
 use rand::Rng;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::leader::CommitWatch;
+use self::quiet::Keepalives;
 use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
+use crate::network::Pacing;
 use crate::peer::Peers;
 use crate::types::{LogId, Types, Vote};
 
@@ -32,6 +36,8 @@ pub(crate) struct Timers {
     /// See [`Peers::set_vote_floor`].
     floor: Option<LogId>,
     state: Mutex<State>,
+    pub(crate) pacing: Pacing,
+    quiet: watch::Sender<bool>,
 }
 
 struct State {
@@ -40,6 +46,7 @@ struct State {
     deferred_until: Instant,
     /// Peers whose last append failed.
     failing: BTreeSet<u64>,
+    keepalives: Keepalives,
 }
 
 /// The Raft state that the timers depend on.
@@ -81,11 +88,14 @@ impl Timers {
             started: Instant::now(),
             deferred_until: Instant::now(),
             failing: BTreeSet::new(),
+            keepalives: Keepalives::default(),
         });
         Arc::new(Self {
             options,
             floor,
             state,
+            pacing: Pacing::default(),
+            quiet: watch::Sender::new(false),
         })
     }
 
@@ -129,10 +139,13 @@ impl Timers {
 
     /// A vote that was only read from disk carries no lease.
     fn lease_end(&self, status: &Status) -> Instant {
-        if status.vote.committed && status.contact > self.state().started {
-            status.contact + self.lease()
+        let contact = self
+            .last_keepalive(status.vote)
+            .map_or(status.contact, |at| at.max(status.contact));
+        if status.vote.committed && contact > self.state().started {
+            contact + self.lease()
         } else {
-            status.contact
+            contact
         }
     }
 
@@ -165,10 +178,17 @@ impl Timers {
         if Status::of(&raft).await?.is_only_voter && self.may_campaign(&raft).await {
             raft.trigger().elect(false).await?;
         }
+        let mut quiet = self.quiet.subscribe();
         loop {
+            if *quiet.borrow() {
+                // The sender is in `self`.
+                drop(quiet.wait_for(|quiet| !quiet).await);
+                commits = CommitWatch::new();
+            }
             let status = Status::of(&raft).await?;
             if status.is_leader {
                 raft.trigger().heartbeat().await?;
+                self.update_pacing(&raft);
                 // Stepping down writes a vote, which would block the core until the disk has space.
                 let disk_full = log.upgrade().is_some_and(|log| log.waits_for_room());
                 if !status.is_only_voter && !disk_full && commits.is_stuck(&self, &raft, &status) {

@@ -140,6 +140,7 @@ impl Group {
         if let Some(leader) = self.leader_when_removed() {
             return Err(ChangeError::NotLeader { leader });
         }
+        self.inner.timers.renew_lease(&self.inner.raft).await;
         match Box::pin(self.inner.raft.change_membership(change, demote)).await {
             Ok(_) => Ok(()),
             Err(error) => Err(change_error(error)),

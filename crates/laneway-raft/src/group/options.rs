@@ -69,6 +69,7 @@ impl GroupOptions {
         // timeout of a vote, and the time for which a leader accepts writes without hearing from a quorum.
         let allowance = self.election_ms_max.saturating_mul(LATENCY_ALLOWANCE);
         Ok(Config {
+            enable_tick: false,
             enable_heartbeat: false,
             enable_elect: false,
             heartbeat_interval: allowance.saturating_add(self.heartbeat_ms),

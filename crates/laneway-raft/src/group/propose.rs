@@ -1,11 +1,14 @@
 //! The task that hands proposals to openraft, in order.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Raft;
 use crate::fsm::{FsmMsg, Leadership};
 use crate::responder::ProposalResponder;
+use crate::timers::Timers;
 use crate::types::{EntryBody, LeaderId};
 
 /// One body for the log of one term.
@@ -75,12 +78,15 @@ impl Proposer {
     }
 
     /// Runs until the last handle of the group is dropped.
-    pub(super) async fn run(self, mut proposed: mpsc::UnboundedReceiver<Proposed>) {
+    pub(super) async fn run(self, mut proposed: mpsc::UnboundedReceiver<Proposed>, timers: Arc<Timers>) {
         let mut holds: usize = 0;
         while let Some(next) = proposed.recv().await {
             match next {
                 Proposed::Proposal(proposal) if holds > 0 => self.refuse(proposal.proposal),
-                Proposed::Proposal(proposal) => self.propose(proposal).await,
+                Proposed::Proposal(proposal) => {
+                    timers.renew_lease(&self.raft).await;
+                    self.propose(proposal).await;
+                }
                 Proposed::Hold(reply) => {
                     holds += 1;
                     // Who asked may have gone, and resumes.

@@ -51,6 +51,7 @@ fn describe(Received { kind, mut body, .. }: Received) -> String {
             ),
             Ok(Verb::SnapshotState) => format!("{:?}", message::decode_snapshot_question(&body)),
             Ok(Verb::SnapshotChunk) => format!("{:?}", message::decode_snapshot_part(&body)),
+            Ok(Verb::Keepalive) => super::keepalive::decode(&body).count().to_string(),
             Ok(Verb::Node) => "node".to_owned(),
             Err(error) => error.to_string(),
         },

@@ -42,7 +42,7 @@ pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 const READ_STEP_BYTES: usize = 1 << 20;
 
 /// Slices given to one write.
-const SLICES_MAX: usize = 64;
+const SLICES_MAX: usize = 1024;
 
 /// How long so many bytes may be on their way.
 pub(crate) fn time_for(bytes: usize) -> Duration {

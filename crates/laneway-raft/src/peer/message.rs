@@ -31,6 +31,8 @@ pub(crate) enum Verb {
     SnapshotState = 7,
     /// Part of a file of it.
     SnapshotChunk = 8,
+    /// Stands for the heartbeats of quiet groups.
+    Keepalive = 120,
 }
 
 impl Verb {
@@ -44,6 +46,7 @@ impl Verb {
             6 => Self::SnapshotOffer,
             7 => Self::SnapshotState,
             8 => Self::SnapshotChunk,
+            120 => Self::Keepalive,
             _ => return None,
         })
     }
@@ -528,6 +531,7 @@ mod tests {
             Verb::SnapshotOffer,
             Verb::SnapshotState,
             Verb::SnapshotChunk,
+            Verb::Keepalive,
         ] {
             let mut body = joined(&verb.body([Bytes::from_static(b"rest")]));
             assert_eq!(Verb::take(&mut body).unwrap(), verb);

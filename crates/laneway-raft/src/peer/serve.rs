@@ -334,6 +334,9 @@ async fn carry_out(
     if verb == Verb::Node {
         return offload_future(body.len(), inner.service.call(node, body).as_mut()).await;
     }
+    if verb == Verb::Keepalive {
+        return Ok(vec![super::keepalive::respond(inner, node, &body)]);
+    }
     let member = inner.group(partition).ok_or_else(|| not_here(partition))?;
     if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
         return snapshot(&member, node, verb, body).await;
@@ -383,7 +386,7 @@ async fn raft_call(member: &Member, verb: Verb, body: Bytes) -> Result<Vec<Bytes
                 Err(fatal) => Err(fatal.to_string()),
             };
         }
-        Verb::Node | Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk => {
+        Verb::Node | Verb::Keepalive | Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk => {
             unreachable!("answered above")
         }
     };

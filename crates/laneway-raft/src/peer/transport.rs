@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Unacknowledged data or silence for so long ends a connection whose other host is gone without a word.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// One system call reads many small frames.
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Two directions of one connection.
 pub struct PeerStream {
@@ -118,7 +121,7 @@ fn halves(stream: TcpStream) -> io::Result<PeerStream> {
     sockopt::set_tcp_keepcnt(&stream, 3)?;
     let (input, output) = stream.into_split();
     Ok(PeerStream {
-        input: Box::new(input),
+        input: Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, input)),
         output: Box::new(output),
     })
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
@@ -278,6 +279,19 @@ impl Drop for ForgetCall<'_> {
     }
 }
 
+/// Lets the tasks that are ready run first, so that their frames share a write. Unlike `yield_now`, this polls no sockets.
+async fn requeue() {
+    let mut polled = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut polled, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 /// Writes frames until there are no more senders or the connection fails, but for those that are withdrawn. What comes with a frame is
 /// dropped once it is written.
 pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: WithFrame>(
@@ -287,6 +301,12 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin, H: WithFrame>(
 ) -> Result<(), FrameError> {
     let (mut batch, mut held) = (Vec::new(), Vec::new());
     while frames.recv_many(&mut batch, FRAMES_PER_WRITE_MAX).await > 0 {
+        requeue().await;
+        while batch.len() < FRAMES_PER_WRITE_MAX
+            && let Ok(frame) = frames.try_recv()
+        {
+            batch.push(frame);
+        }
         let mut pieces = Vec::new();
         let wanted = batch.drain(..).filter(|(_, with_it)| !with_it.is_withdrawn());
         for (frame, with_it) in wanted {

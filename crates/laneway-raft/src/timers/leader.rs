@@ -1,5 +1,6 @@
 //! A leader that cannot commit steps down, because its heartbeats keep the others from replacing it.
 
+use laneway_core::ids::PartitionId;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
@@ -37,6 +38,9 @@ impl CommitWatch {
     pub(super) fn is_stuck(&mut self, timers: &Timers, raft: &Raft, status: &Status) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
+        let since_quorum = metrics
+            .last_quorum_acked
+            .map(|at| timers.since_quorum(metrics.vote, at.elapsed()));
         let failing = &mut timers.state().failing;
         let committed = metrics.local_committed.map(|id| id.index);
         let is_new_term = self.progressed < status.contact;
@@ -46,7 +50,7 @@ impl CommitWatch {
             failing.clear();
         }
         let limit = timers.lease() * STUCK_TIMEOUTS;
-        let no_quorum = metrics.last_quorum_acked.is_none_or(|at| at.elapsed() > limit);
+        let no_quorum = since_quorum.is_none_or(|since| since > limit);
         let mut configs = metrics.membership_config.membership().get_joint_config().iter();
         let cannot_replicate = self.progressed.elapsed() > limit
             && configs.any(|voters| voters.difference(failing).count() * 2 <= voters.len());
@@ -55,6 +59,22 @@ impl CommitWatch {
 }
 
 impl Timers {
+    /// Pacing is off during a membership change, and for the catalog, which every node reads from its own replica.
+    pub(super) fn update_pacing(&self, raft: &Raft) {
+        let metrics = raft.metrics();
+        let voters = match metrics
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .as_slice()
+        {
+            [voters] if self.options.partition != PartitionId::CATALOG => voters.clone(),
+            _ => Default::default(),
+        };
+        self.pacing.set_voters(voters);
+    }
+
     /// openraft has no call for this, so the leader votes for no node in the next term. Every real candidate of that
     /// term has a higher vote, so a successor is not disturbed.
     pub(super) async fn step_down(&self, raft: &Raft, status: &Status) -> Result<(), Fatal<Types>> {

@@ -1,5 +1,7 @@
 //! Default timeouts on slow, blocked and fast links. Time is paused, so durations do not depend on the machine.
 
+mod traffic;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +23,10 @@ const fn ms(millis: u64) -> Duration {
 
 struct Cluster {
     links: Arc<Links>,
-    nodes: BTreeMap<u16, (Replica, Peers)>,
+    nodes: BTreeMap<u16, (Replica, Peers, Wal)>,
 }
 
-async fn start_node(links: &Arc<Links>, node: u16) -> (Replica, Peers) {
+async fn start_node(links: &Arc<Links>, node: u16) -> (Replica, Peers, Wal) {
     let transport = Arc::new(Endpoint(Arc::clone(links), node));
     let peers = Peers::start(transport, options(node, &[1, 2, 3]), Arc::new(Echo))
         .await
@@ -48,7 +50,7 @@ async fn start_node(links: &Arc<Links>, node: u16) -> (Replica, Peers) {
     });
     let applied = AppliedState::default();
     let replica = Replica::open_among(0, raft_id(node), &wal, &mut recovery, applied, peers.clone());
-    (replica.await.unwrap(), peers)
+    (replica.await.unwrap(), peers, wal)
 }
 
 impl Cluster {

@@ -1,0 +1,110 @@
+//! One call per peer and heartbeat interval, on behalf of all quiet groups that this node leads.
+//!
+//! The request has `partition u16 ‖ term u64 ‖ commit index u64` for each group, and the response one byte: 1 if accepted.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use laneway_core::ids::PartitionId;
+use tokio::time::{Instant, sleep};
+
+use super::{Inner, Peers, Verb};
+use crate::group::HEARTBEAT_MS;
+use crate::timers::Timers;
+
+/// The first write to a quiet group takes an extra round trip, which is worth it only with more groups than this on a node.
+const ACTIVE_GROUPS_MAX: usize = 32;
+
+const ITEM_BYTES: usize = 18;
+const RESPONSE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+struct Keepalive {
+    body: Vec<u8>,
+    groups: Vec<Arc<Timers>>,
+}
+
+/// Runs until the node stops.
+pub(super) async fn run(inner: Arc<Inner>) {
+    loop {
+        let interval = poll_groups(&inner);
+        tokio::select! {
+            biased;
+            () = inner.stopping.cancelled() => return,
+            () = sleep(interval) => {}
+        }
+    }
+}
+
+/// Returns the heartbeat interval.
+fn poll_groups(inner: &Arc<Inner>) -> Duration {
+    let groups = inner.groups.read().unwrap_or_else(PoisonError::into_inner);
+    let (allowed, now) = (groups.len() > ACTIVE_GROUPS_MAX, Instant::now());
+    let mut due = BTreeMap::<u64, Keepalive>::new();
+    for (partition, member) in &*groups {
+        let Some((last, followers)) = member.timers.poll_quiet(&member.raft, allowed, now) else {
+            continue;
+        };
+        for follower in followers {
+            let Keepalive { body, groups } = due.entry(follower).or_default();
+            body.put_u16_le(partition.0);
+            body.put_u64_le(last.leader_id.term);
+            body.put_u64_le(last.index);
+            groups.push(Arc::clone(&member.timers));
+        }
+    }
+    for (follower, keepalive) in due {
+        tokio::spawn(send(
+            Peers {
+                inner: Arc::clone(inner),
+            },
+            follower,
+            keepalive,
+        ));
+    }
+    groups
+        .values()
+        .next()
+        .map_or(Duration::from_millis(HEARTBEAT_MS), |member| {
+            member.timers.heartbeat()
+        })
+}
+
+async fn send(peers: Peers, follower: u64, Keepalive { body, groups }: Keepalive) {
+    let sent = Instant::now();
+    let call = peers.call_raft(
+        follower,
+        PartitionId::CATALOG,
+        RESPONSE_MAX,
+        Verb::Keepalive,
+        vec![body.into()],
+    );
+    for (timers, accepted) in groups.iter().zip(call.await.unwrap_or_default()) {
+        if accepted == 1 {
+            timers.keepalive_accepted(follower, sent);
+        }
+    }
+}
+
+/// Partition, term and commit index of each group.
+pub(super) fn decode(body: &[u8]) -> impl Iterator<Item = (PartitionId, u64, u64)> {
+    body.chunks_exact(ITEM_BYTES).map(|mut item| {
+        (
+            PartitionId(item.get_u16_le()),
+            item.get_u64_le(),
+            item.get_u64_le(),
+        )
+    })
+}
+
+pub(super) fn respond(inner: &Inner, node: u16, body: &[u8]) -> Bytes {
+    let groups = inner.groups.read().unwrap_or_else(PoisonError::into_inner);
+    let accepts = |(partition, term, index)| {
+        groups
+            .get(&partition)
+            .is_some_and(|member| member.timers.accept_keepalive(&member.raft, node, term, index))
+    };
+    decode(body).map(accepts).map(u8::from).collect()
+}
