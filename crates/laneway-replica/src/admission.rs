@@ -22,6 +22,13 @@ pub(crate) struct Permit {
     _bytes: Option<OwnedSemaphorePermit>,
 }
 
+pub(crate) fn overloaded(what: &str) -> RequestError {
+    let message = format!(
+        "too many {what} are in progress in the partition, more than its disk keeps up with; retry after a moment"
+    );
+    RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, message)
+}
+
 impl Admission {
     pub(crate) fn new(limits: &NodeLimits) -> Self {
         Self {
@@ -37,12 +44,6 @@ impl Admission {
 
     /// Never waits: over the bound the caller is told to come back.
     pub(crate) fn admit(&self, bytes: usize) -> Result<Permit, RequestError> {
-        let overloaded = |what: &str| {
-            let message = format!(
-                "too many {what} are in progress in the partition, more than its disk keeps up with; retry after a moment"
-            );
-            RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, message)
-        };
         let command = Arc::clone(&self.commands)
             .try_acquire_owned()
             .map_err(|_| overloaded("commands"))?;

@@ -17,6 +17,7 @@ use crate::options::NodeLimits;
 pub(crate) struct Caller<A> {
     reply: oneshot::Sender<Result<A, RequestError>>,
     ticket: Arc<Ticket>,
+    since: Instant,
     _permit: Option<Permit>,
 }
 
@@ -69,6 +70,7 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
         Caller {
             reply,
             ticket: Arc::clone(&ticket),
+            since: Instant::now(),
             _permit: permit,
         },
         Waiting { answer, ticket },
@@ -76,6 +78,10 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
 }
 
 impl<A> Caller<A> {
+    pub(crate) fn waited(&self) -> Duration {
+        self.since.elapsed()
+    }
+
     /// Marks the request as taken up; false when the asker has withdrawn it.
     pub(crate) fn take_up(&self) -> bool {
         self.ticket.settle(TAKEN)

@@ -287,6 +287,7 @@ impl Round {
                 partition.cast(PartitionMsg::Retain);
             }
             self.purge_kept().await;
+            self.work.wal.trim_spares();
         }
         let is_low = self.work.disk.is_low();
         self.snapshots()

@@ -179,7 +179,7 @@ impl Default for StorageOptions {
         Self {
             wal_segment_bytes: 64 * 1024 * 1024,
             wal_segments_max: 8,
-            tail_cache_bytes: 32 * 1024 * 1024,
+            tail_cache_bytes: 8 * 1024 * 1024,
             checkpoint_ms_max: 5_000,
             runs_in_memory_max: 1_000_000,
             dedup_rows_in_memory_max: 2_000_000,

@@ -5,6 +5,7 @@ mod ask;
 mod bundle;
 mod checkpoint;
 mod gate;
+mod gather;
 mod group_deletion;
 mod leadership;
 mod messages;
@@ -95,7 +96,11 @@ impl Actor for PartitionActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             PartitionMsg::Ask(ask, caller) => running.ask(ask, caller),
-            PartitionMsg::Flush => offload(running.handle.admission.bytes_in_flight(), || running.flush()),
+            PartitionMsg::Flush => {
+                if !running.gather().await {
+                    offload(running.handle.admission.bytes_in_flight(), || running.flush());
+                }
+            }
             PartitionMsg::Raft(message) => offload(message.bytes(), || running.raft(message)),
             PartitionMsg::Opened(group) => running.opened(group),
             PartitionMsg::Tick => running.tick(),

@@ -29,6 +29,11 @@ pub struct ReadyKey {
 pub trait ReadySink: std::fmt::Debug + Send + Sync {
     /// `count` claims for `key` could succeed now.
     fn publish(&self, partition: PartitionId, key: &ReadyKey, count: usize);
+    /// Whether at least `count` long polls of this node wait for `key`.
+    fn has_waiters(&self, _key: &ReadyKey, _count: usize) -> bool {
+        false
+    }
+
     /// The replica was reopened: what it published before no longer holds.
     fn reset(&self, partition: PartitionId);
 }

@@ -63,6 +63,20 @@ impl SpanCache {
         }
     }
 
+    /// Frees the span of a lease that has ended.
+    pub fn remove(&self, lease: LeaseId, lane: LaneId) {
+        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let Inner {
+            spans,
+            order,
+            messages,
+        } = &mut *inner;
+        *messages -= spans.remove(&(lease, lane)).map_or(0, |span| span.hashes.len());
+        if order.len() > 2 * spans.len() {
+            order.retain(|key| spans.contains_key(key));
+        }
+    }
+
     fn span(&self, lease: LeaseId, lane: LaneId) -> Option<Arc<Span>> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.spans.get(&(lease, lane)).cloned()
@@ -107,5 +121,8 @@ mod tests {
         cache.put(lease(2), LaneId(1), Offset(0), hashes(&["c", "d"]), None);
         assert_eq!(cache.find(lease(1), LaneId(1), "a"), None);
         assert_eq!(cache.find(lease(2), LaneId(1), "d"), Some(vec![Offset(1)]));
+        cache.remove(lease(2), LaneId(1));
+        let inner = cache.inner.lock().unwrap();
+        assert_eq!((inner.messages, inner.spans.len(), inner.order.len()), (0, 0, 0));
     }
 }

@@ -304,12 +304,20 @@ impl AtLeader for AckTarget {
         let partition = replicas.own_partition(group)?;
         // Before, it may not know messages that an earlier leader has handed out.
         partition.until_serving().await?;
+        let (lane, lease) = (self.lane, self.lease);
         let (ack, context, conflated) = self.resolve(replicas, partition).await?;
         let (bytes, command) = match context {
             Some(context) => (context.bytes(), Command::Nack(Nack { ack, context })),
             None => (0, Command::Ack(ack)),
         };
         let reply = partition.ask(Ask::Command(command, Bytes::new()), bytes).await?;
+        // A retry needs the span to report the same conflated count.
+        if let (Reply::Acked(acked), Some(lease), None) = (&reply.answer, lease, conflated)
+            && acked.lease_released
+            && let Ok(stores) = partition.stores()
+        {
+            stores.spans.remove(lease, lane);
+        }
         Ok(reply.map(|reply| (reply, conflated)))
     }
 }

@@ -128,6 +128,9 @@ impl Lanes {
             let pushed = self.push_part(part, key, Arc::clone(&queues[&part.queue]), request);
             async move { pushed.await.map_err(with_push_remedy) }
         };
+        if parts.len() == 1 {
+            return vec![Box::pin(push(0)).await];
+        }
         let until = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
         let push_some = |parts: Vec<usize>| {
             stream::iter(parts)
@@ -157,7 +160,14 @@ impl Lanes {
         &self,
         items: &[PushItem],
     ) -> Result<HashMap<Arc<str>, Arc<QueueRow>>, RequestError> {
-        let names: HashSet<&Arc<str>> = items.iter().map(|item| &item.queue).collect();
+        let runs = || items.chunk_by(|a, b| a.queue == b.queue).map(|run| &run[0].queue);
+        let known = |name: &Arc<str>| Some((Arc::clone(name), Arc::new(self.known_queue(name)?)));
+        if runs().nth(1).is_none()
+            && let Some(rows) = runs().map(known).collect()
+        {
+            return Ok(rows);
+        }
+        let names: HashSet<&Arc<str>> = runs().collect();
         let rows = names
             .into_iter()
             .map(|name| async move { Ok((Arc::clone(name), self.queue_for_push(name).await?)) });
@@ -392,6 +402,13 @@ fn request_key(id: &RequestId, part: u32, lane: &LanePart) -> RequestKey {
 
 /// Groups items by (queue, lane), keeping their order, and frames their payloads.
 pub(super) fn split(items: &[PushItem]) -> Vec<LanePart> {
+    if let [first, rest @ ..] = items
+        && rest
+            .iter()
+            .all(|item| item.lane == first.lane && item.queue == first.queue)
+    {
+        return vec![lane_part(first, (0..items.len()).collect(), items)];
+    }
     let mut places: Vec<(&PushItem, Vec<usize>)> = Vec::new();
     let mut known: HashMap<(&str, &str), usize> = HashMap::new();
     for (place, item) in items.iter().enumerate() {

@@ -90,6 +90,18 @@ impl ReadySink for Board {
         state.prune(&key.consumer);
     }
 
+    fn has_waiters(&self, key: &ReadyKey, count: usize) -> bool {
+        let queue = Some(key.queue);
+        self.lock().topics.get(&key.consumer).is_some_and(|topic| {
+            topic
+                .sleeping
+                .range((queue, 0)..=(queue, u64::MAX))
+                .take(count)
+                .count()
+                == count
+        })
+    }
+
     fn reset(&self, partition: PartitionId) {
         self.lock().topics.retain(|_, topic| {
             topic

@@ -1,7 +1,7 @@
 //! Waiting pops, and where their groups start when queues and groups come and go.
 
 use laneway_core::settings::GroupStart;
-use laneway_node::{Node, PopLanes, PopRequest, PopSource};
+use laneway_node::{Node, PopLanes, PopRequest, PopSource, with_positions};
 use tokio::sync::oneshot;
 
 use crate::support::{SOON, item, options, payloads, pop_request, push, start};
@@ -52,6 +52,33 @@ async fn pop_across(node: &Node, source: PopSource, change: impl Future<Output =
     }
     let reply = tokio::time::timeout(SOON, pop).await.expect("the pop wakes");
     payloads(&reply.expect("the pop succeeds"))
+}
+
+#[tokio::test]
+async fn push_and_waiting_pop_share_one_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path()).await;
+    push(&node, vec![item("q", "a", "", "0")]).await;
+    let (parks, parked) = oneshot::channel();
+    let request = PopRequest {
+        wait: Some(SOON),
+        auto_ack: false,
+        ..only_new(PopSource::Queue("q".into()))
+    };
+    let pop = node.pop_until(request, async {
+        parks.send(()).expect("the test listens");
+        std::future::pending().await
+    });
+    let pushing = async {
+        parked.await.unwrap();
+        // The group's registration interrupts the first wait.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        with_positions(push(&node, vec![item("q", "a", "", "1")])).await.1
+    };
+    let ((reply, popped_at), pushed_at) = tokio::join!(with_positions(pop), pushing);
+    assert_eq!(payloads(&reply.unwrap()), ["1"]);
+    assert!(popped_at.contains(&pushed_at[0]), "{popped_at:?} {pushed_at:?}");
+    node.shutdown().await;
 }
 
 #[tokio::test]

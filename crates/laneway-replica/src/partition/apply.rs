@@ -56,6 +56,13 @@ impl Running {
         if let Some(journal) = &mut self.journal {
             journal.flush();
         }
+        self.publish_ready();
+        if self.leading.is_none()
+            && let Some(applied) = self.applied
+        {
+            // Only a leader reads payloads.
+            self.wal.evict_before(self.id, applied.index + 1);
+        }
         let open = self.machine.bundles().len();
         self.handle
             .open_bundles
@@ -95,7 +102,7 @@ impl Running {
             .bytes_since_checkpoint
             .fetch_add(body.len() as u64, Ordering::Relaxed);
         let effects = self.machine.begin_entry(stamps);
-        self.publish_ready(effects);
+        self.record_effects(effects);
         let stamps = self.machine.stamps();
         let place = BlobPlace {
             blob: &blob,
@@ -127,8 +134,14 @@ impl Running {
         place: &BlobPlace<'_>,
     ) {
         let position = at.in_partition(self.id);
-        for (command, caller) in commands.into_iter().zip(filed.callers) {
-            let answer = self.apply_command(command, stamps, place);
+        let apply = |command| self.apply_command(command, stamps, place);
+        let answers: Vec<_> = commands.into_iter().map(apply).collect();
+        if self.publish_ready()
+            && let Some(group) = &self.group
+        {
+            group.announce_commit(at.index);
+        }
+        for (answer, caller) in answers.into_iter().zip(filed.callers) {
             let Some(caller) = caller else { continue };
             if let Err(Ok(unheard)) = caller.answer(Ok(At { position, answer })) {
                 self.give_back(unheard.answer);
@@ -181,7 +194,7 @@ impl Running {
             }
             self.store(&change, stamps, place);
         }
-        self.publish_ready(effects);
+        self.record_effects(effects);
         reply
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, OFFSET_MAX, Offset, PartitionId, QueueId};
+use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Reply;
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
@@ -50,6 +51,22 @@ pub enum Ask {
     Command(Command, Bytes),
     /// Catalog changes in version order, all in one entry: none of them can be left out. The answer is that of the last.
     Changes(Vec<Command>),
+}
+
+impl Ask {
+    pub(super) fn adds_messages(&self) -> bool {
+        matches!(
+            self,
+            Self::Push(_)
+                | Self::Command(
+                    Command::Messages(MessageCommand::Queue {
+                        operation: Operation::Send(_),
+                        ..
+                    }),
+                    _
+                )
+        )
+    }
 }
 
 /// Messages for one lane. The frames of all items are ready; the leader drops those of duplicates.

@@ -13,6 +13,7 @@ use laneway_storage::codec;
 use laneway_storage::dedup::DedupKey;
 
 use super::plan::{Plan, dedup_full, window_start};
+use super::ready::messages_key;
 use super::running::{Draft, Running};
 use crate::error::RequestError;
 
@@ -45,7 +46,9 @@ impl Running {
                 queue,
                 replay_key,
                 operation: Operation::Receive(_),
-            } if !self.receive_has_work(*queue, *replay_key) => {
+            } if !self.receive_has_work(*queue, *replay_key)
+                && !self.gathering.take_woken(&messages_key(*queue)) =>
+            {
                 return respond(MessageReply::Received(Received::default()));
             }
             MessageCommand::Queue {

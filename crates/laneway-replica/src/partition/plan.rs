@@ -12,6 +12,7 @@ use laneway_storage::dedup::{DedupBound, DedupKey};
 
 use super::ask::ANSWER_IS_KEPT;
 use super::overlay::LaneKey;
+use super::ready::group_key;
 use super::running::{Draft, Running};
 use super::{Ask, ClaimAsk, PushAsk, PushAskItem};
 use crate::caller::outcome_unknown;
@@ -295,7 +296,8 @@ impl Running {
                 None => return empty(None),
             },
         };
-        if !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps) {
+        let follows_push = lane.is_none() && self.gathering.take_woken(&group_key(ask.queue, &ask.group));
+        if !follows_push && !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps) {
             return empty(None);
         }
         let share = if ask.leaves_others {

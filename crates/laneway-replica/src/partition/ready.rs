@@ -10,10 +10,15 @@ use laneway_core::reply::Effect;
 use super::Running;
 use crate::ready::{Consumer, ReadyKey, ReadySink};
 
+/// With more work than this, other nodes know of enough to keep their long polls busy.
+const PLENTY: usize = 64;
+
 pub(super) struct Readiness {
-    sink: Arc<dyn ReadySink>,
-    /// Keys whose count the current command may change.
+    pub(super) sink: Arc<dyn ReadySink>,
+    /// Keys whose count the current entry may change.
     touched: BTreeSet<ReadyKey>,
+    /// Those of them that got new work.
+    raised: BTreeSet<ReadyKey>,
     /// Keys last published with a count above zero.
     published: BTreeSet<ReadyKey>,
 }
@@ -23,19 +28,20 @@ impl Readiness {
         Self {
             sink,
             touched: BTreeSet::new(),
+            raised: BTreeSet::new(),
             published: BTreeSet::new(),
         }
     }
 }
 
-fn group_key(queue: QueueId, group: &str) -> ReadyKey {
+pub(super) fn group_key(queue: QueueId, group: &str) -> ReadyKey {
     ReadyKey {
         consumer: Consumer::Group(group.into()),
         queue,
     }
 }
 
-fn messages_key(queue: QueueId) -> ReadyKey {
+pub(super) fn messages_key(queue: QueueId) -> ReadyKey {
     ReadyKey {
         consumer: Consumer::Messages,
         queue,
@@ -90,7 +96,7 @@ impl Running {
         }
     }
 
-    /// Has the count of `key` published after the current command. Required when it may rise; a count that is too high costs one empty claim.
+    /// Has the count of `key` published after the current entry. Required when it may rise; a count that is too high costs one empty claim.
     pub(super) fn touch_ready(&mut self, key: ReadyKey) {
         self.ready.touched.insert(key);
     }
@@ -115,11 +121,11 @@ impl Running {
         }
     }
 
-    /// Publishes the touched keys and those that `effects` name.
-    pub(super) fn publish_ready(&mut self, effects: Vec<Effect>) {
+    /// Records the keys for which `effects` report new work.
+    pub(super) fn record_effects(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             if let Effect::MessagesReady { queue } = effect {
-                self.touch_ready(messages_key(queue));
+                self.ready.raised.insert(messages_key(queue));
             } else if let Effect::LaneReady { queue, group, lane } = effect
                 && let Some(view) = self.machine.lane(lane)
             {
@@ -128,11 +134,22 @@ impl Running {
                     lane: view.name.into(),
                 };
                 self.ready.sink.publish(self.id, &ReadyKey { consumer, queue }, 1);
-                self.touch_ready(group_key(queue, &group));
+                self.ready.raised.insert(group_key(queue, &group));
             }
         }
+    }
+
+    /// Publishes the touched keys. Returns whether there is new work that long polls on other nodes may be waiting for.
+    pub(super) fn publish_ready(&mut self) -> bool {
+        let raised = std::mem::take(&mut self.ready.raised);
+        self.ready.touched.extend(raised.iter().cloned());
+        let mut is_news = false;
         while let Some(key) = self.ready.touched.pop_first() {
             let count = self.ready_count(&key);
+            is_news |= count > 0
+                && raised.contains(&key)
+                && (count <= PLENTY || !self.ready.published.contains(&key))
+                && !self.ready.sink.has_waiters(&key, count);
             self.ready.sink.publish(self.id, &key, count);
             if count > 0 {
                 self.ready.published.insert(key);
@@ -140,6 +157,7 @@ impl Running {
                 self.ready.published.remove(&key);
             }
         }
+        is_news
     }
 
     /// Publishes the state that was loaded from a checkpoint.
@@ -152,12 +170,12 @@ impl Running {
         for queue in self.machine.queue_ids().collect::<Vec<_>>() {
             self.touch_groups_of(queue);
         }
-        self.publish_ready(Vec::new());
+        self.publish_ready();
     }
 
     /// Makes gateways retry the claims that failed at an earlier leader.
     pub(super) fn republish_ready(&mut self) {
         self.ready.touched.append(&mut self.ready.published);
-        self.publish_ready(Vec::new());
+        self.publish_ready();
     }
 }

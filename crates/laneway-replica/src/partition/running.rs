@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
@@ -17,12 +18,14 @@ use laneway_storage::wal::Wal;
 use ractor::ActorRef;
 use tokio::time::Instant;
 
+use super::gather::Gathering;
 use super::leadership::leader_changed;
 use super::overlay::Overlay;
 use super::plan::Plan;
 use super::ready::Readiness;
 use super::timers::Timers;
 use super::{Ask, Caller, Opened, PartitionHandle, PartitionMsg, Stores};
+use crate::admission::overloaded;
 use crate::clock::{Clock, TimeKeeper};
 use crate::error::RequestError;
 use crate::journal::JournalWriter;
@@ -82,6 +85,9 @@ pub struct Running {
     /// Those of them that are the leader's own.
     own_queued: usize,
     pub(super) flush_cast: bool,
+    pub(super) gathering: Gathering,
+    /// The last entry had no room for all queued requests.
+    backlogged: bool,
     /// The entry in flight.
     pub(super) filed: Option<Filed>,
     pub(super) next_proposal: u64,
@@ -149,6 +155,8 @@ impl Running {
             queue: VecDeque::new(),
             own_queued: 0,
             flush_cast: false,
+            gathering: Gathering::default(),
+            backlogged: false,
             filed: None,
             next_proposal,
             timers: Timers::default(),
@@ -176,8 +184,19 @@ impl Running {
             drop(caller.answer(Err(leader_changed())));
             return;
         }
+        if ask.adds_messages() && self.is_overloaded() {
+            drop(caller.answer(Err(overloaded("writes"))));
+            return;
+        }
         self.queue.push_back((ask, Some(caller)));
         self.want_flush();
+    }
+
+    /// Whether a request queued now might time out before its turn. Consumers are still served, because they relieve the partition.
+    fn is_overloaded(&self) -> bool {
+        let wait_max = Duration::from_millis(self.limits.leader_wait_ms) / 3;
+        let oldest = || self.queue.iter().find_map(|(_, caller)| caller.as_ref());
+        self.backlogged && oldest().is_some_and(|caller| caller.waited() > wait_max)
     }
 
     pub(super) fn want_flush(&mut self) {
@@ -218,6 +237,8 @@ impl Running {
             }
             self.propose(draft);
         }
+        self.gathering = Gathering::default();
+        self.backlogged = self.filed.is_some() && !self.queue.is_empty();
     }
 
     fn draft(&mut self, ask: Ask, caller: Option<Caller>, draft: &mut Draft) {

@@ -375,7 +375,10 @@ fn remember_span(
         if message.offset.0 != next {
             break;
         }
-        hashes.push(SpanCache::hash(&transaction_id(lane, message)));
+        hashes.push(match message.transaction_id.as_str() {
+            "" => SpanCache::hash(&MessageId::new(message.wall, lane, message.offset).text()),
+            id => SpanCache::hash(id),
+        });
     }
     stores.spans.put(lease, lane, first, hashes, conflated);
 }
@@ -383,7 +386,7 @@ fn remember_span(
 /// The transaction id that clients see: the given one, else the message id's text.
 pub(in crate::lanes) fn transaction_id(lane: LaneId, message: &StoredMessage) -> String {
     if message.transaction_id.is_empty() {
-        MessageId::new(message.wall, lane, message.offset).to_string()
+        String::from(&*MessageId::new(message.wall, lane, message.offset).text())
     } else {
         message.transaction_id.clone()
     }

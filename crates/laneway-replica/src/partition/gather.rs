@@ -1,0 +1,93 @@
+//! Lets more requests join an entry before it is proposed.
+//!
+//! The actor yields to the other tasks for as long as that brings new requests, so an idle node adds no delay. Long polls that a
+//! queued push will satisfy are woken first: their claims then follow the push in the same entry, which saves a commit.
+
+use laneway_core::command::Command;
+use laneway_core::messages::{MessageCommand, Operation};
+
+use super::ready::{group_key, messages_key};
+use super::{Ask, PartitionMsg, PushAsk, Running};
+use crate::ready::ReadyKey;
+
+/// Yields before one entry.
+const ROUNDS_MAX: u32 = 3;
+
+/// An entry with this many commands gains little from more.
+const COMMANDS_ENOUGH: usize = 256;
+
+/// Progress towards the next entry.
+#[derive(Debug, Default)]
+pub(super) struct Gathering {
+    rounds: u32,
+    /// Requests that were queued at the last yield.
+    seen: usize,
+    /// Long polls that were woken ahead of their messages.
+    woken: Vec<ReadyKey>,
+}
+
+impl Gathering {
+    /// Whether a claim is worth proposing although nothing is ready yet. True once for each early wake-up.
+    pub(super) fn take_woken(&mut self, key: &ReadyKey) -> bool {
+        let found = self.woken.iter().position(|woken| woken == key);
+        found.map(|at| self.woken.swap_remove(at)).is_some()
+    }
+}
+
+impl Running {
+    /// Yields and returns true if the flush should come again, behind the requests that arrived meanwhile.
+    pub(super) async fn gather(&mut self) -> bool {
+        let queued = self.queue.len();
+        if queued <= self.gathering.seen || queued >= COMMANDS_ENOUGH || self.gathering.rounds >= ROUNDS_MAX {
+            return false;
+        }
+        self.wake_long_polls();
+        self.gathering.seen = queued;
+        self.gathering.rounds += 1;
+        tokio::task::yield_now().await;
+        self.myself.cast(PartitionMsg::Flush).is_ok()
+    }
+
+    fn wake_long_polls(&mut self) {
+        let mut keys = Vec::new();
+        for (ask, _) in self.queue.iter().skip(self.gathering.seen) {
+            match ask {
+                Ask::Push(push) => keys.extend(self.made_ready_by(push)),
+                Ask::Command(
+                    Command::Messages(MessageCommand::Queue {
+                        queue,
+                        operation: Operation::Send(_),
+                        ..
+                    }),
+                    _,
+                ) if !self.machine.messages().is_receivable(*queue) => keys.push(messages_key(*queue)),
+                _ => {}
+            }
+        }
+        let sink = &self.ready.sink;
+        for key in keys {
+            if sink.has_waiters(&key, 1) && !self.gathering.woken.contains(&key) {
+                sink.publish(self.id, &key, 1);
+                self.gathering.woken.push(key);
+            }
+        }
+    }
+
+    /// The groups that have nothing to claim until `push` is applied. A wrong guess costs one empty claim.
+    fn made_ready_by(&self, push: &PushAsk) -> impl Iterator<Item = ReadyKey> {
+        let (machine, queue, settings) = (&self.machine, push.queue.id, &push.queue.settings);
+        let is_delayed = settings.delayed_processing_seconds > 0 || settings.window_buffer_seconds > 0;
+        let is_leased = move |group: &str| {
+            let view = machine
+                .lane_id(queue, &push.lane)
+                .and_then(|lane| machine.group(lane, group));
+            view.is_some_and(|view| view.lease.is_some())
+        };
+        machine
+            .groups_of(queue)
+            .filter(move |group| {
+                !is_delayed && machine.ready_lanes(queue, &group.name) == 0 && !is_leased(&group.name)
+            })
+            .map(move |group| group_key(queue, &group.name))
+    }
+}
