@@ -140,9 +140,12 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: 
     let program = std::env::current_exe().context("cannot find this program's path")?;
     let (phase, phases) = watch::channel(Phase::Run);
     let mut keepers = JoinSet::new();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let workers = cores.div_ceil(plan.nodes.len());
     for node in plan.nodes {
         let keeper = Keeper {
             program: program.clone(),
+            workers,
             node,
             log_format,
             phases: phases.clone(),
@@ -185,6 +188,8 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: 
 /// Looks after one node.
 struct Keeper {
     program: PathBuf,
+    /// The node's share of the cores. More threads would only wake each other.
+    workers: usize,
     node: PlannedNode,
     log_format: LogFormat,
     phases: watch::Receiver<Phase>,
@@ -231,6 +236,9 @@ impl Keeper {
             // Ctrl-C is for the parent, which then stops each.
             .process_group(0)
             .kill_on_drop(true);
+        if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+            command.env("TOKIO_WORKER_THREADS", self.workers.to_string());
+        }
         let started = command.spawn();
         let mut child =
             started.with_context(|| format!("node {number}: cannot start {}", self.program.display()))?;

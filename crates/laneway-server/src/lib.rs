@@ -17,6 +17,7 @@ mod flags;
 mod init;
 mod key_set;
 pub mod logging;
+mod memory;
 mod otlp;
 mod peer_transport;
 mod reload;

@@ -65,6 +65,7 @@ pub(crate) fn run_and_notify(
         }
         *connections = room;
     }
+    crate::memory::fit_defaults(&mut setup);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?

@@ -214,9 +214,9 @@ pub struct RawStorage {
     ///
     /// Unit: segments, from 2 to 4294967295. Default: `8`.
     pub wal_segments_max: u32,
-    /// Cache of recent log entries.
+    /// Cache of recent log entries on a partition's leader.
     ///
-    /// Unit: bytes per partition, from 0. Default: `33554432`.
+    /// Unit: bytes per partition, from 0. Default: `8388608`.
     pub tail_cache_bytes: u64,
     /// Interval between checkpoints of a changed partition. A longer one means fewer writes and a slower restart.
     ///

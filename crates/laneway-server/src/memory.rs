@@ -1,0 +1,132 @@
+//! Shrinks the default sizes of caches and buffers to fit the container's memory limit.
+
+use std::path::Path;
+
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::{NodeLimits, NodeOptions, PARTITIONS_DEFAULT, StorageOptions};
+
+use crate::config::Setup;
+
+/// Estimated memory of one dedup row, payload location or leased message.
+const ROW_BYTES: u64 = 64;
+
+/// Fewer dedup rows would fill up between two checkpoints.
+const DEDUP_ROWS_MIN: u64 = 200_000;
+
+/// cgroup v1 reports "no limit" as a number close to 2^63.
+const UNLIMITED: u64 = 1 << 60;
+
+pub(crate) fn fit_defaults(setup: &mut Setup) {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let Some(limit) = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups) else {
+        return;
+    };
+    fit_node(&mut setup.config.node, limit);
+    // The largest request and the largest response must still fit.
+    let http = &mut setup.config.http;
+    let (body, pop) = (http.body_bytes_max as u64, setup.config.node.limits.pop_bytes_max);
+    let bytes = (limit / 8).max(body.max(pop).saturating_mul(2));
+    shrink(
+        &mut http.bodies_bytes_max,
+        HttpOptions::default().bodies_bytes_max,
+        bytes,
+    );
+    shrink(
+        &mut setup.http.responses_bytes_max,
+        HttpSettings::default().responses_bytes_max,
+        bytes,
+    );
+    tracing::debug!(limit, "sized caches from the memory limit");
+}
+
+/// Gives each cache a sixteenth of `limit`, divided among the partitions.
+fn fit_node(node: &mut NodeOptions, limit: u64) {
+    let bytes = limit / 16 / u64::from(node.partitions.max(PARTITIONS_DEFAULT));
+    let rows = bytes / ROW_BYTES;
+    let (storage, default) = (&mut node.storage, StorageOptions::default());
+    shrink(&mut storage.tail_cache_bytes, default.tail_cache_bytes, bytes);
+    shrink(&mut storage.runs_in_memory_max, default.runs_in_memory_max, rows);
+    shrink(
+        &mut storage.dedup_rows_in_memory_max,
+        default.dedup_rows_in_memory_max,
+        rows.max(DEDUP_ROWS_MIN),
+    );
+    shrink(
+        &mut node.limits.span_cache_messages_max,
+        NodeLimits::default().span_cache_messages_max,
+        rows,
+    );
+}
+
+/// Lowers a setting to `max`, unless the operator has changed it.
+fn shrink<T: Copy + Ord + TryFrom<u64>>(setting: &mut T, default: T, max: u64) {
+    if *setting == default
+        && let Ok(max) = T::try_from(max)
+    {
+        *setting = default.min(max);
+    }
+}
+
+/// The lowest limit of the process's cgroup and its ancestors. `groups` is the text of `/proc/self/cgroup`.
+fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
+    let limit = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let file = match controllers {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let read = |dir: &Path| {
+            let text = std::fs::read_to_string(root.join(controllers).join(dir).join(file)).ok()?;
+            text.trim().parse::<u64>().ok()
+        };
+        Path::new(group.trim_start_matches('/'))
+            .ancestors()
+            .filter_map(read)
+            .min()
+    };
+    groups
+        .lines()
+        .filter_map(limit)
+        .min()
+        .filter(|limit| *limit < UNLIMITED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_cgroup_and_its_ancestors_counts() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("pod/app/memory.max", "max\n"),
+            ("pod/memory.max", "1000\n"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/app/memory.limit_in_bytes", "2000\n"),
+        ] {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        for (groups, limit) in [
+            ("0::/pod/app\n", Some(1000)),
+            ("3:cpu:/pod\n2:memory:/app\n", Some(2000)),
+            ("2:memory:/\n0::/\n", None),
+            ("junk", None),
+        ] {
+            assert_eq!(cgroup_limit(root.path(), groups), limit, "{groups}");
+        }
+    }
+
+    #[test]
+    fn defaults_shrink_and_chosen_values_stay() {
+        let mut node = NodeOptions::new("data".into());
+        node.storage.runs_in_memory_max = 5_000_000;
+        fit_node(&mut node, 1 << 40);
+        assert_eq!(node.storage.tail_cache_bytes, 8 << 20);
+        fit_node(&mut node, 128 << 20);
+        assert_eq!(node.storage.tail_cache_bytes, 2 << 20);
+        assert_eq!(node.storage.runs_in_memory_max, 5_000_000);
+    }
+}
