@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+mod bench;
 mod broker;
 mod chaos;
 mod ci;
@@ -63,6 +64,9 @@ enum Task {
     /// `--smoke` is a run of less than five minutes that needs no rights. See docs/testing.md.
     #[command(disable_help_flag = true)]
     Chaos(chaos::ChaosArgs),
+    /// Benchmarks a release build, alone or beside NATS JetStream. See docs/benchmarks.md.
+    #[command(disable_help_flag = true)]
+    Bench(bench::BenchArgs),
     /// Applies each patch in `crates/xtask/mutants/` to a scratch copy and expects the test that it names to fail.
     Mutants(mutants::MutantsArgs),
     /// Runs simulated clusters of real nodes, deterministically, under faults: one process for each seed.
@@ -93,6 +97,7 @@ fn main() -> ExitCode {
         Task::Clients(args) => clients::run_all(&args),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
+        Task::Bench(args) => bench::run_all(&args),
         Task::Mutants(args) => mutants::run_all(&args),
         Task::Sim(args) => sim::run(&args),
         Task::Walkthrough { show } => walkthrough::run_all(show),

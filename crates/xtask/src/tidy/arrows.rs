@@ -61,6 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["laneway-core", "laneway-storage", "laneway-raft", "laneway-node"],
     ),
     ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
+    ("laneway-bench", &[]),
     ("xtask", &[]),
     (
         "laneway-fuzz",
@@ -84,10 +85,19 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("ractor", &["laneway-replica"]),
     ("axum", &["laneway-http"]),
     ("socketioxide", &["laneway-tyo"]),
-    ("hyper", &["laneway-http", "laneway-tyo", "chaos-tests"]),
+    (
+        "hyper",
+        &["laneway-bench", "laneway-http", "laneway-tyo", "chaos-tests"],
+    ),
     ("tracing-subscriber", &["laneway-server"]),
-    ("clap", &["laneway-server", "xtask", "chaos-tests"]),
-    ("anyhow", &["laneway-server", "xtask", "chaos-tests"]),
+    (
+        "clap",
+        &["laneway-bench", "laneway-server", "xtask", "chaos-tests"],
+    ),
+    (
+        "anyhow",
+        &["laneway-bench", "laneway-server", "xtask", "chaos-tests"],
+    ),
     ("toml", &["laneway-server"]),
     (
         "reqwest",
@@ -101,6 +111,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "rand",
         &[
+            "laneway-bench",
             "laneway-raft",
             "laneway-replica",
             "laneway-node",

@@ -1,0 +1,89 @@
+//! Benchmarks on three local nodes with default settings: `cargo xtask bench --help`. Results are Markdown tables.
+
+mod broker;
+mod chart;
+mod cluster;
+mod compare;
+mod laneway;
+mod nats;
+mod resources;
+mod workload;
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand, value_parser};
+
+/// Benchmarks on three local nodes. Uses ports 6632 to 6634 and 7632 to 7634, and keeps data under TMPDIR.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cargo xtask bench")]
+struct Args {
+    /// The `laneway` binary.
+    #[arg(long, global = true, default_value = "target/release/laneway")]
+    binary: PathBuf,
+    /// Rounds of `compare` and `partitions`, which report the median.
+    #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Measured time of each workload.
+    #[arg(long, global = true, default_value_t = 5, value_parser = value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    #[command(subcommand)]
+    benchmark: Benchmark,
+}
+
+#[derive(Debug, Subcommand)]
+enum Benchmark {
+    /// Throughput, latency and memory beside NATS JetStream (three replicas, synced), in alternating rounds.
+    Compare {
+        /// The NATS binary. It uses ports 4221 to 4223 and 6221 to 6223.
+        #[arg(long, default_value = "nats-server")]
+        nats_server: PathBuf,
+        /// Directory for comparison.md and comparison.svg.
+        #[arg(long, default_value = "docs/benchmarks")]
+        out: PathBuf,
+    },
+    /// Latency with 16 partitions and with 1.
+    Partitions,
+    /// Memory, disk and CPU of an empty node.
+    Idle {
+        #[arg(long, default_value_t = 4)]
+        partitions: u16,
+    },
+    /// Time to drain a backlog and a tenth of it, and the WAL's size after the queue is deleted.
+    Backlog {
+        #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
+        messages: u64,
+    },
+    /// Pushes at twice the sustainable rate, then at half of it.
+    Overload,
+    /// The cost of an HTTP request that does nothing, and of one sync.
+    Floor,
+}
+
+impl Args {
+    fn window(&self) -> Duration {
+        Duration::from_secs(self.seconds)
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let run = async {
+        match &args.benchmark {
+            Benchmark::Compare { nats_server, out } => compare::run(&args, nats_server, out).await,
+            Benchmark::Partitions => resources::partitions(&args).await,
+            Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
+            Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
+            Benchmark::Overload => resources::overload(&args).await,
+            Benchmark::Floor => resources::floor(&args).await,
+        }
+    };
+    // Dropping the run stops its cluster and deletes the data.
+    tokio::select! {
+        table = Box::pin(run) => Ok(std::io::stdout().write_all(table?.as_bytes())?),
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+    }
+}

@@ -1,0 +1,163 @@
+//! Benchmarks of Laneway alone.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use hyper::StatusCode;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::Args;
+use crate::broker::Broker;
+use crate::cluster::Cluster;
+use crate::laneway::Laneway;
+use crate::workload::{PACED, Workload, median};
+
+const HEADER: &str = "| Measurement | Result |\n| --- | --- |\n";
+
+/// Large enough that the generator can offer more than the nodes take.
+const OVERLOAD_BATCH: u64 = 1_000;
+
+pub(crate) async fn partitions(args: &Args) -> Result<String> {
+    let latency = async |partitions| {
+        let (cluster, client) = Cluster::laneway(&args.binary, Some(partitions)).await?;
+        anyhow::Ok(PACED.run(&cluster, &client, args.window()).await?.latency_ms)
+    };
+    let mut rounds = Vec::new();
+    for _ in 0..args.rounds {
+        let (one, sixteen) = (latency(1).await?, latency(16).await?);
+        rounds.push([one, sixteen, sixteen / one]);
+    }
+    let [one, sixteen, ratio] = [0, 1, 2].map(|at| median(rounds.iter().map(|round| round[at])));
+    Ok(format!(
+        "{HEADER}| median latency at 1,000/s | {one:.1} ms with 1 partition, {sixteen:.1} ms with 16: ratio {ratio:.1} |\n"
+    ))
+}
+
+pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
+    let (cluster, _) = Cluster::laneway(&args.binary, Some(partitions)).await?;
+    let before = cluster.cpu_seconds()?;
+    sleep(args.window()).await;
+    let percent = (cluster.cpu_seconds()? - before) / args.window().as_secs_f64() * 100.0 / 3.0;
+    let (memory, disk) = (
+        cluster.resident_mib()? / 3.0,
+        disk_mib(&cluster.path("data/node-1")),
+    );
+    Ok(format!(
+        "{HEADER}| empty node, {partitions} partitions | {memory:.0} MiB resident, {disk:.0} MiB disk, {percent:.1} % of a core |\n"
+    ))
+}
+
+pub(crate) async fn backlog(args: &Args, messages: u64) -> Result<String> {
+    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let drain = async |messages| {
+        let sample = Workload::Drain { messages }
+            .run(&cluster, &client, args.window())
+            .await?;
+        anyhow::Ok(messages as f64 / sample.per_second)
+    };
+    let (tenth, all) = (drain(messages / 10).await?, drain(messages).await?);
+    sleep(Duration::from_secs(20)).await;
+    let (ratio, wal) = (all / tenth, disk_mib(&cluster.path("data/node-1/wal")));
+    Ok(format!(
+        "{HEADER}| drain {messages} messages, and a tenth of them | {all:.1} s, {tenth:.1} s: ratio {ratio:.1} |\n\
+         | WAL 20 s after deleting the queue | {wal:.0} MiB |\n"
+    ))
+}
+
+pub(crate) async fn overload(args: &Args) -> Result<String> {
+    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let saturate = Workload::Push {
+        batch: OVERLOAD_BATCH,
+        in_flight: 32,
+    };
+    let sustained = saturate.run(&cluster, &client, args.window()).await?.per_second;
+    client.create("overload").await?;
+    let mut phases = Vec::new();
+    for factor in [2.0, 0.5] {
+        phases.push((factor, offer(&client, sustained * factor, args.window()).await));
+    }
+    let mut table = format!("{HEADER}| sustainable rate | {sustained:.0} messages/s |\n");
+    for (factor, requests) in phases {
+        let mut by_status = BTreeMap::<_, Vec<f64>>::new();
+        for outcome in requests.join_all().await {
+            let (status, ms) = outcome?;
+            by_status.entry(status).or_default().push(ms);
+        }
+        for (status, latencies) in by_status {
+            let (count, ms) = (latencies.len(), median(latencies));
+            table +=
+                &format!("| then {factor} times that: {status} | {count} requests, median {ms:.0} ms |\n");
+        }
+    }
+    Ok(table)
+}
+
+/// Starts pushes on schedule, without waiting for responses. Each gives its status and latency in ms.
+async fn offer(client: &Laneway, per_second: f64, window: Duration) -> JoinSet<Result<(StatusCode, f64)>> {
+    let (mut due, mut requests) = (Instant::now(), JoinSet::new());
+    let end = due + window;
+    while due < end {
+        sleep_until(due).await;
+        let (client, number) = (client.clone(), requests.len());
+        requests.spawn(async move {
+            let pushed = client.push(number, "overload", OVERLOAD_BATCH, due).await;
+            let status = pushed.map_or_else(anyhow::Error::downcast, |()| Ok(StatusCode::CREATED))?;
+            Ok((status, due.elapsed().as_secs_f64() * 1e3))
+        });
+        due += Duration::from_secs_f64(OVERLOAD_BATCH as f64 / per_second);
+    }
+    requests
+}
+
+pub(crate) async fn floor(args: &Args) -> Result<String> {
+    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let (before, end) = (cluster.cpu_seconds()?, Instant::now() + args.window());
+    let requester = |number| {
+        let client = client.clone();
+        async move {
+            let mut count = 0.0;
+            while Instant::now() < end {
+                client.get(number, "/livez").await?;
+                count += 1.0;
+            }
+            Ok(count)
+        }
+    };
+    let count = (0..64)
+        .map(requester)
+        .collect::<JoinSet<_>>()
+        .join_all()
+        .await
+        .into_iter()
+        .sum::<Result<f64>>()?;
+    let (rate, cpu) = (
+        count / args.window().as_secs_f64(),
+        (cluster.cpu_seconds()? - before) * 1e6 / count,
+    );
+    let sync = sync_us()?;
+    Ok(format!(
+        "{HEADER}| GET /livez, 64 in flight | {rate:.0}/s, {cpu:.0} µs of node CPU each |\n\
+         | overwrite 1 KiB and sync, median | {sync:.0} µs |\n"
+    ))
+}
+
+fn sync_us() -> Result<f64> {
+    let file = tempfile::tempfile()?;
+    let write = |block: u64| {
+        let started = Instant::now();
+        file.write_all_at(&[1; 1024], block % 64 * 1024)?;
+        file.sync_data()?;
+        Ok(started.elapsed().as_secs_f64() * 1e6)
+    };
+    Ok(median((0..1_000).map(write).collect::<Result<Vec<_>>>()?))
+}
+
+fn disk_mib(path: &Path) -> f64 {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    path.metadata().map_or(0.0, |file| file.blocks() as f64 / 2048.0)
+        + entries.map(|entry| disk_mib(&entry.path())).sum::<f64>()
+}

@@ -1,0 +1,199 @@
+//! The workloads, which are the same for both brokers. Any failed request fails the run.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::broker::{Broker, Tally};
+use crate::cluster::Cluster;
+
+const PRODUCERS: u32 = 64;
+const CONSUMERS: usize = 16;
+const WARM_UP: Duration = Duration::from_secs(1);
+const OVERTIME_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Workload {
+    Push {
+        batch: u64,
+        in_flight: usize,
+    },
+    /// Single pushes, with consumers. At a fixed `rate`, latency counts from when a message was due.
+    Cycle {
+        queues: usize,
+        rate: Option<u32>,
+    },
+    Drain {
+        messages: u64,
+    },
+}
+
+pub(crate) const PACED: Workload = Workload::Cycle {
+    queues: 1,
+    rate: Some(1_000),
+};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sample {
+    pub(crate) per_second: f64,
+    /// Median from push to delivery.
+    pub(crate) latency_ms: f64,
+    /// Of all nodes, per message.
+    pub(crate) cpu_us: f64,
+    pub(crate) resident_mib: f64,
+}
+
+impl Workload {
+    pub(crate) async fn run(
+        self,
+        cluster: &Cluster,
+        broker: &impl Broker,
+        window: Duration,
+    ) -> Result<Sample> {
+        let count = if let Self::Cycle { queues, .. } = self {
+            queues
+        } else {
+            1
+        };
+        let prefix: u32 = rand::random();
+        let queues: Vec<_> = (0..count).map(|number| format!("q{prefix}-{number}")).collect();
+        let run = async {
+            for queue in &queues {
+                broker.create(queue).await?;
+            }
+            sleep(WARM_UP / 2).await;
+            let sample = self.measure(cluster, broker, &queues, window).await?;
+            // A push that is still in flight would create its queue again.
+            sleep(WARM_UP / 4).await;
+            for queue in &queues {
+                broker.delete(queue).await?;
+            }
+            Ok(sample)
+        };
+        timeout(window + OVERTIME_MAX, run)
+            .await
+            .with_context(|| format!("{self:?} is stuck"))?
+    }
+
+    async fn measure(
+        self,
+        cluster: &Cluster,
+        broker: &impl Broker,
+        queues: &[String],
+        window: Duration,
+    ) -> Result<Sample> {
+        let (tally, mut tasks) = (Tally::new(), JoinSet::new());
+        let queue = |client: usize| queues[client % queues.len()].clone();
+        let mut backlog = None;
+        match self {
+            Self::Push { batch, in_flight } => {
+                for client in 0..in_flight {
+                    tasks.spawn(push(
+                        broker.clone(),
+                        client,
+                        queue(client),
+                        batch,
+                        Arc::clone(&tally),
+                    ));
+                }
+            }
+            Self::Cycle { rate, .. } => {
+                for client in 0..PRODUCERS {
+                    tasks.spawn(produce(
+                        broker.clone(),
+                        client,
+                        queue(client as usize),
+                        rate,
+                        Arc::clone(&tally),
+                    ));
+                }
+            }
+            Self::Drain { messages } => backlog = Some(fill(broker, &queues[0], messages).await?),
+        }
+        if !matches!(self, Self::Push { .. }) {
+            for client in 0..CONSUMERS {
+                tasks.spawn(broker.clone().consume(client, queue(client), Arc::clone(&tally)));
+            }
+        }
+        if backlog.is_none() {
+            sleep(WARM_UP).await;
+        }
+        tally.take_latencies_ms();
+        let (started, cpu, before) = (Instant::now(), cluster.cpu_seconds()?, tally.done.load(Relaxed));
+        while backlog.map_or_else(
+            || started.elapsed() < window,
+            |all| tally.done.load(Relaxed) < all,
+        ) {
+            sleep(Duration::from_millis(10)).await;
+            if let Some(ended) = tasks.try_join_next() {
+                ended??;
+            }
+        }
+        let done = (tally.done.load(Relaxed) - before) as f64;
+        ensure!(done > 0.0, "{self:?} made no progress");
+        Ok(Sample {
+            per_second: done / started.elapsed().as_secs_f64(),
+            cpu_us: (cluster.cpu_seconds()? - cpu) * 1e6 / done,
+            resident_mib: cluster.resident_mib()?,
+            latency_ms: median(tally.take_latencies_ms()),
+        })
+    }
+}
+
+async fn push(
+    broker: impl Broker,
+    client: usize,
+    queue: String,
+    batch: u64,
+    tally: Arc<Tally>,
+) -> Result<()> {
+    loop {
+        broker.push(client, &queue, batch, Instant::now()).await?;
+        tally.done.fetch_add(batch, Relaxed);
+    }
+}
+
+async fn produce(
+    broker: impl Broker,
+    client: u32,
+    queue: String,
+    rate: Option<u32>,
+    tally: Arc<Tally>,
+) -> Result<()> {
+    let gap = rate.map(|rate| Duration::from_secs(1) / rate);
+    let mut due = Instant::now() + gap.unwrap_or_default() * client;
+    loop {
+        tally.credit.acquire().await?.forget();
+        due = gap.map_or_else(Instant::now, |gap| due + gap * PRODUCERS);
+        if gap.is_some() {
+            sleep_until(due).await;
+        }
+        broker.push(client as usize, &queue, 1, due).await?;
+    }
+}
+
+/// Pushes `messages`, rounded down to whole batches, and returns their number.
+async fn fill(broker: &impl Broker, queue: &str, messages: u64) -> Result<u64> {
+    let batches = messages / 8 / 100;
+    let producer = |client| async move {
+        for _ in 0..batches {
+            broker.push(client, queue, 100, Instant::now()).await?;
+        }
+        anyhow::Ok(batches * 100)
+    };
+    Ok(try_join_all((0..8).map(producer)).await?.iter().sum())
+}
+
+/// NaN if there are no values.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values
+        .get(values.len() / 2)
+        .map_or(f64::NAN, |upper| upper.midpoint(values[(values.len() - 1) / 2]))
+}
