@@ -68,6 +68,10 @@ impl ReadySink for Feed {
         }
     }
 
+    fn has_waiters(&self, key: &ReadyKey, count: usize) -> bool {
+        self.board.has_waiters(key, count)
+    }
+
     fn reset(&self, partition: PartitionId) {
         self.board.reset(partition);
     }
