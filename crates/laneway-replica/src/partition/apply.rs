@@ -134,9 +134,11 @@ impl Running {
         place: &BlobPlace<'_>,
     ) {
         let position = at.in_partition(self.id);
+        // The new partition has no quorum until the followers have applied the split.
+        let is_split = matches!(commands[..], [Command::Split(_)]);
         let apply = |command| self.apply_command(command, stamps, place);
         let answers: Vec<_> = commands.into_iter().map(apply).collect();
-        if self.publish_ready()
+        if (self.publish_ready() || is_split)
             && let Some(group) = &self.group
         {
             group.announce_commit(at.index);
