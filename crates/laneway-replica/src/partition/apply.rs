@@ -177,6 +177,11 @@ impl Running {
             changes,
             effects,
         } = self.machine.apply(command);
+        assert_eq!(
+            self.machine.split_epoch(),
+            self.handle.gate.epoch(),
+            "a split must not drop payloads before its child is written"
+        );
         if let (Some(journal), Some(told)) = (&mut self.journal, told) {
             journal.applied(told, reply.clone(), &changes, place.blob);
         }

@@ -27,11 +27,11 @@ impl LaneControls {
     pub fn purge<'a>(&'a self, queue: &'a str, lane: Option<String>, dry_run: bool) -> Response<'a, Purged> {
         Box::pin(async move {
             let queue = self.resolve(queue).await?;
-            let parts = self
-                .lanes
-                .router
-                .ask_all(PurgeLanes { queue, lane, dry_run })
-                .await?;
+            let (router, purge) = (&self.lanes.router, PurgeLanes { queue, lane, dry_run });
+            let parts = router
+                .on_each_partition(|id| router.at_leader(id, purge.clone()))
+                .await;
+            let parts = parts.into_iter().collect::<Result<Vec<_>, _>>()?;
             Ok(Purged {
                 messages: parts.iter().map(|part| part.messages).sum(),
                 pending: parts.iter().map(|part| part.pending).sum(),
