@@ -36,11 +36,17 @@ pub fn judge(path: &Path) -> anyhow::Result<Judgement> {
     let file = File::open(&path).with_context(|| path.display().to_string())?;
     let mut history = History::read(BufReader::with_capacity(1 << 20, file))?;
     history.journals = journals::read_beside(&path)?;
-    let verdict = oracle::judge(&history);
-    Ok(Judgement { verdict, history })
+    Ok(Judgement::of(history))
 }
 
 impl Judgement {
+    pub(crate) fn of(history: History) -> Self {
+        Self {
+            verdict: oracle::judge(&history),
+            history,
+        }
+    }
+
     /// No violation, nothing undecided, and the history is whole.
     pub fn passed(&self) -> bool {
         self.verdict.passed() && self.history.is_whole

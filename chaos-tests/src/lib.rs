@@ -11,6 +11,7 @@
 
 pub mod api;
 pub mod backlog;
+pub mod backup;
 pub mod clock;
 pub mod cluster;
 pub mod crowd;

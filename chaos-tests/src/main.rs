@@ -11,7 +11,7 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backlog, clock, cluster, crowd, kill9, leases, load, matrix, messages, scale, soak, split_pause,
+    backlog, backup, clock, cluster, crowd, kill9, leases, load, matrix, messages, scale, soak, split_pause,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -53,6 +53,13 @@ enum Command {
     Scale(ScaleArgs),
     /// Measures how long a split pauses a partition with many lanes.
     SplitPause(SplitPauseArgs),
+    /// Takes a backup under load while a leader is killed, restores it to one node and to five, and checks the histories.
+    Backup {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        run: RunArgs,
+    },
     /// Judges a history again, with the journals beside it.
     Judge {
         /// A `history.jsonl`, or the folder that holds one.
@@ -342,6 +349,7 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
             until_stopped(THREADS, split_pause::run(&args.options, &binary, dir))
         }),
+        Command::Backup { common, run } => run_backup(&common, run),
         Command::Judge { file } => {
             let judgement = kill9::judge(&file)?;
             judgement.print();
@@ -487,6 +495,19 @@ fn run_clock(args: &ClockArgs) -> anyhow::Result<bool> {
             dir: dir.to_owned(),
         };
         until_stopped(THREADS, clock::run(&options))
+    })
+}
+
+fn run_backup(common: &Common, run: RunArgs) -> anyhow::Result<bool> {
+    say(format_args!("backup {run}"));
+    in_folder(common, |dir, binary| {
+        let scenario = backup::Scenario {
+            binary: &binary,
+            settings: run.storage.settings(),
+            seed: run.seed,
+            dir,
+        };
+        until_stopped(THREADS, scenario.run()).map(|()| true)
     })
 }
 

@@ -140,7 +140,7 @@ impl ServerOptions {
     }
 
     /// Writes the two configuration files beside the log; gives the node's. Not beside the data: that disk may be full.
-    fn write_config(&self) -> anyhow::Result<PathBuf> {
+    pub(crate) fn write_config(&self) -> anyhow::Result<PathBuf> {
         let node = self.log.with_extension("toml");
         let cluster = self.log.with_extension("cluster.toml");
         std::fs::write(&cluster, self.cluster_text())?;

@@ -8,6 +8,7 @@
 
 mod access;
 mod ack;
+mod backup;
 mod cluster;
 mod configure;
 mod controls;
@@ -32,6 +33,7 @@ mod upgrade;
 
 pub use access::AuditQuery;
 pub use ack::Ack;
+pub use backup::BackupDownload;
 pub use cluster::ClusterChange;
 pub use controls::LaneQuery;
 pub use download::{Downloader, download};

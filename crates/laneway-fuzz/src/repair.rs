@@ -122,6 +122,17 @@ pub(super) fn backlog(bytes: &mut [u8]) {
     put(bytes, footer_at + 24, crc);
 }
 
+pub(super) fn backup(bytes: &mut [u8]) {
+    let (mut at, mut checksum) = (5, 0);
+    while let Some(end) = u32_at(bytes, at).map(|length| at + 4 + size(length))
+        && end + 8 <= bytes.len()
+    {
+        checksum = xxhash_rust::xxh3::xxh3_64_with_seed(&bytes[at + 4..end], checksum);
+        at = end + 8;
+        bytes[end..at].copy_from_slice(&checksum.to_le_bytes());
+    }
+}
+
 /// `dedup/file.rs`
 pub(super) fn dedup(bytes: &mut [u8]) {
     let Some(footer_at) = bytes.len().checked_sub(56).filter(|at| *at >= 17) else {

@@ -15,7 +15,13 @@ use laneway_storage::wal::fuzz_segment;
 use crate::repair;
 
 /// Every parser under test.
-pub static TARGETS: [Target; 8] = [
+pub static TARGETS: [Target; 9] = [
+    Target {
+        name: "backup",
+        parse: |input| format_result(laneway_storage::backup::verify(input)),
+        repair: Some(repair::backup),
+        golden: &["backup-"],
+    },
     Target {
         name: "http-bodies",
         parse: http_body,

@@ -10,6 +10,7 @@ mod outside;
 mod pace;
 pub(crate) mod placement;
 mod pulse;
+pub(crate) mod regrow;
 mod tend;
 pub(crate) mod totals;
 
@@ -101,6 +102,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
         vec![
             clock,
+            tokio::spawn(regrow::add_pending_nodes(Arc::clone(self))),
             tokio::spawn(founding::found_or_join(Arc::clone(self), peers.clone())),
             tokio::spawn(tend::tend(
                 Arc::clone(self),

@@ -19,6 +19,7 @@
 
 pub mod access;
 mod api;
+pub mod backup;
 pub mod budget;
 mod cluster;
 mod encryption;

@@ -20,6 +20,8 @@ use laneway_storage::wal::Wal;
 use tokio::time::Instant;
 
 use crate::access::Access;
+use crate::api::RequestError;
+use crate::backup::Backup;
 use crate::cluster::Cluster;
 use crate::encryption::Keyring;
 use crate::growth::Growth;
@@ -117,6 +119,11 @@ impl Node {
         LaneControls {
             lanes: Lanes::clone(&self.inner.lanes),
         }
+    }
+
+    /// Starts a backup of the whole cluster. It holds everything that was acknowledged before this call.
+    pub async fn backup(&self) -> Result<Backup, RequestError> {
+        Backup::start(Arc::clone(&self.inner.router)).await
     }
 
     /// The message queues.

@@ -375,6 +375,12 @@ impl Group {
         *self.inner.leadership.borrow()
     }
 
+    /// Where this replica's snapshots are made and held.
+    #[must_use]
+    pub fn snapshots(&self) -> Option<&dyn SnapshotStore> {
+        self.inner.snapshots.as_deref()
+    }
+
     /// Figures of this replica.
     #[must_use]
     pub fn metrics(&self) -> GroupMetrics {

@@ -27,6 +27,7 @@ mod log_store;
 mod machine;
 mod network;
 mod node_id;
+pub mod offline;
 mod offload;
 mod peer;
 mod responder;

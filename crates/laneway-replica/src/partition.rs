@@ -11,6 +11,7 @@ mod leadership;
 mod messages;
 mod open;
 mod overlay;
+mod pause;
 mod plan;
 mod ready;
 mod retention;

@@ -320,7 +320,7 @@ impl SnapshotHub {
                 let offer = snapshot.offer().clone();
                 tracing::info!(
                     %partition, index = offer.applied.0, bytes = offer.bytes(), files = offer.files.len(),
-                    "made a snapshot for a replica that is too far behind"
+                    "made a snapshot for a lagging replica or a backup"
                 );
                 self.put(partition, Held::new(snapshot));
                 Ok(offer)

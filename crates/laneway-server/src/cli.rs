@@ -9,13 +9,15 @@ use anyhow::Result;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
+use crate::config::overrides::Overrides;
 use crate::config::tyo::TyoSetup;
-use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup};
+use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup, Sources};
 use crate::ctl::{self, CtlArgs};
 use crate::dev::{self, DEV_NODES_MAX, DevNodes};
 use crate::flags;
 use crate::init::{self, CertArgs, InitArgs};
 use crate::logging::{self, LogFormat};
+use crate::restore::{self, RecoverArgs, RestoreArgs};
 use crate::run::{self, absolute};
 
 /// A replicated message broker with ordered lanes, leases, retries and dead letters.
@@ -34,14 +36,20 @@ enum Command {
     Init(InitArgs),
     /// Issue or renew a node's certificate with the CA from `laneway init`.
     Cert(CertArgs),
-    /// Run a node from a configuration file. SIGHUP reloads keys and the log level.
+    /// Run a node configured by flags, LANEWAY_* variables or a file. SIGHUP reloads keys and the log level.
     Serve(ServeArgs),
-    /// Validate a configuration without starting a node.
+    /// Validate a configuration and show where each value comes from.
     CheckConfig {
         /// The node's TOML file.
         #[arg(value_parser = flags::path())]
-        file: PathBuf,
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        overrides: Overrides,
     },
+    /// Unpack a backup into the empty data directory of one node of a new cluster.
+    Restore(RestoreArgs),
+    /// Make the stopped survivor of a lost quorum a new cluster. This can lose data.
+    Recover(RecoverArgs),
     /// Inspect and manage a running cluster.
     Ctl(Box<CtlArgs>),
     /// Print a shell completion script.
@@ -89,7 +97,9 @@ struct DevArgs {
 struct ServeArgs {
     /// The node's TOML file.
     #[arg(long, value_name = "FILE", value_parser = flags::path())]
-    config: PathBuf,
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
     /// Stops when standard input ends, so that the node does not outlive the process at the other end.
     #[arg(long, hide = true)]
     until_input_ends: bool,
@@ -116,19 +126,23 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Cert(args) => init::cert(&args),
         Command::Serve(args) => {
             logging::install(args.log.log_format)?;
-            let setup = Setup::load(&args.config)?;
+            let setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
             logging::set_level(&setup.log_level)?;
             run::run_setup(setup, args.until_input_ends)
         }
-        Command::CheckConfig { file } => {
+        Command::CheckConfig { file, overrides } => {
             // It may have something to warn of.
             logging::install(LogFormat::Text)?;
-            let setup = Setup::load(&file)?;
+            let sources = Sources::new(file, overrides);
+            let setup = Setup::from_sources(&sources)?;
+            let file = sources.node_file();
             write!(io::stdout(), "{}: {}", file.display(), summary(&setup.config))?;
             writeln!(io::stdout(), "  authentication: {}", setup.authentication())?;
             writeln!(io::stdout(), "  TLS: {}", setup.tls)?;
-            Ok(())
+            ctl::printed(write!(io::stdout(), "\n{}", sources.describe()?))
         }
+        Command::Restore(args) => restore::restore(args),
+        Command::Recover(args) => restore::recover(args),
         Command::Ctl(args) => ctl::run(*args),
         Command::Completions { shell } => {
             // The generator panics if it cannot write.

@@ -20,15 +20,18 @@ pub use raw::{
     RawStorage,
 };
 pub(crate) use setup::Setup;
+pub(crate) use sources::Sources;
 
 mod check;
 mod jwt;
 mod keys;
+pub(crate) mod overrides;
 mod parse;
 mod peers;
 mod raw;
 mod settings;
 mod setup;
+mod sources;
 mod sqs;
 mod tls;
 pub(crate) mod tyo;

@@ -15,6 +15,7 @@ pub use terminal::exit_code;
 
 mod access;
 mod ack;
+mod backup;
 mod bench;
 mod cluster;
 mod context;
@@ -90,6 +91,9 @@ enum CtlCommand {
     /// Manage nodes and replicas.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Create and verify backups.
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Manage API keys.
     #[command(subcommand, alias = "key")]
     Keys(access::KeysCommand),
@@ -130,7 +134,7 @@ impl CtlCommand {
             ),
             Self::Dlq(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
-            Self::Audit(_) => false,
+            Self::Audit(_) | Self::Backup(_) => false,
             Self::Tyo(command) => command.changes(),
             Self::Cluster(command) => !matches!(command, ClusterCommand::Status | ClusterCommand::Features),
         }
@@ -227,6 +231,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Dlq(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
+        CtlCommand::Backup(command) => command.run(&client, json).await,
         CtlCommand::Keys(command) => access::keys(&client, command, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,

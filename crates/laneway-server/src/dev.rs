@@ -239,6 +239,10 @@ impl Keeper {
         if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
             command.env("TOKIO_WORKER_THREADS", self.workers.to_string());
         }
+        // They would override the generated files.
+        for variable in crate::config::overrides::variables() {
+            command.env_remove(variable);
+        }
         let started = command.spawn();
         let mut child =
             started.with_context(|| format!("node {number}: cannot start {}", self.program.display()))?;

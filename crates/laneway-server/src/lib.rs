@@ -21,5 +21,6 @@ mod memory;
 mod otlp;
 mod peer_transport;
 mod reload;
+mod restore;
 pub mod run;
 mod tyo;

@@ -42,14 +42,14 @@ impl Reloader {
     }
 
     async fn try_reload(&mut self) -> Result<Option<String>> {
-        let Some(file) = &self.initial.file else {
+        let Some(sources) = &self.initial.sources else {
             if self.initial.config.own_key {
                 let keys = DevKey::read(&self.initial.config.node.data_dir.join(ENCRYPTION_KEY_FILE))?;
                 self.node.set_encryption_keys(&keys);
             }
             return Ok(None);
         };
-        let setup = Setup::load(file)?;
+        let setup = Setup::from_sources(sources)?;
         ensure!(
             setup.config.http.auth.is_some() == self.initial.config.http.auth.is_some()
                 && setup.http.api_keys == self.initial.http.api_keys,

@@ -11,6 +11,7 @@
 //! **Deliberately absent**: Raft's rules (the log stores what it is told), clocks that decide anything, and retries.
 
 mod backlog;
+pub mod backup;
 pub mod checkpoint;
 pub mod codec;
 mod damage;

@@ -76,6 +76,7 @@ impl Operation {
             Success::Created(shape) | Success::CreatedOrExisting(shape) => {
                 ("201", json_of(&shape(generator)))
             }
+            Success::Binary => ("200", json!({ "application/octet-stream": {} })),
             Success::Empty => ("204", json!({})),
             Success::Text => ("200", json!({ "text/plain": { "schema": { "type": "string" } } })),
         };

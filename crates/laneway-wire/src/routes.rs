@@ -66,6 +66,7 @@ pub(crate) enum Success {
     CreatedOrExisting(Shape),
     JsonOrEmpty(Shape),
     Text,
+    Binary,
     Empty,
 }
 
@@ -125,6 +126,11 @@ impl Operation {
 
     const fn json_or_empty<T: JsonSchema>(mut self) -> Self {
         self.success = Success::JsonOrEmpty(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    const fn binary(mut self) -> Self {
+        self.success = Success::Binary;
         self
     }
 

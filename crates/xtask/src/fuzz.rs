@@ -9,12 +9,13 @@ use clap::Args;
 use crate::repo::{self, cargo};
 
 /// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
-const TARGETS: [&str; 8] = [
+const TARGETS: [&str; 9] = [
     "http-bodies",
     "wal",
     "checkpoint",
     "backlog",
     "dedup",
+    "backup",
     "entry",
     "config",
     "peer",

@@ -22,6 +22,10 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::Peek => {
             (path.starts_with("/v1/") || requires_credentials(gateway)).then_some(AuditAction::Peek)
         }
+        // A backup reveals every message.
+        Permission::Cluster if path == "/admin/v1/backup" => {
+            requires_credentials(gateway).then_some(AuditAction::Peek)
+        }
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
         Permission::Purge => Some(AuditAction::Purge),

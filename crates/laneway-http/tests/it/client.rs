@@ -120,7 +120,7 @@ impl Client {
             body: String::new(),
         };
         if answer.header("transfer-encoding") == Some("chunked") {
-            answer.body = String::from_utf8(self.chunks().await).unwrap();
+            answer.body = String::from_utf8_lossy(&self.chunks().await).into_owned();
             return Some(answer);
         }
         assert_eq!(answer.header("transfer-encoding"), None, "{answer:?}");

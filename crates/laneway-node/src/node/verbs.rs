@@ -14,7 +14,9 @@ use laneway_replica::partition::PushAsk;
 use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, Verb};
-use crate::{access, cluster, encryption, growth, lanes, messages, registry, relay, routing, waiting};
+use crate::{
+    access, backup, cluster, encryption, growth, lanes, messages, registry, relay, routing, waiting,
+};
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
 
@@ -102,6 +104,9 @@ verbs! {
         151: growth::SplitPartition => replicas,
         152: growth::Obstacle => growth,
         160: routing::features::RaiseLevel => router,
+        170: backup::source::Locate => router,
+        171: backup::cut::Cut => replicas,
+        173: backup::create::StableCount => replicas,
         180: lanes::spans::TraceDeadLetters => replicas,
     }
     at_node {
@@ -117,6 +122,7 @@ verbs! {
         143: cluster::placement::OpenReplica => cluster.open_replica,
         153: growth::DiskCheck => growth.serve_disk_check,
         161: routing::features::PinLevel => router.serve_pin,
+        172: backup::source::Fetch => router.serve_backup,
     }
 }
 

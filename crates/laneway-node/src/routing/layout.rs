@@ -108,6 +108,17 @@ impl Layout {
     }
 }
 
+/// The write that deletes the layout, whatever it is.
+pub(crate) fn deletion() -> Write {
+    Write {
+        table: TABLE,
+        key: KEY,
+        value: None,
+        if_revision: None,
+        ttl_seconds: None,
+    }
+}
+
 impl KnownLayout {
     /// The write that replaces exactly this layout.
     pub(crate) fn replace_with(&self, next: Layout) -> Write {

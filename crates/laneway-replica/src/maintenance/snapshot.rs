@@ -23,7 +23,7 @@ impl Round {
             self.export(ask.partition).await
         };
         if let Err(reason) = &made {
-            tracing::warn!(partition = %ask.partition, reason, "no snapshot was made for a replica that is too far behind");
+            tracing::warn!(partition = %ask.partition, reason, "no snapshot was made for a lagging replica or a backup");
             self.snapshots().making(ask.partition, None);
         }
         // Who asked may be gone; a folder without a list of its files is removed at the next start.

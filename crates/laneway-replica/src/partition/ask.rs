@@ -176,6 +176,8 @@ pub struct PartitionHandle {
     disk: Arc<ReplicaDisk>,
     live: RwLock<Live>,
     waits: Waits,
+    /// The pause in force, or 0.
+    pub(super) pause_id: AtomicU64,
     /// Held alone by who moves a dead letter to another lane, which takes two steps, and shared by who replays or deletes some.
     pub moving: tokio::sync::RwLock<()>,
     /// Held while exhausted messages are copied to a dead-letter queue.
@@ -211,6 +213,7 @@ impl PartitionHandle {
             disk: Arc::default(),
             live: RwLock::default(),
             waits: Waits::new(limits),
+            pause_id: AtomicU64::new(0),
             moving: tokio::sync::RwLock::default(),
             dead_lettering: tokio::sync::Mutex::default(),
             gaps: Mutex::default(),

@@ -33,15 +33,20 @@ const CLOCK_SKEW_SECONDS_MAX: u64 = 3600;
 /// Longest transaction id that fits a stored frame, in bytes.
 const TRANSACTION_ID_BYTES_MAX: u64 = 65_535;
 
-pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), ConfigError> {
+pub(super) fn name(key: &'static str, name: &str, checker: &Checker<'_>) -> Result<(), ConfigError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    if raw.name.is_empty() || raw.name.len() > CLUSTER_NAME_BYTES_MAX || !raw.name.chars().all(plain) {
+    if name.is_empty() || name.len() > CLUSTER_NAME_BYTES_MAX || !name.chars().all(plain) {
         return Err(checker.refusal(
-            "name",
-            quoted(&raw.name),
+            key,
+            quoted(name),
             "1 to 64 letters, digits, dots, underscores or hyphens",
         ));
     }
+    Ok(())
+}
+
+pub(super) fn cluster(raw: &RawCluster, checker: &Checker<'_>) -> Result<(), ConfigError> {
+    name("name", &raw.name, checker)?;
     checker.within("partitions", raw.partitions.into(), 1, PARTITIONS_MAX.into())?;
     checker.within(
         "generation_takeover_ms",
@@ -173,7 +178,13 @@ impl Checker<'_> {
         }
     }
 
-    fn within(&self, key: &'static str, value: u64, min: u64, max: u64) -> Result<(), ConfigError> {
+    pub(super) fn within(
+        &self,
+        key: &'static str,
+        value: u64,
+        min: u64,
+        max: u64,
+    ) -> Result<(), ConfigError> {
         let fits = (min..=max).contains(&value);
         if fits {
             Ok(())

@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
-use super::settings::RawSettings;
+use super::settings::{RawClusterSettings, RawSettings};
 use super::values::Unit;
 use super::{ConfigError, RawCluster, RawNode};
 
@@ -21,24 +22,30 @@ pub fn parse_node(path: &Path, text: &str) -> Result<RawNode, ConfigError> {
 
 pub(super) fn node_file(path: &Path, text: &str) -> Result<(RawNode, RawSettings), ConfigError> {
     let text = &normalize(path, text)?;
-    deserialize_node(text).map_err(|error| match toml::from_str::<RawCluster>(text) {
-        Ok(_) => ConfigError::OtherFile {
-            path: path.to_path_buf(),
-            is: "cluster file",
-            wanted: "node file",
-            which: "such as node-1.toml",
+    deserialize(text).map_err(
+        |error| match deserialize::<RawCluster, RawClusterSettings>(text) {
+            Ok(_) => ConfigError::OtherFile {
+                path: path.to_path_buf(),
+                is: "cluster file",
+                wanted: "node file",
+                which: "such as node-1.toml",
+            },
+            Err(_) => parse_error(path, text, &error, |key| {
+                locate_in_node(key)
+                    .or_else(|| locate_in_cluster(key).map(|_| "in the cluster file".to_owned()))
+            }),
         },
-        Err(_) => parse_error(path, text, &error, |key| {
-            locate_in_node(key)
-                .or_else(|| locate::<RawCluster>(key).map(|_| "in the cluster file".to_owned()))
-        }),
-    })
+    )
 }
 
 /// Parses a cluster file.
 pub fn parse_cluster(path: &Path, text: &str) -> Result<RawCluster, ConfigError> {
+    cluster_file(path, text).map(|(cluster, _)| cluster)
+}
+
+pub(super) fn cluster_file(path: &Path, text: &str) -> Result<(RawCluster, RawClusterSettings), ConfigError> {
     let text = &normalize(path, text)?;
-    toml::from_str(text).map_err(|error| match deserialize_node(text) {
+    deserialize(text).map_err(|error| match deserialize::<RawNode, RawSettings>(text) {
         Ok(_) => ConfigError::OtherFile {
             path: path.to_path_buf(),
             is: "node file",
@@ -46,8 +53,19 @@ pub fn parse_cluster(path: &Path, text: &str) -> Result<RawCluster, ConfigError>
             which: "as cluster_file in the node file",
         },
         Err(_) => parse_error(path, text, &error, |key| {
-            locate::<RawCluster>(key).or_else(|| locate_in_node(key).map(|_| "in the node file".to_owned()))
+            locate_in_cluster(key).or_else(|| locate_in_node(key).map(|_| "in the node file".to_owned()))
         }),
+    })
+}
+
+/// Whether a valid file sets the dotted key.
+pub(super) fn has_key(path: &Path, text: &str, key: &str) -> bool {
+    let text = normalize(path, text).unwrap_or_default();
+    DeTable::parse(&text).is_ok_and(|table| {
+        let root = DeValue::Table(table.into_inner());
+        key.split('.')
+            .try_fold(&root, |value, name| Some(value.get(name)?.get_ref()))
+            .is_some()
     })
 }
 
@@ -116,12 +134,14 @@ fn find_quantities(table: &DeTable<'_>, found: &mut Vec<(Range<usize>, Result<u6
     }
 }
 
-/// `RawSettings` takes its keys first. `RawNode` gets the rest and rejects unknown ones.
-fn deserialize_node(text: &str) -> Result<(RawNode, RawSettings), toml::de::Error> {
+/// The settings `S` take their keys first. `R` gets the rest and rejects unknown ones.
+fn deserialize<R: DeserializeOwned, S: DeserializeOwned + Default + Serialize>(
+    text: &str,
+) -> Result<(R, S), toml::de::Error> {
     let mut table = DeTable::parse(text)?;
-    let settings = RawSettings::deserialize(Deserializer::from(table.clone()))?;
-    remove_keys(table.get_mut(), &defaults::<RawSettings>());
-    Ok((RawNode::deserialize(Deserializer::from(table))?, settings))
+    let settings = S::deserialize(Deserializer::from(table.clone()))?;
+    remove_keys(table.get_mut(), &defaults::<S>());
+    Ok((R::deserialize(Deserializer::from(table))?, settings))
 }
 
 fn remove_keys(table: &mut DeTable<'_>, keys: &toml::Table) {
@@ -149,6 +169,10 @@ fn locate<T: Default + Serialize>(key: &str) -> Option<String> {
     }
     let (table, _) = defaults.iter().find(|(_, table)| table.get(key).is_some())?;
     Some(format!("under [{table}]"))
+}
+
+fn locate_in_cluster(key: &str) -> Option<String> {
+    locate::<RawCluster>(key).or_else(|| locate::<RawClusterSettings>(key))
 }
 
 fn locate_in_node(key: &str) -> Option<String> {
@@ -198,7 +222,7 @@ fn error_after(path: &Path, before: &str, message: String) -> ConfigError {
 }
 
 /// The parser's message on one line, with ranges in place of Rust type names.
-fn in_plain_words(message: &str) -> String {
+pub(super) fn in_plain_words(message: &str) -> String {
     let mut message = message.lines().collect::<Vec<_>>().join(", ");
     let types = [
         ("u16", u64::from(u16::MAX)),

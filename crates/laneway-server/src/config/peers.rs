@@ -10,8 +10,8 @@ use super::check::{Checker, quoted};
 use super::values::listen_address;
 use super::{ConfigError, RawCluster, RawClusterLimits, RawNode, RawRaft};
 
-/// Most nodes of a cluster: each has a replica of every partition, and every write waits for more than half of them.
-const NODES_MAX: usize = 16;
+/// Most nodes of a cluster: one for each of the most partitions.
+const NODES_MAX: usize = 1024;
 
 /// First line of what is hashed. Another number means that the rest is written another way.
 const CANONICAL_HEADER: &str = "laneway-cluster 1";

@@ -37,7 +37,7 @@ pub struct RawCluster {
     pub nodes: Vec<RawClusterNode>,
 }
 
-/// One table per node, at most 16. With none, the node runs alone. With one, other nodes can join later.
+/// One table per node, at most 1024. With none, the node runs alone. With one, other nodes can join later.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawClusterNode {

@@ -1,4 +1,4 @@
-//! Node file keys that map to the extensible settings structs.
+//! Keys that map to the extensible settings structs.
 //!
 //! They share their tables with [`super::RawNode`], which is public and cannot gain fields without breaking callers. Add new keys
 //! here. Their comments go into docs/configuration.md. The suffix of a key's name selects the units it accepts (see `values.rs`).
@@ -8,6 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use super::values::one_or_many;
 
+/// Top-level keys of the cluster file that nodes do not compare.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct RawClusterSettings {
+    /// Replicas of each partition, unless the cluster has a replication factor already. 0 puts every partition on every node.
+    ///
+    /// Unit: replicas, from 0 to 9. Default: `0`.
+    pub replicas: u16,
+}
+
 /// Top-level keys.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
@@ -16,6 +26,10 @@ pub(super) struct RawSettings {
     ///
     /// Unit: text. Default: `""`.
     pub log_level: String,
+    /// This node's failure domain, such as a rack. The replicas of a partition are spread over zones.
+    ///
+    /// Unit: text, up to 64 of `A-Z a-z 0-9 . _ -`. Default: `""`.
+    pub zone: String,
     /// The key that API keys derive from and that protects webhook secrets: 64 hexadecimal digits (`openssl rand -hex 32`), the
     /// same on every node, outside `data_dir`. Replacing it invalidates every API key.
     ///
@@ -152,6 +166,7 @@ impl Default for RawSettings {
     fn default() -> Self {
         Self {
             log_level: String::new(),
+            zone: String::new(),
             master_key_file: String::new(),
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             feature_level_max: 0,

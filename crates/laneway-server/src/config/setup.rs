@@ -1,17 +1,18 @@
 //! Everything that a node is started with, loaded from its files.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use laneway_client::Downloader;
 use laneway_http::HttpSettings;
 use laneway_node::{FeatureLevel, NodeSettings};
 use laneway_webhook::AddressPolicy;
 
-use super::check::{Checker, count, quoted};
+use super::check::{self, Checker, count, quoted};
 use super::settings::{RawHttpSettings, RawSettings, RawTracing, RawWebhooks};
+use super::sources::{Merged, Sources};
 use super::tls::TlsModes;
 use super::tyo::TyoSetup;
-use super::{Config, ConfigError, jwt, keys, parse};
+use super::{Config, ConfigError, jwt, keys};
 use crate::logging;
 use crate::otlp;
 use crate::run::absolute;
@@ -20,8 +21,8 @@ use crate::run::absolute;
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) config: Config,
-    /// The node file, which SIGHUP reads again. `laneway dev` has none.
-    pub(crate) file: Option<PathBuf>,
+    /// What SIGHUP reads again. `laneway dev` has none.
+    pub(crate) sources: Option<Sources>,
     pub(crate) node: NodeSettings,
     pub(crate) http: HttpSettings,
     pub(crate) tyo: Option<TyoSetup>,
@@ -34,11 +35,25 @@ pub(crate) struct Setup {
 impl Setup {
     /// Reads a node file and every file that it names.
     pub(crate) fn load(node_file: &Path) -> Result<Self, ConfigError> {
+        Self::from_sources(&Sources::file_only(node_file))
+    }
+
+    /// Merges and validates the settings, and reads every file that they name.
+    pub(crate) fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
+        Self::validate(sources).map_err(|error| sources.attribute(error))
+    }
+
+    fn validate(sources: &Sources) -> Result<Self, ConfigError> {
+        let node_file = sources.node_file();
         let checker = Checker { path: node_file };
-        let text = parse::read(node_file, "give the path of a readable TOML file")?;
-        let (raw, settings) = parse::node_file(node_file, &text)?;
-        let cluster_file = checker.resolve("cluster_file", &raw.cluster_file)?;
-        let cluster = parse::parse_cluster(&cluster_file, &checker.read("cluster_file", &raw.cluster_file)?)?;
+        let Merged {
+            node: raw,
+            settings,
+            cluster,
+            cluster_settings,
+            cluster_file,
+            ..
+        } = sources.merge()?;
         let mut config = Config::check(&cluster, &cluster_file, &raw, node_file)?;
         config.node.encryption_keys = keys::load(node_file, &raw.encryption_key_file)?;
         config.http.auth = jwt::auth(&raw.http, &settings.http, &checker)?;
@@ -49,10 +64,14 @@ impl Setup {
         let mut http = http_settings(&settings.http, &checker)?;
         http.webhook_addresses = webhook_addresses(&settings.webhooks, &checker)?;
         http.sqs = super::sqs::settings(&settings.sqs, &checker)?;
+        let mut node = node_settings(&settings, &config.node.data_dir, &checker)?;
+        let replicas = cluster_settings.replicas;
+        Checker { path: &cluster_file }.within("replicas", replicas.into(), 0, 9)?;
+        node.replicas = (replicas > 0).then_some(replicas);
         let setup = Self {
-            node: node_settings(&settings, &config.node.data_dir, &checker)?,
+            node,
             config,
-            file: Some(node_file.to_owned()),
+            sources: Some(sources.clone()),
             http,
             tyo: TyoSetup::load(&settings.tyo, &checker)?,
             tracing: tracing_options(&settings.tracing, &checker)?,
@@ -82,7 +101,7 @@ impl Setup {
 impl From<Config> for Setup {
     fn from(config: Config) -> Self {
         Self {
-            file: None,
+            sources: None,
             tyo: None,
             node: NodeSettings::default(),
             http: HttpSettings::default(),
@@ -118,6 +137,10 @@ fn node_settings(
                 format!("at most {}", FeatureLevel::LATEST),
             ));
         }
+    }
+    if !raw.zone.is_empty() {
+        check::name("zone", &raw.zone, checker)?;
+        settings.zone = Some(raw.zone.clone());
     }
     let (key, file) = ("master_key_file", &raw.master_key_file);
     if !file.is_empty() {

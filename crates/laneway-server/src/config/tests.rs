@@ -237,10 +237,13 @@ fn lists_of_nodes_are_checked() {
         &[(2, "a:1"), (3, "b:1")],
         Err("node = 1: it must be one of the nodes that the cluster file lists in [[nodes]]: 2, 3"),
     );
-    let many: Vec<_> = (1..=17).map(|node| (node, format!("a:{node}"))).collect();
+    let many: Vec<_> = (1..=1025).map(|node| (node, format!("a:{node}"))).collect();
     let many: Vec<_> = many.iter().map(|(node, peer)| (*node, &**peer)).collect();
-    check_nodes(&many[..16], Ok(()));
-    check_nodes(&many, Err("[[nodes]] = 17 tables: it must be at most 16 tables"));
+    check_nodes(&many[..1024], Ok(()));
+    check_nodes(
+        &many,
+        Err("[[nodes]] = 1025 tables: it must be at most 1024 tables"),
+    );
     check("[[nodes]]\nnode = 1", "", Err("x.toml:1: missing field `peer`"));
     check(
         "[[nodes]]\nnode = 1\nport = 5",
@@ -422,7 +425,9 @@ fn documented_defaults_are_the_defaults() {
     let cluster = toml::Value::try_from(RawCluster::default()).unwrap();
     let node = toml::Value::try_from(RawNode::default()).unwrap();
     let settings = toml::Value::try_from(settings::RawSettings::default()).unwrap();
+    let cluster_settings = toml::Value::try_from(settings::RawClusterSettings::default()).unwrap();
     let structs = [
+        ("RawClusterSettings", &cluster_settings),
         ("RawSettings", &settings),
         ("RawLimitSettings", &settings["limits"]),
         ("RawHttpSettings", &settings["http"]),

@@ -324,8 +324,8 @@ fn check_config_shows_the_other_nodes() {
     fs::write(&file, "node = 2\npeer_listen = \"0.0.0.0:7632\"\n").unwrap();
     let checked = output(&["check-config", file.to_str().unwrap()]);
     let text = String::from_utf8(checked.stdout).unwrap();
-    let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(lines.len(), 4, "{text}");
+    let lines: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).collect();
+    assert_eq!(lines.len(), 5, "{text}");
     assert_eq!(lines[3], "  authentication: off");
     assert!(
         lines[0].contains("ok: cluster three, node 2, listens on 127.0.0.1:6632"),

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
 mod access;
+mod backup;
 mod broker;
 mod clients_page;
 mod controls;
@@ -17,6 +18,7 @@ mod encryption;
 mod failpoints;
 mod http;
 mod otlp;
+mod overrides;
 mod queen_client;
 mod queen_nodes;
 mod refusals;

@@ -45,7 +45,7 @@ fn dev<'a>(data: &'a Path, more: &[&'a str]) -> Vec<&'a str> {
 fn wrong_usage_has_exit_code_2() {
     for args in [
         &["dev", "--partitions", "0"][..],
-        &["serve"],
+        &["serve", "--config"],
         &["ctl"],
         &["nonsense"],
         &["dev", "--listen", "x"],

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
 #![allow(clippy::cast_possible_truncation, reason = "sizes of tests are small")]
 
+mod backup;
 mod codec;
 mod golden;
 mod golden_access;

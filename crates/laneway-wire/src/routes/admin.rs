@@ -38,6 +38,8 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
         doc("Get the node's Raft and storage status (local callers only)").json::<StatusResponse>();
     get "/admin/v1/digest" => admin::status::digest, Cluster, "status",
         doc("Get state digests (local callers only)").json::<DigestResponse>();
+    get "/admin/v1/backup" => admin::backup::create, Cluster, "backup",
+        doc("Download a backup of the whole cluster (local callers only)").binary();
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines (local callers only)")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();

@@ -11,8 +11,9 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 33] = [
+const FILES: [&str; 34] = [
     "backlog-v1.bin",
+    "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
     "catalog-entry-conflating-group-v1.bin",
     "catalog-entry-group-start-v1.bin",

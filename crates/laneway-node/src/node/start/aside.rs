@@ -22,13 +22,14 @@ use crate::options::NodeOptions;
 pub(super) const FOLDER_PREFIX: &str = "damaged-";
 
 /// What is moved: all that belongs to the data generation.
-pub(super) const DATA: [&str; 10] = [
+pub(super) const DATA: [&str; 11] = [
     "identity",
     "wal",
     "partitions",
     "catalog",
     "rows",
     crate::level_file::LEVEL_FILE,
+    crate::cluster::regrow::FILE,
     laneway_replica::journal::FOLDER,
     super::condemned::FILE,
     // Last: without them a start that finds the rest half moved would not know that the others have everything.

@@ -1,0 +1,32 @@
+//! Online backups.
+
+use reqwest::Response;
+
+use crate::error::ClientError;
+use crate::transport::Client;
+
+/// A backup being downloaded. See [`Client::backup`].
+#[derive(Debug)]
+pub struct BackupDownload {
+    client: Client,
+    response: Response,
+}
+
+impl Client {
+    /// Starts a backup of the whole cluster. Only callers on the node's machine may. The response timeout applies to each
+    /// chunk, and the first comes after every partition has made a snapshot.
+    pub async fn backup(&self) -> Result<BackupDownload, ClientError> {
+        Ok(BackupDownload {
+            response: self.get_stream("/admin/v1/backup").await?,
+            client: self.clone(),
+        })
+    }
+}
+
+impl BackupDownload {
+    /// The next bytes, or `None` at the end.
+    pub async fn chunk(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
+        let chunk = self.response.chunk().await;
+        Ok(chunk.map_err(|error| self.client.failed(&error))?.map(Vec::from))
+    }
+}

@@ -1,0 +1,43 @@
+//! Online backup, restore, and recovery from a lost quorum.
+//!
+//! A backup holds a snapshot of each Raft group and its log up to one moment common to all groups. That is the state which a
+//! power loss at that moment would have left, so open transactions and redrives finish or abort as after any restart.
+//!
+//! Restore and recovery both leave one stopped node as the only voter of a cluster with a new id.
+
+pub(crate) mod create;
+pub(crate) mod cut;
+mod offline;
+mod recover;
+mod restore;
+pub(crate) mod source;
+
+pub use laneway_storage::backup::{BackupError, BackupHeader, BackupSummary, verify};
+
+pub use self::create::Backup;
+pub use self::offline::{OfflineError, PartitionState};
+pub use self::recover::Recovery;
+pub use self::restore::restore;
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::options::NodeLimits;
+
+/// With other values, replaying the log could give other results than clients were told.
+fn replay_settings(initial_partitions: u16, limits: &NodeLimits) -> Vec<(String, u64)> {
+    let settings = [
+        ("partitions", initial_partitions.into()),
+        ("limits.lanes_max", limits.lanes_max.into()),
+        ("limits.queues_max", limits.queues_max.into()),
+        ("limits.groups_max", limits.groups_max.into()),
+        ("limits.kept_answers_max", limits.kept_answers_max.into()),
+        ("limits.kept_answer_ms", limits.kept_answer_ms),
+    ];
+    settings.map(|(key, value)| (key.to_owned(), value)).into()
+}
+
+fn interrupted(reason: impl std::fmt::Display) -> RequestError {
+    RequestError::of(
+        ErrorClass::Unavailable,
+        ErrorCode::Retry,
+        format!("the backup was interrupted: {reason}"),
+    )
+}

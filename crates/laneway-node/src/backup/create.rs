@@ -1,0 +1,150 @@
+//! Takes a backup of the running cluster and streams it.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use laneway_core::ids::PartitionId;
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use laneway_replica::clock::Clock;
+use laneway_storage::backup::{BackupEncoder, BackupHeader, Record};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::source::Source;
+use super::{cut, interrupted, replay_settings};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::{AtLeader, Router};
+
+/// Snapshots being made at a time.
+const SNAPSHOTS_MAX: usize = 16;
+
+/// Records buffered for the reader, of about 1 MiB each.
+const RECORDS_MAX: usize = 4;
+
+/// A reader that stalls for this long is dropped, because the backup keeps the log from being purged.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bytes of a backup as they arrive. Dropping it cancels the backup.
+#[derive(Debug)]
+pub struct Backup {
+    chunks: mpsc::Receiver<Result<Bytes, RequestError>>,
+}
+
+impl Backup {
+    pub(crate) async fn start(router: Arc<Router>) -> Result<Self, RequestError> {
+        let identity = router.standing.identity();
+        let mut header = BackupHeader {
+            cluster: identity.cluster,
+            cluster_id: identity.cluster_id,
+            created: WallTime(0),
+            partitions: router.at_leader(PartitionId::CATALOG, StableCount).await?,
+            settings: replay_settings(identity.partitions, &router.replicas.limits),
+        };
+        let opening: Vec<_> = header
+            .groups()
+            .map(|group| Source::open(Arc::clone(&router), group))
+            .collect();
+        let sources: Vec<_> = stream::iter(opening)
+            .buffered(SNAPSHOTS_MAX)
+            .try_collect()
+            .await?;
+        // After the snapshots: they lack payloads that were deleted while they were made, and the log must say so.
+        let last_indexes = cut::find(&router, header.partitions).await?;
+        header.created = WallTime(router.replicas.clock.wall_us());
+        if router.at_leader(PartitionId::CATALOG, StableCount).await? != header.partitions {
+            return Err(interrupted("a partition was split"));
+        }
+        let (sender, chunks) = mpsc::channel(RECORDS_MAX);
+        let mut writer = Writer {
+            sender,
+            encoder: BackupEncoder::default(),
+        };
+        tokio::spawn(async move {
+            match writer.write_all(header, sources, last_indexes).await {
+                Ok(()) => tracing::info!("backup sent"),
+                Err(error) => {
+                    tracing::warn!(%error, "backup failed");
+                    drop(writer.sender.send(Err(error)).await);
+                }
+            }
+        });
+        Ok(Self { chunks })
+    }
+
+    /// The next bytes, or `None` at the end. After an error the backup is incomplete.
+    pub fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
+        self.chunks.poll_recv(context)
+    }
+}
+
+/// Asks the catalog's leader for the partition count. During a growth, a child may exist that the count leaves out.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StableCount;
+
+impl AtLeader for StableCount {
+    const WRITES: bool = false;
+    type Answer = u16;
+
+    async fn run(self, replicas: &Replicas, _: PartitionId) -> Result<u16, RequestError> {
+        replicas.catalog.read_index().await?;
+        let growth = replicas.catalog.growth();
+        if growth.is_running() {
+            let message = "partitions are being split: take the backup when the growth has finished";
+            return Err(RequestError::of(
+                ErrorClass::Conflict,
+                ErrorCode::Conflict,
+                message,
+            ));
+        }
+        Ok(growth.count)
+    }
+}
+
+struct Writer {
+    sender: mpsc::Sender<Result<Bytes, RequestError>>,
+    encoder: BackupEncoder,
+}
+
+impl Writer {
+    async fn write_all(
+        &mut self,
+        header: BackupHeader,
+        sources: Vec<Source>,
+        last_indexes: Vec<u64>,
+    ) -> Result<(), RequestError> {
+        self.write(Record::Header(header)).await?;
+        for (source, last_index) in sources.into_iter().zip(last_indexes) {
+            self.write(Record::Group {
+                offer: source.offer.encode().into(),
+                last_index,
+            })
+            .await?;
+            for (place, file) in (0..).zip(&source.offer.files) {
+                let mut at = 0;
+                while at < file.bytes {
+                    let chunk = source.chunk(place, at).await?;
+                    at += chunk.len() as u64;
+                    self.write(Record::Chunk(chunk)).await?;
+                }
+            }
+            let mut left = source.offer.applied.0 + 1..last_index + 1;
+            while !left.is_empty() {
+                let entries = source.entries(left.clone()).await?;
+                left.start += entries.len() as u64;
+                self.write(Record::Entries(entries)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, record: Record) -> Result<(), RequestError> {
+        let sent = self
+            .sender
+            .send_timeout(Ok(self.encoder.encode(&record)), STALL_TIMEOUT);
+        sent.await.map_err(|_| interrupted("the client stopped reading"))
+    }
+}

@@ -1,0 +1,197 @@
+//! Turns the survivor of a lost quorum into a new cluster.
+
+use std::io;
+
+use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine, CatalogReply};
+use laneway_core::ids::{CatalogVersion, PartitionId};
+use laneway_core::slots::SlotTable;
+use laneway_core::time::WallTime;
+use laneway_replica::catalog::stored_growth;
+use laneway_storage::vfs::{RealVfs, Vfs, VfsLock};
+use laneway_storage::wal::Wal;
+
+use super::offline::{DataDir, OfflineError, PartitionState, lock};
+use crate::cluster::{VOTERS_FILE, condemned};
+use crate::identity::Identity;
+use crate::options::NodeOptions;
+
+/// What a stopped node holds. Its data changes only in [`Recovery::commit`].
+#[derive(Debug)]
+pub struct Recovery<'a> {
+    pub partitions: Vec<PartitionState>,
+    /// The time of the catalog's last entry; 0 if it has none.
+    pub catalog_last_write: WallTime,
+    /// Changes of queues and groups that a partition has seen and the catalog has not.
+    pub catalog_changes_lost: u64,
+    identity: Identity,
+    repair: CatalogEntry,
+    data: DataDir<'a>,
+    _lock: Box<dyn VfsLock>,
+}
+
+impl<'a> Recovery<'a> {
+    /// Locks the data directory and replays it in memory. Blocking.
+    pub fn inspect(options: &'a NodeOptions) -> Result<Self, OfflineError> {
+        let identity = read_identity(options)?;
+        let lock = lock(&options.data_dir)?;
+        let data = DataDir::open(options)?;
+        let mut catalog = data.replay_catalog()?;
+        let count = stored_growth(&catalog).map_or(identity.partitions, |growth| growth.count);
+        let ids = (0..count).map(PartitionId);
+        let mut missing = Vec::new();
+        for id in ids.clone().chain([PartitionId::CATALOG]) {
+            if !data.has_replica(id)? {
+                missing.push(id.to_string());
+            }
+        }
+        if !missing.is_empty() {
+            return Err(unfit(&format!(
+                "this node has no replica of partition {}",
+                missing.join(", ")
+            )));
+        }
+        let partitions: Vec<_> = ids
+            .map(|id| data.replay_partition(id))
+            .collect::<Result<_, _>>()?;
+        let epochs: Vec<_> = partitions.iter().map(|state| state.split_epoch).collect();
+        if !splits_agree(&SlotTable::new(identity.partitions, count), &epochs) {
+            return Err(unfit("this node holds only part of a split"));
+        }
+        let newest = partitions
+            .iter()
+            .map(|state| state.catalog_version)
+            .fold(catalog.version(), Ord::max);
+        Ok(Self {
+            partitions,
+            catalog_last_write: catalog.stamps().wall,
+            catalog_changes_lost: newest.0 - catalog.version().0,
+            repair: CatalogEntry {
+                stamps: catalog.stamps(),
+                commands: skip_versions(&mut catalog, newest)?,
+            },
+            identity,
+            data,
+            _lock: lock,
+        })
+    }
+
+    /// The id of the cluster that lost its quorum.
+    pub fn cluster_id(&self) -> u64 {
+        self.identity.cluster_id
+    }
+
+    /// Makes this node the only voter of a cluster with a new id. If interrupted, the recovery can be repeated. Blocking.
+    pub fn commit(self) -> Result<(), OfflineError> {
+        let dir = &self.data.options.data_dir;
+        // With this file, corrupt data would be moved aside in the hope that peers have a copy.
+        if RealVfs.exists(&dir.join(VOTERS_FILE))? {
+            RealVfs.remove(&dir.join(VOTERS_FILE))?;
+        }
+        // The new id comes before any forced entry, so that no former member ever sees one.
+        let identity = Identity {
+            cluster_id: rand::random::<u64>().max(1),
+            voters: Vec::new(),
+            ..self.identity
+        };
+        identity.write(&RealVfs, dir).map_err(io::Error::other)?;
+        let partitions = u16::try_from(self.partitions.len()).expect("partition ids have 16 bits");
+        Ok(self
+            .data
+            .reset_members(identity.raft_id(), partitions, self.repair)?)
+    }
+}
+
+/// Whether the partitions have applied exactly the splits that the catalog lists.
+fn splits_agree(table: &SlotTable, epochs: &[u16]) -> bool {
+    let is_applied = |child: PartitionId| {
+        table
+            .parent(child)
+            .is_none_or(|parent| epochs[usize::from(parent.0)] > child.0)
+    };
+    table.ids().all(is_applied) && epochs.iter().all(|epoch| *epoch <= table.count())
+}
+
+fn unfit(reason: &str) -> OfflineError {
+    OfflineError::Rejected(format!("{reason}: recover another node, or restore a backup"))
+}
+
+fn read_identity(options: &NodeOptions) -> Result<Identity, OfflineError> {
+    let dir = &options.data_dir;
+    let identity = Identity::read(&RealVfs, dir).map_err(io::Error::other)?;
+    let identity = identity.ok_or_else(|| unfit("the directory holds no data"))?;
+    if (identity.node, &identity.cluster) != (options.node, &options.cluster) {
+        let Identity { node, cluster, .. } = identity;
+        return Err(OfflineError::Rejected(format!(
+            "the directory belongs to node {node} of cluster {cluster}: give that node's configuration"
+        )));
+    }
+    if !Identity::is_current(&RealVfs, dir)? {
+        return Err(OfflineError::Rejected(
+            "an older release wrote the directory: start and stop the node once with this one".to_owned(),
+        ));
+    }
+    if condemned::reason(&RealVfs, dir)?.is_some() || !Wal::exists(&RealVfs, &dir.join("wal"))? {
+        return Err(unfit("this node's data is corrupt"));
+    }
+    Ok(identity)
+}
+
+/// Commands that take the catalog past `newest`, since partitions ignore a change whose version they have seen.
+///
+/// A queue's id is the version that created it. So creating a queue for each lost version and deleting them all also
+/// removes the lost queues from the partitions, where a new queue would otherwise inherit their messages.
+fn skip_versions(
+    catalog: &mut CatalogMachine,
+    newest: CatalogVersion,
+) -> Result<Vec<CatalogCommand>, OfflineError> {
+    let (mut creations, mut deletions) = (Vec::new(), Vec::new());
+    while catalog.version() < newest {
+        let name = format!("recovery-{:032x}", rand::random::<u128>());
+        let create = CatalogCommand::CreateQueue {
+            name: name.clone(),
+            listed: false,
+        };
+        if matches!(catalog.apply(create.clone()), CatalogReply::Refused(_)) {
+            return Err(OfflineError::Rejected(
+                "the catalog is full: raise limits.queues_max".to_owned(),
+            ));
+        }
+        creations.push(create);
+        deletions.push(CatalogCommand::DeleteQueue { name });
+    }
+    creations.append(&mut deletions);
+    Ok(creations)
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::catalog::{CatalogChange, CatalogLimits};
+
+    use super::*;
+
+    #[test]
+    fn split_must_be_in_both_the_catalog_and_the_parent() {
+        let (before, after) = (SlotTable::new(1, 1), SlotTable::new(1, 2));
+        assert!(splits_agree(&before, &[0]) && splits_agree(&after, &[2, 2]));
+        assert!(!splits_agree(&before, &[2]) && !splits_agree(&after, &[0, 2]));
+    }
+
+    #[test]
+    fn partition_ahead_of_the_catalog_deletes_the_lost_queues() {
+        let new = || CatalogMachine::new(CatalogLimits::default());
+        assert!(skip_versions(&mut new(), CatalogVersion(0)).unwrap().is_empty());
+        let mut catalog = new();
+        for command in skip_versions(&mut new(), CatalogVersion(3)).unwrap() {
+            catalog.apply(command);
+        }
+        let deleted = catalog
+            .changes_since(CatalogVersion(3))
+            .into_iter()
+            .map(|change| match change {
+                CatalogChange::DeleteQueue(delete) => delete.queue.0,
+                other => panic!("{other:?}"),
+            });
+        assert_eq!(deleted.collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(catalog.queues().count(), 0);
+    }
+}

@@ -1,0 +1,131 @@
+//! Unpacks a backup into the data directory of a new cluster's first node.
+
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use laneway_core::catalog::CatalogEntry;
+use laneway_core::ids::PartitionId;
+use laneway_core::time::Stamps;
+use laneway_raft::{GENERATION_MAX, offline};
+use laneway_storage::backup::{BackupHeader, BackupReader, BackupSummary};
+use laneway_storage::snapshot::{Generation, IncomingSnapshot};
+use laneway_storage::vfs::{RealVfs, Vfs};
+
+use super::offline::{DataDir, OfflineError, lock};
+use super::replay_settings;
+use crate::cluster::regrow;
+use crate::identity::{Identity, LOCK_FILE};
+use crate::options::NodeOptions;
+
+/// Restores into an empty or missing data directory. A failure leaves no data there. Blocking.
+pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary, OfflineError> {
+    let (reader, header) = BackupReader::open(backup)?;
+    let configured = replay_settings(options.partitions, &options.limits);
+    let differing = header
+        .settings
+        .iter()
+        .filter(|setting| !configured.contains(setting));
+    let needed: Vec<_> = differing
+        .map(|(key, value)| format!("{} = {value}", key.escape_debug()))
+        .collect();
+    if !needed.is_empty() {
+        return Err(OfflineError::Rejected(format!(
+            "the backup needs these settings on every node: {}",
+            needed.join(", ")
+        )));
+    }
+    let dir = &options.data_dir;
+    RealVfs.create_dir_all(dir)?;
+    // Before locking, to leave no lock file among other data, and again in case a node ran in between.
+    check_empty(dir)?;
+    let _lock = lock(dir)?;
+    check_empty(dir)?;
+    unpack(reader, header, options).inspect_err(|_| {
+        // The first error is the one to report.
+        drop(regrow::save(&RealVfs, dir, &[]));
+        for name in ["wal", "partitions", "catalog"] {
+            drop(RealVfs.remove_dir_all(&dir.join(name)));
+        }
+    })
+}
+
+fn check_empty(dir: &Path) -> Result<(), OfflineError> {
+    match RealVfs
+        .list(dir)?
+        .iter()
+        .find(|name| ![LOCK_FILE, "lost+found"].contains(&name.as_str()))
+    {
+        Some(name) => Err(OfflineError::Rejected(format!(
+            "the directory is not empty (it holds {name:?}): move its content away, or choose another data_dir"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn unpack(
+    mut reader: BackupReader<impl Read>,
+    header: BackupHeader,
+    options: &NodeOptions,
+) -> Result<BackupSummary, OfflineError> {
+    // A node rejects a catalog without an identity, which is written last. So an interrupted restore never serves.
+    RealVfs.create_dir_all(&options.data_dir.join("catalog"))?;
+    let data = DataDir::open(options)?;
+    for group in header.groups() {
+        unpack_group(&mut reader, &data, group)?;
+    }
+    let (partitions, wall) = (header.partitions, header.created);
+    let summary = reader.finish(header)?;
+    // Fails here, rather than at the start, if a newer release wrote rows or commands that this one lacks.
+    for id in 0..partitions {
+        data.replay_partition(PartitionId(id))?;
+    }
+    let stamps = Stamps {
+        wall,
+        ..data.replay_catalog()?.stamps()
+    };
+    let identity = Identity {
+        cluster: options.cluster.clone(),
+        cluster_id: rand::random::<u64>().max(1),
+        node: options.node,
+        generation: rand::random::<u64>() & GENERATION_MAX,
+        partitions: options.partitions,
+        voters: Vec::new(),
+    };
+    data.reset_members(
+        identity.raft_id(),
+        partitions,
+        CatalogEntry {
+            stamps,
+            commands: Vec::new(),
+        },
+    )?;
+    identity
+        .write(&RealVfs, &options.data_dir)
+        .map_err(io::Error::other)?;
+    Ok(summary)
+}
+
+fn unpack_group(
+    reader: &mut BackupReader<impl Read>,
+    data: &DataDir<'_>,
+    group: PartitionId,
+) -> Result<(), OfflineError> {
+    let (offer, base) = (reader.begin_group(group)?, data.path_of(group));
+    let snapshot = IncomingSnapshot::open(Arc::clone(&data.vfs), base.clone(), offer.clone())
+        .map_err(io::Error::other)?;
+    reader.read_files::<OfflineError>(&offer, |file, at, chunk| {
+        Ok(snapshot.write(file, at, chunk).map_err(io::Error::other)?)
+    })?;
+    if !snapshot.check().map_err(io::Error::other)?.is_empty() {
+        return Err(io::Error::other("a file differs from what was just written: check the disk").into());
+    }
+    Generation::switch(&data.vfs, &base, offer.id, offer.applied).map_err(io::Error::other)?;
+    data.wal
+        .restart_behind(group, offer.applied)
+        .map_err(io::Error::other)?;
+    while let Some(entries) = reader.next_entries()? {
+        offline::append(&data.wal, group, entries)?;
+    }
+    Ok(())
+}

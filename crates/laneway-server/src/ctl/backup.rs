@@ -1,0 +1,130 @@
+//! `laneway ctl backup`.
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Subcommand;
+use laneway_client::{Client, ClientError};
+use laneway_node::backup::{self, BackupSummary};
+use serde_json::{Map, json};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::restore::{describe, is_standard_stream, open_backup, timestamp};
+
+const ATTEMPTS_MAX: u32 = 5;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The first byte comes only when every partition has made its snapshot.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BackupCommand {
+    /// Copy the whole cluster into one file while it serves. Run it on any node's machine.
+    Create {
+        /// A new file, or - for standard output.
+        #[arg(value_parser = crate::flags::path())]
+        file: PathBuf,
+    },
+    /// Check that a backup is complete and intact. Needs no running node.
+    Verify {
+        /// The backup, or - for standard input.
+        #[arg(value_parser = crate::flags::path())]
+        file: PathBuf,
+    },
+}
+
+impl BackupCommand {
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let (file, summary) = match self {
+            Self::Create { file } if is_standard_stream(file) => {
+                ensure!(
+                    !io::stdout().is_terminal(),
+                    "a backup is binary: redirect it, or give a file name"
+                );
+                download(client, &mut io::stdout()).await?;
+                return Ok(String::new());
+            }
+            Self::Create { file } => {
+                // Returning removes the partial file, which dying of the signal would not.
+                let mut terminate = signal(SignalKind::terminate())?;
+                tokio::select! {
+                    summary = create(client, file) => (file, summary?),
+                    _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+                    _ = terminate.recv() => bail!("interrupted"),
+                }
+            }
+            Self::Verify { file } => (file, verify(file)?),
+        };
+        let header = &summary.header;
+        let report = json!({
+            "cluster": header.cluster,
+            "clusterId": format!("{:016x}", header.cluster_id),
+            "createdAt": timestamp(header.created),
+            "partitions": header.partitions,
+            "bytes": summary.bytes,
+            "checksum": format!("{:016x}", summary.checksum),
+            "settings": header.settings.iter().map(|(key, value)| (key.clone(), json!(value))).collect::<Map<_, _>>(),
+            "lastIndexes": summary.last_indexes.iter().map(|(id, index)| (id.to_string(), json!(index))).collect::<Map<_, _>>(),
+        });
+        super::shown(json, &report, |_| {
+            format!("{}: ok: {}\n", file.display(), describe(&summary))
+        })
+    }
+}
+
+fn verify(file: &Path) -> Result<BackupSummary> {
+    backup::verify(open_backup(file)?).with_context(|| file.display().to_string())
+}
+
+/// The file gets its name only when it is durable and verified. Only its owner can read it.
+async fn create(client: &Client, file: &Path) -> Result<BackupSummary> {
+    ensure!(
+        !file.exists(),
+        "{} exists: give the name of a new file",
+        file.display()
+    );
+    let cannot_write = || format!("cannot write {}", file.display());
+    let absolute = std::path::absolute(file)?;
+    let dir = absolute.parent().with_context(cannot_write)?;
+    let mut attempt = 1;
+    let partial = loop {
+        let mut partial =
+            tempfile::NamedTempFile::with_prefix_in("laneway-partial-", dir).with_context(cannot_write)?;
+        match download(client, &mut partial).await {
+            Ok(()) => break partial,
+            Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
+                writeln!(
+                    io::stderr(),
+                    "attempt {attempt} of {ATTEMPTS_MAX} failed: {error}"
+                )?;
+                tokio::time::sleep(RETRY_PAUSE * attempt).await;
+                attempt += 1;
+            }
+            Err(error) => return Err(error),
+        }
+    };
+    partial.as_file().sync_all().with_context(cannot_write)?;
+    let summary = verify(partial.path())?;
+    partial.persist_noclobber(file).with_context(cannot_write)?;
+    File::open(dir)?.sync_all().with_context(cannot_write)?;
+    Ok(summary)
+}
+
+fn is_transient(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ClientError::Refused(refusal)) => refusal.status == 503,
+        Some(ClientError::NoAnswer { .. }) => true,
+        _ => false,
+    }
+}
+
+async fn download(client: &Client, to: &mut impl Write) -> Result<()> {
+    let mut download = client.clone().with_answer_wait(RESPONSE_TIMEOUT).backup().await?;
+    while let Some(chunk) = download.chunk().await? {
+        to.write_all(&chunk).context("cannot write the backup")?;
+    }
+    to.flush().context("cannot write the backup")
+}

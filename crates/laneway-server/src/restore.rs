@@ -1,0 +1,196 @@
+//! `laneway restore` and `laneway recover`: both prepare a stopped node as the first of a new cluster.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, bail, ensure};
+use bytesize::ByteSize;
+use clap::Args;
+use laneway_core::time::WallTime;
+use laneway_node::NodeOptions;
+use laneway_node::backup::{self, BackupSummary, Recovery};
+
+use crate::config::overrides::Overrides;
+use crate::config::{Setup, Sources};
+use crate::flags;
+use crate::logging::{self, LogFormat};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The start of the year 10000, which RFC 3339 cannot express.
+const TIMESTAMP_END_US: u64 = 253_402_300_800_000_000;
+
+const RISKS: &str = "\
+What may be lost:
+  * Writes after these times, even acknowledged ones. Messages settled since are delivered again.
+  * Changes to queues and API keys after the catalog's time, including revocations.
+  * Part of a transaction or redrive that was running at these times.
+A write that was never acknowledged may take effect.";
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// The file from `ctl backup create`, or - for standard input.
+    #[arg(value_parser = flags::path())]
+    backup: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// Carry out the recovery. Without this, only report what may be lost, and the id to give here.
+    #[arg(long, value_name = "CLUSTER_ID")]
+    accept_data_loss: Option<String>,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+#[derive(Debug, Args)]
+struct NodeArgs {
+    /// The node's TOML file. Give the same file, flags and variables as to `laneway serve`.
+    #[arg(long, value_name = "FILE", value_parser = flags::path())]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+}
+
+impl NodeArgs {
+    fn load(self) -> Result<NodeOptions> {
+        logging::install(LogFormat::Text)?;
+        let mut options = Setup::from_sources(&Sources::new(self.config, self.overrides))?
+            .config
+            .node;
+        options.data_dir = crate::run::absolute(&options.data_dir);
+        Ok(options)
+    }
+}
+
+pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
+    let options = args.node.load()?;
+    let dir = options.data_dir.display();
+    let summary = backup::restore(open_backup(&args.backup)?, &options)
+        .with_context(|| format!("cannot restore {} to {dir}", args.backup.display()))?;
+    writeln!(io::stdout(), "Restored to {dir}: {}", describe(&summary))?;
+    print_next_steps(&options)
+}
+
+pub(crate) fn recover(args: RecoverArgs) -> Result<()> {
+    let options = args.node.load()?;
+    let failed = || format!("cannot recover {}", options.data_dir.display());
+    let recovery = Recovery::inspect(&options).with_context(failed)?;
+    print_report(&recovery)?;
+    let id = format!("{:016x}", recovery.cluster_id());
+    let Some(given) = args.accept_data_loss else {
+        bail!(
+            "nothing was changed: if the other nodes are lost for good, copy this data directory, then add --accept-data-loss {id}"
+        );
+    };
+    ensure!(
+        given.trim().eq_ignore_ascii_case(&id),
+        "nothing was changed: this cluster's id is {id}, not {given:?}"
+    );
+    for (node, address) in other_nodes(&options) {
+        let mut resolved = address.to_socket_addrs().into_iter().flatten();
+        ensure!(
+            !resolved.any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()),
+            "nothing was changed: node {node} is still running at {address}; stop all other nodes first"
+        );
+    }
+    recovery.commit().with_context(failed)?;
+    writeln!(
+        io::stdout(),
+        "Recovered. The cluster has a new id, and rejects the other nodes' old data."
+    )?;
+    print_next_steps(&options)
+}
+
+fn print_report(recovery: &Recovery<'_>) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "PARTITION  LAST WRITE ON THIS NODE   OPEN TRANSACTIONS")?;
+    for state in &recovery.partitions {
+        writeln!(
+            out,
+            "{:<11}{:<26}{}",
+            state.partition.0,
+            timestamp(state.last_write),
+            state.open_transactions
+        )?;
+    }
+    writeln!(
+        out,
+        "catalog    {}\n\n{RISKS}",
+        timestamp(recovery.catalog_last_write)
+    )?;
+    if recovery.catalog_changes_lost > 0 {
+        writeln!(
+            out,
+            "At least {} changes to queues and groups are lost. Queues that they created will be deleted. Repeat the other changes.",
+            recovery.catalog_changes_lost
+        )?;
+    }
+    Ok(())
+}
+
+fn other_nodes(options: &NodeOptions) -> impl Iterator<Item = (&u16, &String)> {
+    options
+        .peers
+        .iter()
+        .flat_map(|net| &net.addresses)
+        .filter(|(node, _)| **node != options.node)
+}
+
+fn print_next_steps(options: &NodeOptions) -> Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(
+        out,
+        "Start this node with `laneway serve`, using the old cluster's encryption keys and master key."
+    )?;
+    for (node, address) in other_nodes(options) {
+        writeln!(
+            out,
+            "Start node {node} at {address} with an empty data directory; it joins by itself."
+        )?;
+    }
+    Ok(())
+}
+
+pub(crate) fn is_standard_stream(file: &Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+pub(crate) fn open_backup(file: &Path) -> Result<Box<dyn Read>> {
+    if is_standard_stream(file) {
+        return Ok(Box::new(io::stdin().lock()));
+    }
+    let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
+    Ok(Box::new(BufReader::new(opened)))
+}
+
+pub(crate) fn describe(
+    BackupSummary {
+        header,
+        bytes,
+        checksum,
+        ..
+    }: &BackupSummary,
+) -> String {
+    format!(
+        "cluster {} at {}, {} partitions, {}, checksum {checksum:016x}",
+        header.cluster.escape_debug(),
+        timestamp(header.created),
+        header.partitions,
+        ByteSize(*bytes)
+    )
+}
+
+pub(crate) fn timestamp(WallTime(micros): WallTime) -> String {
+    match micros {
+        1..TIMESTAMP_END_US => {
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_micros(micros)).to_string()
+        }
+        _ => "none".to_owned(),
+    }
+}

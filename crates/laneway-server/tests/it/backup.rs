@@ -1,0 +1,235 @@
+//! Backup, restore and quorum recovery through the command line.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::broker::{Broker, eventually, laneway};
+use crate::http::Http;
+
+/// A directory with the files `1.toml`, `2.toml`, ... of a cluster, whose data is in `1/`, `2/`, ...
+struct Site(TempDir);
+
+impl Site {
+    fn new(nodes: &[u16], replicas: u16) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = format!("partitions = 2\nreplicas = {replicas}\n");
+        for node in nodes {
+            let text = format!(
+                "node = {node}\nlisten = '127.0.0.1:0'\ndata_dir = '{node}'\nstorage.wal_segment_bytes = '1MiB'"
+            );
+            fs::write(dir.path().join(format!("{node}.toml")), text).unwrap();
+            if nodes.len() > 1 {
+                cluster += &format!("[[nodes]]\nnode = {node}\npeer = '127.0.0.1:{}'\n", free_port());
+            }
+        }
+        fs::write(dir.path().join("cluster.toml"), cluster).unwrap();
+        Self(dir)
+    }
+
+    fn start(&self, node: u16) -> Broker {
+        let data = self.0.path().join(node.to_string());
+        Broker::serve(&data.with_extension("toml"), &data, &[])
+    }
+
+    /// Runs a command line, which must exit with `code` and print `expected`.
+    #[track_caller]
+    fn run(&self, line: &str, code: i32, expected: &str) -> String {
+        let output = laneway()
+            .current_dir(&self.0)
+            .args(line.split(' '))
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{line}: {text}"
+        );
+        text
+    }
+}
+
+async fn ready(broker: &Broker) -> Http {
+    let http = Http::new(&broker.url, "");
+    http.until(200, "", "GET /readyz").await;
+    http
+}
+
+async fn push(http: &Http, text: &str) {
+    let body = json!({"items": [{"queue": "q", "transactionId": text, "payload": text}]});
+    http.until(201, "\"offset\"", &format!("POST /api/v1/push {body}"))
+        .await;
+}
+
+async fn payloads(http: &Http) -> Vec<Value> {
+    let popped = http
+        .until(200, "\"data\"", "GET /api/v1/pop/queue/q?batch=10&leaseSeconds=5")
+        .await;
+    popped["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|message| message["data"].clone())
+        .collect()
+}
+
+#[tokio::test]
+async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
+    let site = Site::new(&[1], 0);
+    let path = |name: &str| site.0.path().join(name);
+    let broker = site.start(1);
+    let http = ready(&broker).await;
+    let create = |file: &str| format!("ctl --url {} backup create {file}", broker.url);
+    // The next backup reuses this one's snapshots, so the message and the split are in its log part.
+    site.run(&create("empty"), 0, "2 partitions");
+    push(&http, "before").await;
+    site.run(
+        &format!(
+            "ctl --url {} --yes --timeout 60 cluster grow --partitions 3",
+            broker.url
+        ),
+        0,
+        "",
+    );
+    site.run(&create("good"), 0, "3 partitions");
+    push(&http, "after").await;
+    site.run(&create("good"), 1, "good exists");
+    assert_eq!(
+        path("good").metadata().unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    site.run("restore good --config 1.toml", 1, "not empty");
+    assert_eq!(payloads(&http).await, ["before", "after"]);
+    broker.kill();
+    fs::remove_dir_all(path("1")).unwrap();
+
+    let mut bytes = fs::read(path("good")).unwrap();
+    let last = bytes.len() - 1;
+    fs::write(path("short"), &bytes[..last]).unwrap();
+    bytes[last - 8] ^= 1;
+    fs::write(path("flipped"), bytes).unwrap();
+    for (file, reason) in [
+        ("short", "truncated"),
+        ("flipped", "corrupt"),
+        ("1.toml", "not a Laneway backup"),
+    ] {
+        site.run(&format!("ctl backup verify {file}"), 1, reason);
+        site.run(&format!("restore {file} --config 1.toml"), 1, reason);
+    }
+    site.run("restore good --config 1.toml --partitions 3", 1, "partitions = 2");
+    site.run("ctl backup verify good", 0, "ok");
+    site.run("restore good --config 1.toml", 0, "Restored");
+
+    let broker = site.start(1);
+    let http = ready(&broker).await;
+    // The deduplication window is restored too.
+    push(&http, "before").await;
+    push(&http, "new").await;
+    broker.kill();
+    let broker = site.start(1);
+    assert_eq!(payloads(&ready(&broker).await).await, ["before", "new"]);
+}
+
+#[tokio::test]
+async fn survivor_of_a_lost_quorum_becomes_a_new_cluster() {
+    // Of two voters, each holds every acknowledged write.
+    let site = Site::new(&[1, 2], 0);
+    let (first, second) = (site.start(1), site.start(2));
+    ready(&first).await;
+    push(&ready(&second).await, "old").await;
+    site.run("recover --config 2.toml", 1, "stop the node first");
+    second.kill();
+    let report = site.run("recover --config 2.toml", 1, "What may be lost");
+    let id = report.split_whitespace().last().unwrap();
+    let recover = format!("recover --config 2.toml --accept-data-loss {id}");
+    site.run(&recover, 1, "node 1 is still running");
+    first.kill();
+    site.run(
+        "recover --config 2.toml --accept-data-loss yes",
+        1,
+        "nothing was changed",
+    );
+    site.run(&recover, 0, "Recovered");
+    site.run(&recover, 1, "nothing was changed");
+
+    let (stale, survivor) = (site.start(1), site.start(2));
+    let http = ready(&survivor).await;
+    push(&http, "new").await;
+    Http::new(&stale.url, "")
+        .until(503, "cluster", "GET /readyz")
+        .await;
+    assert_eq!(members(&http).await, [[2]; 3]);
+
+    stale.kill();
+    fs::remove_dir_all(site.0.path().join("1")).unwrap();
+    let replacement = site.start(1);
+    eventually(|| (!survivor.data.join("pending-nodes").exists()).then_some(()));
+    assert_eq!(members(&http).await, [[1, 2]; 3]);
+    assert_eq!(payloads(&ready(&replacement).await).await, ["old", "new"]);
+}
+
+#[tokio::test]
+async fn spread_partitions_are_restored_without_the_old_members() {
+    let (old, new) = (Site::new(&[1, 2], 1), Site::new(&[3, 4], 2));
+    let brokers = [old.start(1), old.start(2)];
+    push(&ready(&brokers[0]).await, "kept").await;
+    for broker in &brokers {
+        eventually(|| (0..2).find(|id| broker.data.join(format!("partitions/000{id}.dropped")).exists()));
+    }
+    old.run(
+        &format!("ctl --url {} backup create copy", brokers[0].url),
+        0,
+        "2 partitions",
+    );
+    drop(brokers);
+    old.run("recover --config 1.toml", 1, "no replica of partition");
+
+    fs::copy(old.0.path().join("copy"), new.0.path().join("copy")).unwrap();
+    new.run("restore copy --config 4.toml", 0, "Start node 3");
+    let (empty, restored) = (new.start(3), new.start(4));
+    eventually(|| (!restored.data.join("pending-nodes").exists()).then_some(()));
+    assert_eq!(payloads(&ready(&empty).await).await, ["kept"]);
+    let cluster = ready(&restored).await.expect(200, "GET /admin/v1/cluster").await;
+    let nodes: Vec<_> = cluster["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["node"].clone())
+        .collect();
+    assert_eq!(nodes, [3, 4]);
+    for broker in [empty, restored] {
+        let dialed = broker.logged("cannot connect to peer");
+        assert!(
+            dialed.iter().all(|event| nodes.contains(&event["node"])),
+            "{dialed:?}"
+        );
+    }
+}
+
+/// The nodes of each group.
+async fn members(http: &Http) -> Vec<Vec<Value>> {
+    let cluster = http.expect(200, "GET /admin/v1/cluster").await;
+    let nodes = |group: &Value| {
+        group["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|member| member["node"].clone())
+            .collect()
+    };
+    cluster["groups"].as_array().unwrap().iter().map(nodes).collect()
+}
+
+/// Below the ephemeral range, so that no other test is given it while its node is down.
+fn free_port() -> u16 {
+    static TRIED: AtomicU16 = AtomicU16::new(0);
+    let base = 10_000 + u16::try_from(std::process::id() % 500).unwrap() * 10;
+    let mut ports = std::iter::repeat_with(|| base + TRIED.fetch_add(1, Ordering::Relaxed));
+    ports
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .unwrap()
+}
