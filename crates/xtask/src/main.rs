@@ -16,6 +16,7 @@ mod clients;
 mod cluster;
 mod config_reference;
 mod console;
+mod deploy;
 mod dist;
 mod fuzz;
 mod licenses;
@@ -45,6 +46,10 @@ enum Task {
     Licenses,
     /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip` and `dpkg-dev`.
     Dist(dist::DistArgs),
+    /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
+    ///
+    /// Needs helm, docker-compose 2 or later, promtool and curl.
+    DeployCheck,
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
     /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort ends the run with exit
@@ -93,6 +98,7 @@ fn main() -> ExitCode {
         Task::Tidy => tidy::run(),
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
+        Task::DeployCheck => deploy::check(),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
         Task::Console => console::run_all(),

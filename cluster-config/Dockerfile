@@ -1,0 +1,20 @@
+# Build from the repository root: docker build -f cluster-config/Dockerfile -t laneway .
+FROM rust:1.95.0-bookworm AS build
+WORKDIR /src
+COPY Cargo.toml Cargo.lock ./
+COPY crates crates
+COPY chaos-tests chaos-tests
+RUN cargo build --release --locked --package laneway-server
+
+FROM debian:bookworm-slim
+RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/laneway
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+COPY --from=build /src/target/release/laneway /usr/local/bin/laneway
+USER 10001:10001
+ENV LANEWAY_LISTEN=0.0.0.0:6632
+ENV LANEWAY_DATA_DIR=/var/lib/laneway/data
+ENV LANEWAY_URL=http://localhost:6632
+VOLUME /var/lib/laneway
+EXPOSE 6632 7632
+ENTRYPOINT ["laneway"]
+CMD ["serve"]

@@ -1,0 +1,47 @@
+{{- define "laneway.name" -}}
+{{- ternary .Release.Name (printf "%s-laneway" .Release.Name) (contains "laneway" .Release.Name) | trunc 52 | trimSuffix "-" -}}
+{{- end }}
+
+{{- define "laneway.selector" -}}
+app.kubernetes.io/name: laneway
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "laneway.labels" -}}
+{{ include "laneway.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "laneway.domain" -}}
+{{ include "laneway.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The variables that are the same on every node. */}}
+{{- define "laneway.env" -}}
+{{- $name := include "laneway.name" . }}
+{{- $domain := include "laneway.domain" . }}
+{{- $nodes := list }}
+{{- range until (int .Values.nodes) }}
+{{- $nodes = append $nodes (printf "%d=%s-%d.%s:7632" (add1 .) $name (add1 .) $domain) }}
+{{- end }}
+LANEWAY_NAME: {{ $name }}
+LANEWAY_NODES: {{ join "," $nodes }}
+LANEWAY_PARTITIONS: {{ .Values.partitions }}
+LANEWAY_PEER_LISTEN: 0.0.0.0:7632
+LANEWAY_MASTER_KEY_FILE: /etc/laneway/keys/master.key
+LANEWAY_ENCRYPTION_KEY_FILE: /etc/laneway/keys/encryption.key
+LANEWAY_HTTP_API_KEYS: {{ .Values.keys.apiKeys }}
+{{- if .Values.tyo.enabled }}
+LANEWAY_TYO_LISTEN: 0.0.0.0:17352
+{{- end }}
+{{- if .Values.tls.enabled }}
+LANEWAY_TLS_CERT_FILE: /etc/laneway/tls/tls.crt
+LANEWAY_TLS_KEY_FILE: /etc/laneway/tls/tls.key
+LANEWAY_TLS_CA_FILE: /etc/laneway/tls/ca.crt
+LANEWAY_TLS_PEER_NAME: {{ $name }}-{node}.{{ $domain }}
+# For `laneway ctl` inside the pod.
+LANEWAY_URL: https://localhost:6632
+LANEWAY_CA_FILE: /etc/laneway/tls/ca.crt
+{{- end }}
+{{- end }}

@@ -1,0 +1,59 @@
+image:
+  # Required: the repository that you pushed cluster-config/Dockerfile to.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Changing this changes the pods, not the members: also run `laneway ctl cluster add-node` or `remove-node`.
+nodes: 3
+# The initial count. Keep it as it is after the first start.
+partitions: 4
+
+# Further variables, such as LANEWAY_LOG_LEVEL: debug. See docs/configuration.md.
+env: {}
+envFrom: []
+
+tls:
+  # TLS for clients, and mutual TLS between nodes.
+  enabled: true
+  # A secret with tls.crt, tls.key and ca.crt. Empty generates one.
+  existingSecret: ""
+  # Further host names for the generated certificate.
+  extraNames: []
+
+keys:
+  # Require an API key on the HTTP port.
+  apiKeys: true
+  # A secret with master.key and encryption.key, 64 hexadecimal digits each. Empty generates one.
+  existingSecret: ""
+
+tyo:
+  # Serve tyo-mq clients on port 17352. API keys do not protect that port: see docs/tyo-mq.md.
+  enabled: false
+
+# Run the pods without the broker, for `laneway restore` and `laneway recover`.
+maintenance: false
+
+service:
+  type: ClusterIP
+  annotations: {}
+clusterDomain: cluster.local
+
+storage:
+  size: 20Gi
+  className: ""
+
+resources:
+  requests:
+    cpu: "1"
+    memory: 2Gi
+
+# Never put two nodes on one machine. Turn it off to try the chart on a small cluster.
+onePerHost: true
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,14 @@
+# Scrapes the Compose cluster from its host.
+global:
+  scrape_interval: 15s
+rule_files: [alerts.yaml]
+scrape_configs:
+  - job_name: laneway
+    metrics_path: /metrics/prometheus
+    static_configs:
+      - targets: ["127.0.0.1:6632", "127.0.0.1:6633", "127.0.0.1:6634"]
+  # Any one node reports all queues. With API keys on, this needs a key with the read-only role.
+  - job_name: laneway-queues
+    metrics_path: /metrics/detailed
+    static_configs:
+      - targets: ["127.0.0.1:6632"]

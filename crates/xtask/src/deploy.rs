@@ -1,0 +1,111 @@
+//! Checks `cluster-config/` without a container engine: lints and renders its files, and runs the result as processes.
+
+mod compose;
+mod helm;
+mod image;
+mod monitoring;
+mod sandbox;
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use self::sandbox::{Container, Sandbox};
+use crate::broker::scratch;
+use crate::repo::{self, say};
+
+pub(crate) fn check() -> Result<()> {
+    let dir = scratch("deploy")?;
+    let image = image::read()?;
+    let deployments = [
+        ("image", vec![image.clone()]),
+        ("compose", compose::render(&image)?),
+        (
+            "helm-plain",
+            helm::render(&image, "nodes=1,tls.enabled=false,keys.apiKeys=false")?,
+        ),
+        ("helm", helm::render(&image, "tyo.enabled=true")?),
+    ];
+    helm::lint("maintenance=true,onePerHost=false,tls.existingSecret=a,keys.existingSecret=b")?;
+    monitoring::lint(&dir)?;
+    let binary = repo::release_binary()?;
+    let mut metrics = String::new();
+    for (name, containers) in deployments {
+        let dir = dir.join(name);
+        let ran = Sandbox::new(&binary, &dir, containers).and_then(exercise);
+        metrics += &ran.with_context(|| format!("{name}, whose logs are in {}", dir.display()))?;
+        say(format_args!(
+            "{name}: passed its probes, and kept a message through backup and restore"
+        ));
+    }
+    monitoring::check_names(&metrics)?;
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+/// Does what an operator would. Returns the metrics.
+fn exercise(mut sandbox: Sandbox) -> Result<String> {
+    sandbox.start()?;
+    if sandbox
+        .first()
+        .env
+        .get("LANEWAY_HTTP_API_KEYS")
+        .is_some_and(|on| on == "true")
+    {
+        let file = &sandbox.first().env["LANEWAY_MASTER_KEY_FILE"];
+        let create = [
+            "ctl",
+            "--master-key-file",
+            file,
+            "keys",
+            "create",
+            "ops",
+            "--role",
+            "admin",
+        ];
+        let token = sandbox.exec(&create)?;
+        sandbox.set_token(token.trim());
+    }
+    sandbox.request("/v1/queues", Some(r#"{"name":"jobs"}"#))?;
+    sandbox.request(
+        "/api/v1/push",
+        Some(r#"{"items":[{"queue":"orders","payload":"kept"}]}"#),
+    )?;
+    let backup = format!("{}.backup", sandbox.first().env["LANEWAY_DATA_DIR"]);
+    sandbox.exec(&["ctl", "backup", "create", &backup])?;
+    sandbox.stop_and_wipe()?;
+    sandbox.exec(&["restore", &backup])?;
+    sandbox.start()?;
+    let popped = sandbox.request("/api/v1/pop/queue/orders?wait=true&leaseSeconds=5", None)?;
+    ensure!(popped.contains("kept"), "the message is lost: {popped}");
+    Ok(sandbox.request("/metrics/prometheus", None)? + &sandbox.request("/metrics/detailed", None)?)
+}
+
+/// Runs a program to its end and returns its standard output.
+fn output(command: &mut Command) -> Result<String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let output = command
+        .output()
+        .with_context(|| format!("cannot start {program}; see docs/deployment.md"))?;
+    let text = String::from_utf8(output.stdout)?;
+    ensure!(
+        output.status.success(),
+        "{program}: {text}{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(text)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+/// A string without its quotes, or any other value as JSON.
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}

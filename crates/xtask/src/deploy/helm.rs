@@ -1,0 +1,128 @@
+//! The pods of the Helm chart.
+
+use anyhow::{Context, Result, bail, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::sandbox::Probe;
+use super::{Container, fields, items, output, text};
+use crate::repo;
+
+const CHART: &str = "cluster-config/helm/laneway";
+const NAMESPACE: &str = "queues";
+const POD_INDEX: &str = "metadata.labels['apps.kubernetes.io/pod-index']";
+
+fn helm(args: &[&str], values: &str) -> Result<String> {
+    let values = format!("image.repository=laneway,{values}");
+    let common = [
+        CHART,
+        "--namespace",
+        NAMESPACE,
+        "--kube-version",
+        "1.28.0",
+        "--set",
+        &values,
+    ];
+    output(repo::command("helm").args(args).args(common))
+}
+
+pub(super) fn lint(values: &str) -> Result<()> {
+    helm(&["lint", "--strict"], values).map(drop)
+}
+
+pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> {
+    lint(values)?;
+    let yaml = helm(&["template", "laneway"], values)?;
+    let objects: Vec<Value> = serde_norway::Deserializer::from_str(&yaml)
+        .map(Value::deserialize)
+        .collect::<Result<_, _>>()?;
+    let set = &find(&objects, "StatefulSet", "laneway")?["spec"];
+    let service = text(&set["serviceName"]);
+    let peers = &find(&objects, "Service", &service)?["spec"];
+    ensure!(
+        peers["publishNotReadyAddresses"] == true,
+        "the nodes could not find each other"
+    );
+    for selector in [
+        &peers["selector"],
+        &set["selector"]["matchLabels"],
+        &find(&objects, "Service", "laneway")?["spec"]["selector"],
+        &find(&objects, "PodDisruptionBudget", "laneway")?["spec"]["selector"]["matchLabels"],
+    ] {
+        let labels = &set["template"]["metadata"]["labels"];
+        ensure!(
+            selector.is_object() && fields(selector).all(|(key, value)| labels[key] == *value),
+            "{selector} selects no pod"
+        );
+    }
+    let first = set["ordinals"]["start"].as_u64().unwrap_or(0);
+    (first..first + set["replicas"].as_u64().unwrap_or(1))
+        .map(|index| {
+            let host = format!("laneway-{index}.{service}.{NAMESPACE}.svc.cluster.local");
+            pod(
+                Container {
+                    host,
+                    env: image.env.clone(),
+                    ..Container::default()
+                },
+                index,
+                set,
+                &objects,
+            )
+        })
+        .collect()
+}
+
+fn pod(mut container: Container, index: u64, set: &Value, objects: &[Value]) -> Result<Container> {
+    let pod = &set["template"]["spec"];
+    let spec = &pod["containers"][0];
+    container.args = items(&spec["args"]).map(text).collect();
+    container.ports = items(&spec["ports"])
+        .map(|port| text(&port["containerPort"]))
+        .collect();
+    for variable in items(&spec["env"]) {
+        let value = match variable["value"].as_str() {
+            Some(value) => value.to_owned(),
+            None if variable["valueFrom"]["fieldRef"]["fieldPath"] == POD_INDEX => index.to_string(),
+            None => bail!("cannot resolve {variable}"),
+        };
+        container.env.insert(text(&variable["name"]), value);
+    }
+    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+        let get = &spec[probe]["httpGet"];
+        let port = &named(&spec["ports"], &get["port"])?["containerPort"];
+        container.probes.push(Probe::Get(format!(
+            "{}://localhost:{port}{}",
+            text(&get["scheme"]),
+            text(&get["path"])
+        )));
+    }
+    for mount in items(&spec["volumeMounts"]) {
+        let path = text(&mount["mountPath"]);
+        if !items(&set["volumeClaimTemplates"]).any(|claim| claim["metadata"]["name"] == mount["name"]) {
+            let secret = text(&named(&pod["volumes"], &mount["name"])?["secret"]["secretName"]);
+            for (file, data) in fields(&find(objects, "Secret", &secret)?["data"]) {
+                container
+                    .files
+                    .insert(format!("{path}/{file}"), BASE64_STANDARD.decode(text(data))?);
+            }
+        }
+        container.mounts.push(path);
+    }
+    Ok(container)
+}
+
+fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> Result<&'a Value> {
+    let found = objects
+        .iter()
+        .find(|object| object["kind"] == kind && object["metadata"]["name"] == name);
+    found.with_context(|| format!("the chart has no {kind} {name}"))
+}
+
+fn named<'a>(list: &'a Value, name: &Value) -> Result<&'a Value> {
+    items(list)
+        .find(|item| item["name"] == *name)
+        .with_context(|| format!("{name} is not in {list}"))
+}
