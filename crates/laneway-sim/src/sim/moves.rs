@@ -180,7 +180,8 @@ impl World {
             }
             assert!(
                 !matches!(*machine.process.borrow(), Process::Ended(_)),
-                "{machine:?}"
+                "{machine:?}\n{}",
+                self.log.0.lock().unwrap().clone()
             );
         }
         sim.step().unwrap();

@@ -336,7 +336,17 @@ impl Vfs for SimVfs {
         if !state.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.unsynced.retain(|change| change.path.parent() != Some(dir));
+        // Also the removal of a subdirectory: once its name is durably gone, no file in it can come back.
+        let mut unsynced = std::mem::take(&mut state.unsynced);
+        unsynced.retain(|change| {
+            change
+                .path
+                .ancestors()
+                .skip(1)
+                .find(|above| state.dirs.contains(*above))
+                != Some(dir)
+        });
+        state.unsynced = unsynced;
         Ok(())
     }
 

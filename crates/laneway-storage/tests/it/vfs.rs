@@ -125,3 +125,19 @@ fn file_systems_of_neighbouring_seeds_give_other_nonces() {
     all.dedup();
     assert_eq!(all.len(), 500);
 }
+
+#[test]
+fn files_of_a_removed_directory_stay_gone_once_its_parent_is_synced() {
+    for syncs_parent in [false, true] {
+        let (vfs, dir) = (SimVfs::new(), Path::new("/parent/child"));
+        vfs.create_dir_all(dir).unwrap();
+        vfs.create(&dir.join("file")).unwrap();
+        vfs.sync_dir(dir).unwrap();
+        vfs.remove_dir_all(dir).unwrap();
+        if syncs_parent {
+            vfs.sync_dir(Path::new("/parent")).unwrap();
+        }
+        vfs.crash(Crash::Synced);
+        assert_eq!(vfs.exists(&dir.join("file")).unwrap(), !syncs_parent);
+    }
+}
