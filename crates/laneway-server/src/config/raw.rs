@@ -45,7 +45,7 @@ pub struct RawClusterNode {
     ///
     /// Unit: number, from 1 to 65535. Required.
     pub node: u16,
-    /// Address at which the other nodes reach it. Peer traffic is neither authenticated nor encrypted: use a private network.
+    /// Address at which the other nodes reach it. Without `[tls]`, use a private network.
     ///
     /// Unit: host name or IP address, and port. Required.
     pub peer: String,
