@@ -22,7 +22,8 @@ const SEND: &str = r#"/v1/queues/q/messages {"messages":[{"body":"a"}]}"#;
 /// A collector, which is also a webhook that always fails.
 #[derive(Default)]
 struct Mock {
-    spans: Mutex<BTreeMap<Vec<u8>, Span>>,
+    /// By trace id and span id.
+    spans: Mutex<BTreeMap<[Vec<u8>; 2], Span>>,
     webhook_parent: Mutex<Option<String>>,
 }
 
@@ -68,7 +69,7 @@ impl Mock {
             self.spans
                 .lock()
                 .unwrap()
-                .extend(spans.map(|span| (span.span_id.clone(), span)));
+                .extend(spans.map(|span| ([span.trace_id.clone(), span.span_id.clone()], span)));
             200
         } else {
             *self.webhook_parent.lock().unwrap() = header("traceparent").map(str::to_owned);
@@ -94,7 +95,9 @@ impl Mock {
             let parent = if span.parent_span_id == PRODUCER_SPAN.to_be_bytes() {
                 ""
             } else {
-                &spans.get(&span.parent_span_id)?.name
+                &spans
+                    .get(&[span.trace_id.clone(), span.parent_span_id.clone()])?
+                    .name
             };
             let error = span.status.as_ref().map_or("", |status| &status.message);
             Some(
@@ -182,13 +185,11 @@ async fn lane_queue(http: &Http, mock: &Mock) {
         let mut ack = http.until(200, "traceparent", POP).await["messages"][0].take();
         let parent = TraceParent::parse(ack["traceparent"].as_str().unwrap().as_bytes()).unwrap();
         assert_eq!(parent.trace_id, 1);
-        eventually(|| {
-            mock.spans
-                .lock()
-                .unwrap()
-                .get(&parent.span_id.to_be_bytes()[..])
-                .map(|_| ())
-        });
+        let key = [
+            parent.trace_id.to_be_bytes().to_vec(),
+            parent.span_id.to_be_bytes().to_vec(),
+        ];
+        eventually(|| mock.spans.lock().unwrap().get(&key).map(|_| ()));
         (ack["type"], ack["status"], ack["error"]) = (json!("ack"), json!("dlq"), json!("declined"));
         let push = json!({"type": "push", "items": [{"queue": "next", "payload": 1}]});
         let line = if in_transaction {
