@@ -32,7 +32,7 @@ pub(crate) enum Verb {
     /// Part of a file of it.
     SnapshotChunk = 8,
     /// Stands for the heartbeats of quiet groups.
-    Keepalive = 120,
+    Keepalive = 9,
 }
 
 impl Verb {
@@ -46,7 +46,7 @@ impl Verb {
             6 => Self::SnapshotOffer,
             7 => Self::SnapshotState,
             8 => Self::SnapshotChunk,
-            120 => Self::Keepalive,
+            9 => Self::Keepalive,
             _ => return None,
         })
     }
@@ -62,7 +62,7 @@ impl Verb {
 
     /// This verb's byte, then `rest`.
     pub(crate) fn body(self, rest: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
-        const BYTES: [u8; 9] = [0, 1, 2, 3, 4, 5, 6, 7, 8];
+        const BYTES: [u8; 10] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
         let verb = Bytes::from_static(std::slice::from_ref(&BYTES[self as usize]));
         std::iter::once(verb).chain(rest).collect()
     }

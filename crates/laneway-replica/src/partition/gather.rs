@@ -34,11 +34,29 @@ impl Gathering {
     }
 }
 
+fn is_claim(ask: &Ask) -> bool {
+    matches!(
+        ask,
+        Ask::Claim(_)
+            | Ask::Command(
+                Command::Messages(MessageCommand::Queue {
+                    operation: Operation::Receive(_),
+                    ..
+                }),
+                _
+            )
+    )
+}
+
 impl Running {
     /// Yields and returns true if the flush should come again, behind the requests that arrived meanwhile.
     pub(super) async fn gather(&mut self) -> bool {
         let queued = self.queue.len();
-        if queued <= self.gathering.seen || queued >= COMMANDS_ENOUGH || self.gathering.rounds >= ROUNDS_MAX {
+        if queued >= COMMANDS_ENOUGH || self.gathering.rounds >= ROUNDS_MAX {
+            return false;
+        }
+        let claims = self.queue.iter().filter(|(ask, _)| is_claim(ask)).count();
+        if queued <= self.gathering.seen && claims >= self.gathering.woken.len() {
             return false;
         }
         self.wake_long_polls();
