@@ -118,6 +118,7 @@ impl CtlCommand {
             Self::Queues(command) => command.question(client).await?,
             Self::Group(command) => command.question(client).await?,
             Self::Dlq(command) => command.question(client).await,
+            Self::Tyo(command) => command.question(),
             Self::Keys(access::KeysCommand::Revoke { key }) => Some(format!("Revoke the key {key:?}?")),
             _ => None,
         })

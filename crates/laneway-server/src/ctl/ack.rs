@@ -8,7 +8,7 @@ use laneway_client::{Ack, Client};
 
 use super::input::Lines;
 use super::table::masked;
-use super::terminal::Exit;
+use super::terminal::{Exit, note};
 use super::{fail_after_printing, shown};
 
 #[derive(Debug, Args)]
@@ -43,6 +43,9 @@ impl AckArgs {
             None => self.read_input()?,
         };
         let results = client.ack(&acks).await?;
+        if acks.len() > 1 && matches!(acks[0].status, AckStatus::Failed | AckStatus::DeadLetter) {
+            note("only the first of these messages in each lane fails; those after it are delivered again");
+        }
         let report = shown(json, &results, |results| {
             let accepted = results.iter().filter(|result| result.success).count();
             format!("{accepted} of {} acknowledgment(s) accepted\n", results.len())

@@ -11,8 +11,8 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::input::Lines;
 use super::queues::reject_message_queue;
-use super::retry::{random_id, retrying};
-use super::terminal::{Exit, progress};
+use super::retry::{is_transient, random_id, retrying};
+use super::terminal::{Exit, note, progress};
 use super::{fail_after_printing, shown};
 
 const BATCH_MAX: usize = 500;
@@ -119,11 +119,14 @@ impl PushArgs {
         };
         let payload = payload.map_err(|error| {
             let hint = if error.is_eof() {
-                "each value must be complete on one line, as jq -c writes it"
+                "each value must be complete on one line, as jq -c writes it (jq -c '.[]' for an array)"
+            } else if text.contains('\r') {
+                "lines must end with LF or CRLF, not CR"
             } else {
-                "use --text for plain text"
+                "fix it, or use --text for plain text"
             };
-            anyhow!("not JSON at column {}: {hint}", error.column())
+            let cause = error.to_string().replace(" at line 1 ", " at ");
+            anyhow!("not JSON ({cause}): {hint}")
         })?;
         let pick = |path: &Option<String>, fixed: &Option<String>| match path {
             Some(path) => field(&payload, path)
@@ -145,7 +148,16 @@ impl Pushed {
         let client = client.with_request_id(&random_id());
         let before = self.queued + self.duplicates;
         let mut failure = None;
-        for (number, result) in (before + 1..).zip(retrying(|| client.push(batch)).await?) {
+        let results = retrying(|| client.push(batch)).await.inspect_err(|error| {
+            if error.outcome_unknown() || is_transient(error) {
+                note(&format!(
+                    "messages {} to {} may or may not be stored",
+                    before + 1,
+                    before + batch.len() as u64
+                ));
+            }
+        })?;
+        for (number, result) in (before + 1..).zip(results) {
             match result.status {
                 PushStatus::Queued => self.queued += 1,
                 PushStatus::Duplicate => self.duplicates += 1,

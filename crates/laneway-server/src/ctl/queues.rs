@@ -115,6 +115,9 @@ impl QueueCommand {
                     which.name
                 ))
             }
+            Self::Subscriptions(SubscriptionCommand::Delete(_)) => {
+                Some("Delete this subscription?".to_owned())
+            }
             _ => None,
         })
     }

@@ -25,7 +25,7 @@ pub(super) async fn retrying<T, F: Future<Output = Result<T, ClientError>>>(
     }
 }
 
-fn is_transient(error: &ClientError) -> bool {
+pub(super) fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Refused(refusal) => matches!(refusal.status, 502..=504) || refusal.code == "overloaded",
         _ => matches!(error, ClientError::Connect { .. } | ClientError::NoAnswer { .. }),

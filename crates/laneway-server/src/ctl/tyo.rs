@@ -65,6 +65,13 @@ struct Entry {
 }
 
 impl TyoArgs {
+    pub(super) fn question(&self) -> Option<String> {
+        let TyoCommand::Discard { id } = &self.command else {
+            return None;
+        };
+        Some(format!("Delete the dead letter {id:?}?"))
+    }
+
     pub(super) fn changes(&self) -> bool {
         matches!(
             self.command,

@@ -120,6 +120,7 @@ fn push_reads_lines_and_stops_at_the_first_bad_one() {
             .contains("line 1201")
     );
     assert!(ctl.run(1, "push q", "1\0\n\0").contains("UTF-16"));
+    assert!(ctl.run(1, "push q", "1\r2\r").contains("not CR"));
     ctl.run(1, "push q 1 oops", "");
     ctl.run(2, "push q 1 2 --id same", "");
     assert_eq!(

@@ -41,12 +41,8 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
             .unwrap(),
         "",
     );
-    http.until(
-        200,
-        "Payment declined",
-        "GET /api/v1/resources/queues/demo-orders/lanes",
-    )
-    .await;
+    http.until(200, "Payment declined", "GET /api/v1/dlq?queue=demo-orders")
+        .await;
     http.until(200, "SMTP 550", "GET /v1/queues/demo-emails-dead/messages")
         .await;
 }

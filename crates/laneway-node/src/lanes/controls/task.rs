@@ -229,3 +229,46 @@ impl LaneControls {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
+
+    use super::*;
+
+    #[test]
+    fn stored_form_is_stable() {
+        let text = |text: &str| Some(text.to_owned());
+        let filter = Filter {
+            group: text("g"),
+            lane: text("l"),
+            error: text("e"),
+            error_contains: text("c"),
+            from: Some(WallTime(10)),
+            to: Some(WallTime(11)),
+            ids: Some([DeadLetterId(12)].into()),
+        };
+        let cutoffs = Some([(PartitionId(0), DeadLetterId(13))].into());
+        let task = Task {
+            id: 2,
+            queue: "q".to_owned(),
+            action: Action::Discard,
+            rate: NonZeroU32::new(3).unwrap(),
+            status: TaskStatus::Running,
+            total: 5,
+            remaining: 4,
+            newest: Some(WallTime(6)),
+            started: WallTime(7),
+            finished: None,
+            failure: text("f"),
+            selection: Arc::new(Selection {
+                queue: QueueId(9),
+                filter,
+                cutoffs,
+            }),
+        };
+        let stored = b"\x02\x01q\x01\x03\x00\x05\x04\x01\x06\x07\x00\x01\x01f\x09\
+            \x01\x01g\x01\x01l\x01\x01e\x01\x01c\x01\x0a\x01\x0b\x01\x01\x0c\x01\x01\x00\x0d";
+        assert_eq!(codec::decode::<Task>(stored).unwrap(), task);
+    }
+}
