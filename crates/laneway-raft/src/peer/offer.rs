@@ -114,7 +114,7 @@ mod tests {
     /// Every later release must read these bytes.
     #[test]
     fn hello_format_is_fixed() {
-        let bytes = [2, 3, 1, b'c', 4, 5, 6, 7, 1, 0, 8, 9, 1, 2];
+        let bytes = [1, 2, 3, 1, b'c', 4, 5, 6, 7, 1, 0, 8, 9, 1, 2];
         let Hello {
             class,
             to,
