@@ -42,8 +42,8 @@ def attribute(url: str, name: str) -> str:
     return str(sqs().get_queue_attributes(QueueUrl=url, AttributeNames=[name])["Attributes"][name])
 
 
-def queues() -> None:
-    name = f"{PROTOCOL}-admin"
+def queues(prefix: str) -> None:
+    name = f"{prefix}-admin"
     url = sqs().create_queue(QueueName=name, tags={"a": "<&>"})["QueueUrl"]
     assert sqs().get_queue_url(QueueName=name)["QueueUrl"].endswith(name)
     assert len(sqs().list_queues(QueueNamePrefix=name)["QueueUrls"]) == 1
@@ -59,9 +59,9 @@ def queues() -> None:
     fails("QueueDoesNotExist", lambda client: client.send_message(QueueUrl=url, MessageBody="a"))
 
 
-def fifo_batches() -> None:
+def fifo_batches(prefix: str) -> None:
     settings = {"FifoQueue": "true", "ContentBasedDeduplication": "true", "VisibilityTimeout": "600"}
-    url = sqs().create_queue(QueueName=f"{PROTOCOL}.fifo", Attributes=settings)["QueueUrl"]
+    url = sqs().create_queue(QueueName=f"{prefix}.fifo", Attributes=settings)["QueueUrl"]
     fails("EmptyBatchRequest", lambda client: client.send_message_batch(QueueUrl=url, Entries=[]))
     fails("ReceiptHandleIsInvalid", lambda client: client.delete_message(QueueUrl=url, ReceiptHandle="x"))
     bodies = [str(number) for number in range(10)]
@@ -74,8 +74,8 @@ def fifo_batches() -> None:
     assert attribute(url, "ApproximateNumberOfMessagesNotVisible") == "0"
 
 
-def dead_letters() -> None:
-    url, dead = (sqs().create_queue(QueueName=f"{PROTOCOL}-{name}")["QueueUrl"] for name in ["jobs", "dead"])
+def dead_letters(prefix: str) -> None:
+    url, dead = (sqs().create_queue(QueueName=f"{prefix}-{name}")["QueueUrl"] for name in ["jobs", "dead"])
     arn = attribute(dead, "QueueArn")
     sqs().set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})})
     assert len(sqs().list_dead_letter_source_queues(QueueUrl=dead)["queueUrls"]) == 1
@@ -99,8 +99,22 @@ def dead_letters() -> None:
         assert b"<MessageId>" in urllib.request.urlopen(presigned).read()
 
 
+def run(scenario: Callable[[str], None]) -> None:
+    """A request that the SDK retries during an election may apply twice. Only then does a failed scenario start over."""
+    retries: list[int] = []
+    for client in CLIENTS:
+        client.meta.events.register("after-call", lambda parsed, **_: retries.append(parsed["ResponseMetadata"]["RetryAttempts"]))
+    for attempts_left in (2, 1, 0):
+        retries.clear()
+        try:
+            return scenario(f"{PROTOCOL}{attempts_left}")
+        except Exception:
+            if not any(retries) or not attempts_left:
+                raise
+
+
 assert sqs().meta.service_model.protocol == PROTOCOL
-queues()
-fifo_batches()
-dead_letters()
+run(queues)
+run(fifo_batches)
+run(dead_letters)
 print(f"boto3 {boto3.__version__} ({PROTOCOL}): ok")

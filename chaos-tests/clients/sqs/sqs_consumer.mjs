@@ -12,7 +12,7 @@ setTimeout(() => assert.fail('timed out'), 180_000).unref();
 const { LANEWAY_URLS, AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey } = process.env;
 assert(LANEWAY_URLS && accessKeyId && secretAccessKey);
 const [producer, sqs] = LANEWAY_URLS.split(',').map(
-  (endpoint) => new SQS({ endpoint, region: 'us-east-1', credentials: { accessKeyId, secretAccessKey } }),
+  (endpoint) => new SQS({ endpoint, region: 'us-east-1', maxAttempts: 10, credentials: { accessKeyId, secretAccessKey } }),
 );
 
 await assert.rejects(producer.getQueueUrl({ QueueName: 'none' }), QueueDoesNotExist);
@@ -28,7 +28,7 @@ const consumer = Consumer.create({
   sqs,
   queueUrl: QueueUrl,
   batchSize: 10,
-  visibilityTimeout: 600,
+  visibilityTimeout: 30,
   heartbeatInterval: 1,
   terminateVisibilityTimeout: true,
   /** @param {{Body: string}[]} messages */
@@ -44,11 +44,11 @@ const consumer = Consumer.create({
 consumer.on('error', (/** @type {Error} */ error) => assert.match(error.message, /planned failure|abort/i));
 consumer.start();
 
-async function inFlight() {
+async function remaining() {
   const { Attributes } = await producer.getQueueAttributes({ QueueUrl, AttributeNames: ['All'] });
-  return Number(Attributes.ApproximateNumberOfMessagesNotVisible);
+  return Number(Attributes.ApproximateNumberOfMessages) + Number(Attributes.ApproximateNumberOfMessagesNotVisible);
 }
-while (bodies.size < 100 || (await inFlight()) > 0) await sleep(100);
+while (bodies.size < 100 || (await remaining()) > 0) await sleep(100);
 const stopped = once(consumer, 'stopped');
 consumer.stop({ abort: true });
 await stopped;
