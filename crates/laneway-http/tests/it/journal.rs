@@ -67,7 +67,8 @@ async fn journal_holds_commands_answers_and_messages_at_their_positions() {
     let at = usize::try_from(position.index).unwrap();
     assert_eq!(records[at].position(), position);
     assert!(records[0].commands.is_empty(), "{:?}", records[0]);
-    let push = &records[at].commands[0];
+    // The queue's creation may share the entry.
+    let push = records[at].commands.last().unwrap();
     assert!(
         matches!(&push.command, Command::Push(push) if push.lane == "p"),
         "{push:?}"
