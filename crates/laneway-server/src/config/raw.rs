@@ -21,7 +21,7 @@ pub struct RawCluster {
     ///
     /// Unit: text, 1 to 64 of `A-Z a-z 0-9 . _ -`. Default: `"laneway"`.
     pub name: String,
-    /// Number of partitions. It cannot change once the data directory exists.
+    /// Initial number of partitions. Leave it as it is after the first start: `ctl cluster grow` adds more.
     ///
     /// Unit: partitions, from 1 to 1024. Default: `4`.
     pub partitions: u16,
