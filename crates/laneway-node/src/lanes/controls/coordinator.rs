@@ -17,8 +17,7 @@ use super::task::TASKS;
 use super::{LaneControls, POLL, Task, TaskStatus};
 use crate::api::{ErrorClass, RequestError};
 
-const BATCHES_PER_SECOND: u32 = 10;
-const BATCH_ROWS_MAX: u32 = 250;
+const BATCH_ROWS_MAX: usize = 250;
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl LaneControls {
@@ -97,13 +96,14 @@ impl LaneControls {
     async fn pass(&self, task: &Task, mut remaining: u64) -> Result<Option<String>, RequestError> {
         let (router, rate) = (&self.lanes.router, task.rate.get());
         let mut cursors: VecDeque<_> = router.partition_ids().map(|id| (id, DeadLetterId(0))).collect();
-        let mut rows_max = rate.div_ceil(BATCHES_PER_SECOND).min(BATCH_ROWS_MAX) as usize;
+        let (mut rows_limit, mut latency) = (BATCH_ROWS_MAX, Duration::ZERO);
         let (mut saved, mut skipped) = (Instant::now(), "some payloads cannot be read".to_owned());
         while let Some((partition, first)) = cursors.pop_front() {
             if !self.is_coordinator() || self.load(task.id)?.0.status != TaskStatus::Running {
                 return Ok(None);
             }
             let started = Instant::now();
+            let rows_max = batch_rows(rate, latency).min(rows_limit);
             let step = Step {
                 selection: Arc::clone(&task.selection),
                 action: task.action,
@@ -116,7 +116,7 @@ impl LaneControls {
             {
                 // Leave room for clients.
                 Err(error) if error.class == ErrorClass::Overloaded && rows_max > 1 => {
-                    rows_max /= 2;
+                    rows_limit = rows_max / 2;
                     cursors.push_back((partition, first));
                     sleep(POLL).await;
                     continue;
@@ -133,8 +133,29 @@ impl LaneControls {
                 })
                 .await?;
             }
+            latency = started.elapsed();
             sleep_until(started + Duration::from_secs(stepped.processed) / rate).await;
         }
         Ok(Some(skipped))
+    }
+}
+
+/// Rows for a tenth of a second. When steps take longer, batches grow to keep the rate, up to one second's worth.
+fn batch_rows(rate: u32, latency: Duration) -> usize {
+    let rows = (u128::from(rate) * latency.as_millis().clamp(100, 1000)).div_ceil(1000);
+    usize::try_from(rows).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_steps_get_larger_batches() {
+        assert_eq!(
+            [0, 500, 9000].map(|ms| batch_rows(60, Duration::from_millis(ms))),
+            [6, 30, 60]
+        );
+        assert_eq!(batch_rows(1, Duration::ZERO), 1);
     }
 }
