@@ -11,13 +11,17 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 34] = [
+const FILES: [&str; 38] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
     "catalog-entry-conflating-group-v1.bin",
     "catalog-entry-group-start-v1.bin",
     "catalog-entry-v1.bin",
+    "catalog-controls-entry-1.bin",
+    "catalog-controls-rows-1.bin",
+    "controls-entry-1.bin",
+    "controls-rows-1.bin",
     "checkpoint-v1.bin",
     "dedup-v1.bin",
     "entry-bundle-v1.bin",
