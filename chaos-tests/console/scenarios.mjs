@@ -118,7 +118,7 @@ await cluster.api('/v1/queues', { name: 'test-message' });
 for (const [kind, field] of [['lane', 'Payload'], ['message', 'Body']]) {
   await scenario(`${kind}: send, peek, pause, purge and configure`, async () => {
     const payload = '[123456789012345678901234567890]';
-    await tab.open(`queue?kind=${kind}&queue=test-${kind}&tab=messages`);
+    await tab.open(`queue?queue=test-${kind}&tab=messages`);
     await tab.confirm('Send message', 'Send a test message', { [field]: payload });
     await tab.sees(payload);
     await tab.click('button', 'Pause');

@@ -44,7 +44,8 @@ async function load() {
   try {
     const url = `views/${location.pathname.split('/').at(-1)}${location.search}`;
     const response = await request(url, { signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]) });
-    show(await response.text());
+    const html = await response.text();
+    if (app.ariaBusy === 'true' || !('frozen' in root.dataset)) show(html);
     intervalMs = Number(all('main', HTMLElement)[0].dataset.refreshMs);
     offline.hidden = true;
   } catch (error) {

@@ -7,6 +7,9 @@ use plotters::prelude::{
 
 const SIZE: (u32, u32) = (300, 140);
 
+/// Longer series are averaged, because a denser line is unreadable at this size.
+const POINTS_MAX: usize = 75;
+
 /// The style sheet selects by these colours and replaces them with the theme's.
 const SERIES_COLORS: [RGBColor; 2] = [RGBColor(0, 0, 1), RGBColor(0, 0, 2)];
 
@@ -74,11 +77,21 @@ fn plot(
         .y_label_formatter(&|y| format!("{y:.0}{y_suffix}"))
         .draw()?;
     for (points, color) in series.iter().zip(SERIES_COLORS) {
-        let scaled = points.iter().map(|(x, y)| (x / x_unit, y / y_unit));
+        let scaled = points
+            .chunks(points.len() / POINTS_MAX + 1)
+            .map(mean)
+            .map(|(x, y)| (x / x_unit, y / y_unit));
         chart
             .draw_series(AreaSeries::new(scaled, 0.0, color.mix(0.1)).border_style(color.stroke_width(2)))?;
     }
     area.present()
+}
+
+fn mean(points: &[(f64, f64)]) -> (f64, f64) {
+    let count = points.len() as f64;
+    points.iter().fold((0.0, 0.0), |sum: (f64, f64), point| {
+        (sum.0 + point.0 / count, sum.1 + point.1 / count)
+    })
 }
 
 /// The largest unit in which the axis labels are whole numbers.
