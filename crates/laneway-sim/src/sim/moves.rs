@@ -322,6 +322,17 @@ impl World {
 
 #[test]
 fn move_survives_a_power_loss_at_every_step() {
+    // The seeded randomness belongs to the whole process, so the run repeats exactly only without other tests beside it.
+    if !std::env::args().any(|argument| argument == "--exact") {
+        let alone = ["sim::moves::move_survives_a_power_loss_at_every_step", "--exact"];
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(alone)
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains("ok. 1 passed"), "{report}");
+        return;
+    }
     super::entropy::seed(SEED);
     let log = Log::default();
     let _guard = tracing::subscriber::set_default(log.clone());
