@@ -37,6 +37,21 @@ const REQUESTS: &[&str] = &[
     "DELETE /api/v1/resources/queues/$Q",
 ];
 
+/// Lists that span all kinds of queue, and show a key only its own.
+const FILTERED: [&str; 3] = [
+    "GET /v1/overview",
+    "GET /v1/overview/queues",
+    "GET /v1/dead-letters",
+];
+
+/// These need a queue in the query.
+const BY_QUERY: [&str; 4] = [
+    "GET /v1/overview/groups?queue=$Q",
+    "GET /v1/dead-letters/messages?kind=lane&queue=$Q",
+    r#"POST /v1/dead-letters/replay?kind=lane&queue=$Q {"ids":[]}"#,
+    r#"POST /v1/dead-letters/discard?kind=lane&queue=$Q {"ids":[]}"#,
+];
+
 /// Gives a queue three dead letters and a leased message. Returns a function that fills their ids into a request.
 async fn prepare(admin: &Http, queue: &str) -> impl Fn(&str) -> String {
     let mut message = json!(null);
@@ -68,7 +83,11 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
     let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
     key.expect(403, &mine(r#"POST /api/v1/dlq/$ROW/replay {"queue":"theirs"}"#))
         .await;
-    for line in REQUESTS {
+    for line in FILTERED {
+        let body = key.expect(200, line).await.to_string();
+        assert!(!body.contains("theirs"), "{line}: {body}");
+    }
+    for line in REQUESTS.iter().chain(&BY_QUERY) {
         key.expect(403, &theirs(line)).await;
     }
     for line in ["GET /api/v1/resources/queues", "GET /api/v1/status/queues"] {
@@ -101,11 +120,14 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
     let cluster = Cluster::start(1).await;
     let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
     for line in every_route().filter(|line| line.contains("/v1/") && !line.contains(" /v1/queues")) {
-        let is_filtered_list = line.ends_with("/queues");
+        let is_filtered_list = line.ends_with("/queues") || FILTERED.contains(&&*line);
+        let names_queue_in_query = BY_QUERY
+            .iter()
+            .any(|request| request.starts_with(&format!("{line}?")));
         let names_queue_in_body = REQUESTS
             .iter()
             .any(|request| request.starts_with(&format!("{line} ")));
-        if !is_filtered_list && !names_queue_in_body {
+        if !is_filtered_list && !names_queue_in_body && !names_queue_in_query && line != "GET /v1/me" {
             key.expect(403, &line).await;
         }
     }
