@@ -278,7 +278,7 @@ async fn partly_done_batch_is_200_with_errors_of_the_refused_items() {
     assert_eq!(flags(&results[1]), (true, true, false, false));
     assert_eq!(results[1]["error"], Value::Null);
 
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     ack(&[item(1)]).await.expect_error(409, "request_id_reused");
     assert_eq!(broker.state().await["queues"], before["queues"]);
     let done = broker.post("/api/v1/ack", &item(1)).await.expect(200).json();
@@ -294,7 +294,7 @@ async fn batch_over_the_limit_is_refused_and_nothing_is_done() {
         .iter()
         .map(|message| ack_item(message, "completed"))
         .collect();
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     let refused = broker
         .post("/api/v1/ack/batch", &json!({ "acknowledgments": items }))
         .await

@@ -45,7 +45,7 @@ async fn status_shows_every_group() {
             .iter()
             .all(|group| group["digest"].as_str().unwrap().len() == 16)
     );
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     broker.push_numbers("q", "p", 1..2).await;
     assert_ne!(broker.state().await["digests"], before["digests"]);
 }

@@ -26,7 +26,7 @@ async fn busy_broker() -> Broker {
 /// Posts each body, expects its refusal, and that none changed anything.
 async fn check_bodies(cases: &[(&str, &str, u16, &str)]) {
     let broker = busy_broker().await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     for (route, body, status, code) in cases {
         broker
             .request("POST", &format!("/api/v1/{route}"), body)
@@ -209,7 +209,7 @@ async fn bodies_of_another_shape_change_nothing() {
 /// Asks each target, expects its refusal, and that none changed anything.
 async fn check_targets(cases: &[(&str, &str, u16, &str)]) {
     let broker = busy_broker().await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     for (method, target, status, code) in cases {
         let answer = broker
             .request(method, &format!("/api/v1/{target}"), "")
@@ -348,7 +348,7 @@ async fn refusals_name_what_is_wrong() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn body_over_the_limit_is_refused_and_the_connection_lives_or_says_why() {
     let broker = busy_broker().await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     let payload = "x".repeat(300 * 1024);
     let body = format!(r#"{{"items":[{{"queue":"q","payload":"{payload}"}}]}}"#);
     let answer = broker
@@ -433,7 +433,7 @@ async fn stalled_or_broken_bodies_are_given_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_request_ids_are_refused_on_every_write() {
     let broker = busy_broker().await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     let long = "x".repeat(65);
     for id in ["", "a b", "é", long.as_str()] {
         let header = format!("x-laneway-request-id: {id}\r\n");

@@ -229,6 +229,12 @@ impl Broker {
         message
     }
 
+    /// [`Self::state`], once earlier catalog changes have reached every partition. A deletion waits for that.
+    pub(crate) async fn baseline(&self) -> Value {
+        assert!(!self.node.delete_queue("never-created").await.unwrap());
+        self.state().await
+    }
+
     /// Everything that a refused request must leave as it was.
     pub(crate) async fn state(&self) -> Value {
         let queues = self.get("/api/v1/resources/queues").await.expect(200).json();

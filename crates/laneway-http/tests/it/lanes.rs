@@ -17,7 +17,7 @@ async fn fetch_reads_from_an_offset_and_moves_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..5).await;
     broker.push_numbers("q", "7", 5..6).await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     let entries = json!([{"queue": "q", "partition": "a", "offset": 3}, {"queue": "q", "partition": 7, "offset": 1},
         {"queue": "q", "partition": "none", "offset": 0}]);
     let found = fetch(&broker, &json!({"entries": entries})).await;

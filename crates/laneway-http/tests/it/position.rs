@@ -178,7 +178,7 @@ async fn nobody_gets_a_position_who_did_not_ask_and_other_words_are_refused() {
     let mut client = broker.client().await;
     let plain = ask(&mut client, "", "POST", "/api/v1/push", &one_message("p")).await;
     assert_eq!(plain.expect(201).header("x-laneway-position"), None);
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     for wrong in ["0", "true", "", "1, 1", "2"] {
         let headers = format!("x-laneway-want-position: {wrong}\r\n");
         let refused = ask(&mut client, &headers, "POST", "/api/v1/push", &one_message("p")).await;

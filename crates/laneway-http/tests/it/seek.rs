@@ -139,7 +139,7 @@ async fn seek_without_a_target_or_of_nothing_changes_nothing() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "a", 0..2).await;
     broker.pop("q", POP).await;
-    let before = broker.state().await;
+    let before = broker.baseline().await;
     let cases = [
         ("g/queues/q", json!({"position":"beginning"}), 400),
         ("g/queues/q", json!({"timestamp":"yesterday"}), 400),
