@@ -1,6 +1,6 @@
 """Compares SQS (JSON) with /v1 on the same work: send, receive and delete 256-byte messages in batches of 10.
 
-Usage: python3 benchmark.py PATH_TO_LANEWAY [SECONDS_PER_RUN]. Starts three nodes of its own, and alternates the two APIs.
+Usage: python3 compare_rates.py PATH_TO_LANEWAY [SECONDS_PER_RUN]. Starts three nodes of its own, and alternates the two APIs.
 Requests are written by hand, because an SDK would use more CPU than the cluster.
 """
 
