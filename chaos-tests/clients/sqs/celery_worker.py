@@ -29,9 +29,10 @@ def record(path: str, number: int) -> None:
 
 app = Celery(broker=broker_url(URLS[0]))
 app.conf.update(
-    broker_transport_options={"region": "us-east-1", "visibility_timeout": 10, "polling_interval": 0, "wait_time_seconds": 1},
+    broker_transport_options={"region": "us-east-1", "visibility_timeout": 30, "polling_interval": 0, "wait_time_seconds": 1},
     task_acks_late=True,
-    worker_prefetch_multiplier=TASKS,
+    # Prefetched tasks must finish within the visibility timeout, or their handles are superseded.
+    worker_prefetch_multiplier=10,
 )
 task = app.task(name="record")(record)
 
