@@ -3,6 +3,7 @@
 Printing `kill N` asks the runner to kill node N; it responds with `ready N` once the node is back.
 """
 
+import contextlib
 import json
 import os
 import subprocess
@@ -61,6 +62,10 @@ def main(done: Path) -> None:
             wait_for(done, TASKS)
         finally:
             worker.terminate()
+            # A warm shutdown can wait long for a broker that is gone.
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                worker.wait(30)
+            worker.kill()
     print(f"Celery: {TASKS} tasks completed in {len(done.read_text().split())} runs")
 
 
