@@ -36,6 +36,7 @@ const STEPS: &[Step] = &[
     Step::new("walkthrough", Foreground, Xtask("walkthrough")),
     Step::new("clients", Foreground, Xtask("clients --nodes 1")),
     Step::new("console", Foreground, Xtask("console")),
+    Step::new("deploy", Foreground, Xtask("deploy-check")),
     Step::new("chaos", Foreground, Xtask("chaos --smoke")),
     // Fixed seeds, so that a failure comes from the change and not from the draw.
     Step::new("sim", Background, Xtask("sim 50 --seed 1 --seconds 20")),
