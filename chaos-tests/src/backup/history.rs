@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use laneway_sim::oracle::history::{History, Operation, Outcome, Reply};
+use laneway_sim::oracle::history::{History, Op, Operation, Outcome, Reply};
 
 /// Responses from before the backup began must all hold. So must later ones that name a log position within the backup.
 /// Other requests in its time window get an unknown outcome, and those after it are dropped.
@@ -13,20 +13,29 @@ pub(super) fn as_of_backup(
     last_indexes: &BTreeMap<String, u64>,
 ) -> History {
     let is_included = |operation: &Operation| {
-        let is_write = match &operation.outcome {
+        let has_exact_position = match &operation.outcome {
             Outcome::Ok(Reply::Popped(popped)) => !popped.messages.is_empty(),
-            outcome => matches!(outcome, Outcome::Ok(Reply::Pushed(_) | Reply::Acked(_))),
+            outcome => matches!(
+                outcome,
+                Outcome::Ok(Reply::Pushed(_) | Reply::Acked(_) | Reply::DeadLetters(_))
+            ),
         };
         let mut positions = operation.positions.iter();
-        is_write
+        has_exact_position
             && positions.len() > 0
             && positions.all(|at| at.index <= last_indexes[&at.partition.to_string()])
     };
     history
         .operations
         .retain(|operation| operation.invoked < window.end);
+    // The backup is one moment, which lies after the start of any claim that it holds.
+    let claims = history
+        .operations
+        .iter()
+        .filter(|operation| matches!(operation.op, Op::Pop { .. }) && is_included(operation));
+    let certain_until = claims.map(|claim| claim.invoked).fold(window.start, u64::max);
     for operation in &mut history.operations {
-        if operation.returned >= window.start && !is_included(operation) {
+        if operation.returned >= certain_until && !is_included(operation) {
             operation.outcome = Outcome::Unknown("concurrent with the backup".to_owned());
             operation.positions.clear();
         }
