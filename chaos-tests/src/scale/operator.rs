@@ -119,7 +119,12 @@ impl<'a> Operator<'a> {
     }
 
     async fn settle(&self, phase: &str) -> anyhow::Result<()> {
-        self.wait_for(PROGRESS, |placement| placement["settled"] == true)
+        // Moves that involve a node are planned only once it is back.
+        let is_settled = |placement: &Value| {
+            let mut nodes = placement["nodes"].as_array().into_iter().flatten();
+            placement["settled"] == true && nodes.all(|node| node["health"] == "up")
+        };
+        self.wait_for(PROGRESS, is_settled)
             .await
             .context(phase.to_owned())?;
         say(format_args!(

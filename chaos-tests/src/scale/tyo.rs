@@ -48,8 +48,13 @@ async fn produce(socket: Option<Socket>, addresses: &[String], number: u64) -> a
             json!(["PRODUCE", {"from": "shop", "event": "e", "message": number}])
         ))
         .await?;
-    ensure!(socket.next().await?[0]["ok"] == true, "not confirmed");
-    Ok(socket)
+    // Events about subscribers may come before the confirmation.
+    loop {
+        if let Some(ok) = socket.next().await?[0]["ok"].as_bool() {
+            ensure!(ok, "not confirmed");
+            return Ok(socket);
+        }
+    }
 }
 
 async fn consume(

@@ -134,7 +134,7 @@ impl Fleet {
         self.drain(&nodes, patience).await
     }
 
-    /// The same, when only `nodes` are running.
+    /// The same, looking for leaks only on `nodes`.
     pub(crate) async fn drain(&mut self, nodes: &[u16], patience: u32) -> anyhow::Result<()> {
         let started = Instant::now();
         self.set(Phase::Up);

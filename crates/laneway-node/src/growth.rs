@@ -121,9 +121,10 @@ impl Growth {
     async fn check_quorums(&self, growth: slots::Growth) -> Result<(), RequestError> {
         let confirm = |id| self.router.at_leader(PartitionId(id), Confirm);
         let confirmed = try_join_all((0..growth.count).map(confirm)).await;
-        confirmed
-            .map(drop)
-            .map_err(|error| conflict(format!("growing needs a quorum in every partition: {error}")))
+        confirmed.map(drop).map_err(|error| RequestError {
+            message: format!("growing needs a quorum in every partition: {error}"),
+            ..error
+        })
     }
 
     fn describe(&self, growth: slots::Growth) -> GrowthStatus {

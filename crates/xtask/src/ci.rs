@@ -41,6 +41,11 @@ const STEPS: &[Step] = &[
     // Fixed seeds, so that a failure comes from the change and not from the draw.
     Step::new("sim", Background, Xtask("sim 50 --seed 1 --seconds 20")),
     Step::new(
+        "splits",
+        Background,
+        Xtask("sim 3 --seed 0 --nodes 3 --seconds 10 --splits --skip-regressions"),
+    ),
+    Step::new(
         "determinism",
         Background,
         Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),
