@@ -26,11 +26,11 @@ const NODES: u16 = 4;
 const SEED: u64 = 1;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The log message of each step, and the ticks after it. The delays reach the joint and the final membership.
+/// The log message or new file that marks each step, and the ticks after it. The delays reach the joint and the final membership.
 const STEPS: [(&str, u32); 8] = [
     ("cluster layout changed", 0),
     ("copying a replica", 2),
-    ("receiving a snapshot", 2),
+    ("snapshot-", 2),
     ("a snapshot is in place", 0),
     ("changing voters", 1),
     ("changing voters", 3),
@@ -258,7 +258,15 @@ impl World {
         let new = (1..=NODES).find(|node| !before.voters.contains(node)).unwrap();
         self.log.0.lock().unwrap().clear();
         self.change(via, PlacementChange::RemoveNode(old));
-        self.until(step, || self.log.0.lock().unwrap().contains(step).then_some(()));
+        self.until(step, || {
+            let files = self
+                .machine(new)
+                .vfs
+                .list(Path::new("/data/partitions/0000"))
+                .unwrap_or_default();
+            let is_logged = self.log.0.lock().unwrap().contains(step);
+            (is_logged || files.iter().any(|name| name.starts_with(step))).then_some(())
+        });
         (0..ticks).for_each(|_| self.tick());
         fault([before.leader.unwrap(), old, new]);
         // It stays a member as the next spare. The partition's new assignment stands.
