@@ -137,6 +137,9 @@ impl Change<'_> {
                     message,
                 ));
             }
+            self.cluster
+                .announce_partition(node_number(raft_id), self.id)
+                .await;
             tokio::time::sleep(CATCH_UP_LOOK).await;
         }
         Ok(())

@@ -97,13 +97,16 @@ fn places(op: usize, operation: &Operation) -> BTreeMap<u16, Placed> {
         placed.last = placed.last.max(position.index);
     }
     let alone = places.len() == 1;
+    let highest = places.keys().next_back().copied();
     for (partition, placed) in &mut places {
         placed.has_entry = match (&operation.op, &operation.outcome) {
             // A pop may have looked at other partitions in vain.
             (Op::Pop { .. }, Outcome::Ok(Reply::Popped(popped))) if !popped.messages.is_empty() => {
                 alone || partition_of_lease(&popped.lease_id) == Some(PartitionId(*partition))
             }
-            (Op::Push { .. } | Op::Replay { .. } | Op::DeleteDeadLetter { .. }, _) => true,
+            (Op::Push { .. }, _) => true,
+            // After a split, partitions are searched in ascending order until one has the dead letter.
+            (Op::Replay { .. } | Op::DeleteDeadLetter { .. }, _) => highest == Some(*partition),
             (_, Outcome::Ok(reply)) => must_have_entry(reply) && !matches!(reply, Reply::Popped(_)),
             _ => false,
         };

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 38] = [
+const FILES: [&str; 40] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -50,6 +50,8 @@ const FILES: [&str; 38] = [
     "catalog-registry-entry-1.bin",
     "catalog-registry-rows-1.bin",
     "transfer-1.bin",
+    "split-entry-1.bin",
+    "split-rows-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {

@@ -59,6 +59,15 @@ impl Cluster {
         request.partition == PartitionId::CATALOG || peers.call(node, CALL_TIMEOUT, body).await.is_ok()
     }
 
+    /// Asks a joining node to open a partition that a split created. It joins the catalog last, so it cannot know of that partition.
+    pub(crate) async fn announce_partition(&self, node: u16, partition: PartitionId) {
+        let initial = self.router.standing.identity().partitions;
+        if partition.0 >= initial {
+            let is_member = true;
+            self.open_at(node, OpenReplica { partition, is_member }).await;
+        }
+    }
+
     pub(crate) async fn open_replica(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let OpenReplica { partition, is_member } = codec::decode(body).map_err(|error| error.to_string())?;
         let us = self.router.standing.identity().node;
