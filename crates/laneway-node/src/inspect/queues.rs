@@ -53,6 +53,8 @@ pub struct QueueSummary {
 
 type Backlogs = Vec<(PartitionId, Backlog)>;
 
+type Overview = (Vec<QueueSummary>, Vec<Point>);
+
 impl Inspector {
     /// The queues in a scope, by name.
     pub fn queues<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueueSummary>, Error>> {
@@ -60,10 +62,7 @@ impl Inspector {
     }
 
     /// The caller's queues and, if it may monitor the cluster, the timeline with a point for now.
-    pub fn overview<'a>(
-        &'a self,
-        caller: &'a Principal,
-    ) -> BoxFuture<'a, Result<(Vec<QueueSummary>, Vec<Point>), Error>> {
+    pub fn overview<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Result<Overview, Error>> {
         Box::pin(async move {
             let (queues, backlogs) = self
                 .measure(Scope {
