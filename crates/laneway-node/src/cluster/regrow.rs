@@ -28,7 +28,9 @@ pub(crate) fn save(vfs: &dyn Vfs, dir: &Path, nodes: &[u16]) -> io::Result<()> {
     if vfs.exists(&file)? {
         vfs.remove(&file)?;
     }
-    vfs.sync_dir(dir)
+    vfs.sync_dir(dir)?;
+    failpoint::hit("voters-dir-synced");
+    Ok(())
 }
 
 /// Ends when no node is pending.

@@ -184,12 +184,22 @@ async fn messages_are_passed_over_for_the_present_group_only() {
     assert_eq!(popped.lanes[0].messages.len(), 2);
     drop(popped);
     // A gateway that has not heard of the deletion.
-    let late = super::pop::Claim::of_newest(claim(&queue, "g", 7), known);
-    let refused = node
-        .inner
-        .lanes
-        .claim_at_leader(PartitionId(0), late, Instant::now() + SOON)
-        .await;
+    let deadline = Instant::now() + SOON;
+    let mut lease = 0;
+    let refused = loop {
+        lease += 1;
+        let late = super::pop::Claim::of_newest(claim(&queue, "g", lease), known);
+        match node
+            .inner
+            .lanes
+            .claim_at_leader(PartitionId(0), late, deadline)
+            .await
+        {
+            // The dropped pop releases its lane in the background.
+            Ok(None) => assert!(Instant::now() < deadline),
+            outcome => break outcome,
+        }
+    };
     assert_eq!(refused.unwrap_err().code, "retry");
     let waiting = PopRequest {
         wait: Some(SOON),

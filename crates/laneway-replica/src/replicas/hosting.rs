@@ -163,6 +163,7 @@ fn recover_tombstone(context: &ReplicaContext, id: PartitionId) -> Result<Option
         context
             .vfs
             .sync_dir(&context.data_dir.join("partitions"))
+            .inspect(|()| laneway_storage::failpoint::hit("replica-names-synced"))
             .map_err(io)
     };
     // The process that wrote it may have been killed before this sync.
