@@ -79,7 +79,8 @@ fn is_allowed(license: &str) -> bool {
 }
 
 fn dependencies() -> Result<Vec<Package>> {
-    let cargo = |arguments: &str| repo::output(repo::cargo().args(arguments.split(' ')));
+    // The cargo on PATH: in CI, $CARGO only starts prebuilt binaries.
+    let cargo = |arguments: &str| repo::output(repo::command("cargo").args(arguments.split(' ')));
     let tree = cargo("tree --locked --package laneway-server --edges no-dev --prefix none")?;
     let used: BTreeSet<(&str, &str)> = tree
         .lines()
