@@ -407,8 +407,10 @@ async fn garbage_on_the_peer_port_disturbs_nobody() {
         assert!(sent_to(port, bytes).await.is_empty(), "nobody answers a stranger");
     }
     cluster.nodes[&leader].replica.apply(term, 0..20).await;
-    for (_, node) in std::mem::take(&mut cluster.nodes) {
+    for node in cluster.nodes.values() {
         node.has_applied(0..20).await;
+    }
+    for (_, node) in std::mem::take(&mut cluster.nodes) {
         node.stop().await;
     }
 }
