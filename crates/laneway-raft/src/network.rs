@@ -3,9 +3,10 @@
 //! openraft asks [`PeerNetwork`] for one [`PeerLink`] per peer and use, and makes every call through it. Without peers (a
 //! cluster of one node) a link answers each call with `Unreachable`, which openraft counts neither as a vote nor as a copy.
 
+mod cadence;
 mod pacing;
+mod pipeline;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,26 +21,19 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::AbortHandle;
 
-use self::pacing::Paced;
+pub(crate) use self::cadence::Cadence;
 pub(crate) use self::pacing::Pacing;
+use self::pipeline::Pipeline;
 use crate::fsm::CheckpointName;
-use crate::peer::{
-    self, PeerCallError, Peers, Verb, WireStream, decode_append_response, decode_appended, decode_voted,
-    time_for,
-};
+use crate::peer::{self, PeerCallError, Peers, Verb, decode_append_response, decode_voted};
 use crate::snapshot::SnapshotStore;
 use crate::timers::Timers;
-use crate::types::{LeaderId, LogId, Types, Vote};
+use crate::types::{LeaderId, Types, Vote};
 
-/// Appends of one group to one peer that wait for their answer.
-const UNANSWERED_MAX: usize = 8;
-
-/// Longest wait for the answer to an append with entries, once it has arrived: the peer may have a slow disk, but not a dead one.
-const APPEND_MAX: Duration = Duration::from_secs(5);
-
+type Request = AppendEntriesRequest<Types>;
+/// One request, then the stream `S`.
+type Prefixed<S> = stream::Chain<stream::Iter<std::array::IntoIter<Request, 1>>, S>;
 type Failure = RPCError<Types>;
 type Appended = Result<StreamAppendResult<Types>, Failure>;
 
@@ -204,136 +198,20 @@ impl PeerLink {
         }
     }
 
-    /// Sends `first` and all that follows, up to [`UNANSWERED_MAX`] ahead of the answers.
-    fn pipeline<S>(&self, first: AppendEntriesRequest<Types>, rest: S) -> Result<Pipeline, Failure>
+    /// Opens a stream for `first` and all that follows.
+    fn pipeline<S>(&self, first: Request, rest: S) -> Result<Box<Pipeline<Prefixed<S>>>, Failure>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = Request> + Unpin,
     {
-        let (stream, answers) = self
+        let (stream, responses) = self
             .peers()?
             .open(self.peer, self.partition)
             .inspect_err(|_| self.timers.record_replication(self.peer, false))
             .map_err(|error| failure(&error))?;
-        let (sent, expected) = mpsc::unbounded_channel();
         let term = first.vote.leader_id.term;
-        let requests = Paced::new(stream::iter([first]).chain(rest), self.peer, &self.timers.pacing);
-        let sending = tokio::spawn(send_all(stream, requests, sent));
-        Ok(Pipeline {
-            link: self.clone(),
-            term,
-            answers,
-            expected,
-            sending: sending.abort_handle(),
-            ended: false,
-        })
-    }
-}
-
-/// A request without its answer.
-struct Sent {
-    /// What the peer holds at least once it has taken the request.
-    last: Option<LogId>,
-    /// Longest wait for its answer.
-    within: Duration,
-    /// For the next one, once this one is answered.
-    _room: OwnedSemaphorePermit,
-}
-
-/// Sends each request once there is room, and tells who reads the answers.
-async fn send_all<S>(stream: WireStream, mut requests: Paced<S>, sent: mpsc::UnboundedSender<Sent>)
-where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
-{
-    let room = Arc::new(Semaphore::new(UNANSWERED_MAX));
-    loop {
-        let permit = Arc::clone(&room)
-            .acquire_owned()
-            .await
-            .expect("this semaphore is never closed");
-        let Some(request) = requests.next().await else {
-            break;
-        };
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let last = last.or(request.prev_log_id);
-        let body = peer::encode_append(request);
-        // Other groups' entries stand before it.
-        let bytes = stream.unsent_bytes() + body.iter().map(bytes::Bytes::len).sum::<usize>();
-        let expected = Sent {
-            last,
-            within: APPEND_MAX.saturating_add(time_for(bytes)),
-            _room: permit,
-        };
-        if sent.send(expected).is_err() {
-            return;
-        }
-        stream.send(body);
-    }
-    drop(sent);
-    // Ending the stream before its last answer would forget it.
-    let all = u32::try_from(UNANSWERED_MAX).expect("a small number");
-    let _ = room.acquire_many(all).await;
-}
-
-/// The answering side of a stream of appends.
-struct Pipeline {
-    link: PeerLink,
-    term: u64,
-    answers: mpsc::Receiver<Result<bytes::Bytes, PeerCallError>>,
-    expected: mpsc::UnboundedReceiver<Sent>,
-    sending: AbortHandle,
-    ended: bool,
-}
-
-impl Pipeline {
-    async fn next(&mut self) -> Option<Appended> {
-        if self.ended {
-            return None;
-        }
-        let sent = self.expected.recv().await?;
-        let answered = tokio::time::timeout(sent.within, self.answers.recv()).await;
-        let appended = match answered {
-            Ok(Some(Ok(answer))) => decode_appended(&answer)
-                .map_err(|error| self.link.malformed(&error))
-                .and_then(|appended| self.checked(&sent, appended)),
-            Ok(Some(Err(error))) => Err(failure(&error)),
-            Ok(None) | Err(_) => {
-                let slow = io::Error::new(io::ErrorKind::TimedOut, "no response to an append");
-                Err(NetworkError::new(&slow).into())
-            }
-        };
-        if let Ok(appended) = &appended {
-            self.link.note(self.term, appended);
-        }
-        self.link
-            .timers
-            .record_replication(self.link.peer, appended.is_ok());
-        self.ended = !matches!(appended, Ok(Ok(_)));
-        Some(appended)
-    }
-}
-
-impl Pipeline {
-    /// Answers have no numbers. One too many would be taken for that of the next request for good, and the last entry would never
-    /// count as confirmed.
-    fn checked(
-        &self,
-        sent: &Sent,
-        appended: StreamAppendResult<Types>,
-    ) -> Result<StreamAppendResult<Types>, Failure> {
-        match &appended {
-            Ok(matching) if *matching != sent.last => {
-                let reason = format!("it confirms {matching:?}, and {:?} was sent", sent.last);
-                Err(self.link.malformed(&reason))
-            }
-            _ => Ok(appended),
-        }
-    }
-}
-
-impl Drop for Pipeline {
-    fn drop(&mut self) {
-        self.sending.abort();
-        self.link.timers.pacing.stream_ended();
+        let requests = stream::iter([first]).chain(rest);
+        let pipeline = Pipeline::new(self.clone(), term, requests, stream, responses);
+        Ok(Box::new(pipeline))
     }
 }
 
@@ -342,7 +220,7 @@ enum Appends<S> {
     /// The answer to a first request without entries; then the rest of the requests.
     First(Appended, S),
     Requests(S),
-    Pipeline(Pipeline),
+    Pipeline(Box<Pipeline<Prefixed<S>>>),
 }
 
 impl RaftNetworkV2<Types> for PeerLink {
@@ -454,72 +332,5 @@ impl RaftNetworkV2<Types> for PeerLink {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.timers.record_replication(self.peer, true);
         self.send_snapshot(vote, snapshot.snapshot, cancel).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peer::encode_appended;
-
-    fn id(index: u64) -> LogId {
-        LogId::new(LeaderId { term: 1, node_id: 1 }, index)
-    }
-
-    /// A pipeline on which appends up to these indexes were sent, and how to answer them.
-    fn pipeline(sent: &[u64]) -> (Pipeline, mpsc::Sender<Result<bytes::Bytes, PeerCallError>>) {
-        let (answer, answers) = mpsc::channel(8);
-        let (sender, expected) = mpsc::unbounded_channel();
-        let room = Arc::new(Semaphore::new(8));
-        for index in sent {
-            let _room = Arc::clone(&room).try_acquire_owned().unwrap();
-            let last = Some(id(*index));
-            let within = APPEND_MAX;
-            let expected = Sent { last, within, _room };
-            assert!(sender.send(expected).is_ok());
-        }
-        let link = PeerLink {
-            partition: PartitionId(0),
-            peer: 2,
-            peers: None,
-            snapshots: None,
-            timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1), None),
-        };
-        let pipeline = Pipeline {
-            link,
-            term: 1,
-            answers,
-            expected,
-            sending: tokio::spawn(async {}).abort_handle(),
-            ended: false,
-        };
-        (pipeline, answer)
-    }
-
-    #[tokio::test]
-    async fn answers_are_those_of_the_requests_in_their_order() {
-        let (mut pipeline, answer) = pipeline(&[5, 9]);
-        for index in [5, 9] {
-            answer
-                .send(Ok(encode_appended(&Ok(Some(id(index))))))
-                .await
-                .unwrap();
-            assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(index))));
-        }
-    }
-
-    #[tokio::test]
-    async fn answer_too_many_ends_the_stream() {
-        let (mut pipeline, answer) = pipeline(&[5, 9]);
-        for index in [5, 5] {
-            answer
-                .send(Ok(encode_appended(&Ok(Some(id(index))))))
-                .await
-                .unwrap();
-        }
-        assert!(pipeline.next().await.unwrap().is_ok());
-        let refused = pipeline.next().await.unwrap().unwrap_err();
-        assert!(refused.to_string().contains("malformed"), "{refused}");
-        assert!(pipeline.next().await.is_none());
     }
 }

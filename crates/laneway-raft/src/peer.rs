@@ -60,6 +60,7 @@ pub use wire::PeerCallError;
 pub(crate) use wire::WireStream;
 
 use crate::group::Raft;
+use crate::network::Cadence;
 use crate::snapshot::Receiver;
 use crate::timers::Timers;
 
@@ -137,6 +138,7 @@ struct Inner {
     service: Arc<dyn PeerService>,
     log_limit: LogLimit,
     matched: Matched,
+    cadence: Arc<Cadence>,
     stopping: Stopping,
 }
 
@@ -177,6 +179,7 @@ impl Peers {
             service,
             log_limit: LogLimit::default(),
             matched: Matched::default(),
+            cadence: Arc::default(),
             stopping: Stopping::default(),
         });
         inner.set_addresses(&options.addresses);
@@ -309,6 +312,10 @@ impl Peers {
         self.inner.call(key, Some(raft_id), partition, within, body).await
     }
 
+    pub(crate) fn cadence(&self) -> Arc<Cadence> {
+        Arc::clone(&self.inner.cadence)
+    }
+
     /// An ordered stream of appends to the replica with this raft node id.
     pub(crate) fn open(
         &self,
@@ -396,7 +403,7 @@ impl Inner {
         body: Vec<Bytes>,
     ) -> Answer {
         let link = self.link(key)?;
-        let call = link.call(raft_id, partition, body);
+        let call = std::pin::pin!(link.call(raft_id, partition, body));
         tokio::time::timeout(within, call).await.unwrap_or_else(|_| {
             Err(PeerCallError::NoAnswer {
                 node: key.0,

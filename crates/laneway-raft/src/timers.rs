@@ -17,13 +17,13 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Instant as _, ServerState};
 use rand::Rng;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use self::leader::CommitWatch;
 use self::quiet::Keepalives;
 use crate::group::{GroupOptions, Raft};
 use crate::log_store::Unsynced;
-use crate::network::Pacing;
+use crate::network::{Cadence, Pacing};
 use crate::peer::Peers;
 use crate::types::{LogId, Types, Vote};
 
@@ -37,6 +37,7 @@ pub(crate) struct Timers {
     floor: Option<LogId>,
     state: Mutex<State>,
     pub(crate) pacing: Pacing,
+    pub(crate) cadence: Arc<Cadence>,
     quiet: watch::Sender<bool>,
 }
 
@@ -95,12 +96,18 @@ impl Timers {
             floor,
             state,
             pacing: Pacing::default(),
+            cadence: peers.map(Peers::cadence).unwrap_or_default(),
             quiet: watch::Sender::new(false),
         })
     }
 
     pub(crate) fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.options.heartbeat_ms)
+    }
+
+    /// All groups of a node wake at the same time, so that their heartbeats share one write per peer.
+    pub(crate) fn next_heartbeat(&self) -> Instant {
+        self.cadence.next_tick(Instant::now(), self.heartbeat())
     }
 
     /// How long a follower rejects other candidates after it heard its leader.
@@ -194,13 +201,12 @@ impl Timers {
                 if !status.is_only_voter && !disk_full && commits.is_stuck(&self, &raft, &status) {
                     self.step_down(&raft, &status).await?;
                 }
-                sleep(self.heartbeat()).await;
+                sleep_until(self.next_heartbeat()).await;
                 continue;
             }
             let lease_end = self.lease_end(&status);
             let due = lease_end.max(self.state().deferred_until) + timeout;
-            let left = due.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            if due <= Instant::now() {
                 end_openraft_lease(&raft, status.vote).await?;
                 if self.may_campaign(&raft).await {
                     raft.trigger().elect(true).await?;
@@ -210,7 +216,7 @@ impl Timers {
                 self.defer_election(Duration::ZERO);
                 timeout = self.random_timeout();
             } else {
-                sleep(left.min(self.heartbeat())).await;
+                sleep_until(due.min(self.next_heartbeat())).await;
             }
         }
     }

@@ -72,6 +72,8 @@ impl GroupOptions {
             enable_tick: false,
             enable_heartbeat: false,
             enable_elect: false,
+            // A follower that has just confirmed an append needs no heartbeat.
+            heartbeat_min_interval: Some(self.heartbeat_ms.min(self.election_ms_min - self.heartbeat_ms) / 2),
             heartbeat_interval: allowance.saturating_add(self.heartbeat_ms),
             election_timeout_min: allowance.saturating_add(self.election_ms_min),
             election_timeout_max: allowance.saturating_add(self.election_ms_max),

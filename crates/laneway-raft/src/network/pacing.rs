@@ -1,33 +1,35 @@
 //! Batches the appends that no commit waits for.
 //!
-//! An append costs its follower a wake-up, and a sync if it has entries, whatever its size. On a busy stream two kinds are
-//! therefore sent only once per [`INTERVAL`]: those that carry nothing but the commit index, and those to a *spare* follower,
-//! whose last response came after a quorum's. A spare follower that responds first stops being one.
+//! An append costs its follower a wake-up, and a sync if it has entries, whatever its size. On a busy node two kinds therefore
+//! wait for the next multiple of [`INTERVAL`], when those of all groups leave together: the ones that carry nothing but the commit
+//! index, and the ones to a *spare* follower, whose last response came after a quorum's. A spare follower that responds first
+//! stops being one.
 //!
 //! This only delays messages, so safety does not depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{Fuse, Stream, StreamExt};
-use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::types::{LogId, Payload, Types};
+use super::{Cadence, Request};
+use crate::timers::Timers;
+use crate::types::{LogId, Payload};
 
 /// Longest delay of an append, and so of a commit when a follower of the quorum stalls.
-const INTERVAL: Duration = Duration::from_millis(20);
+const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Appends that a stream sends without any delay after it was idle.
-const BURST: u32 = 32;
+/// On a busy node, a follower gets announcements of one group no more often than this.
+const ANNOUNCEMENT_GAP: Duration = Duration::from_millis(5);
 
-/// After an append of this size the follower may be catching up, so the next one is not delayed.
+/// An append of this size gains nothing from waiting, and its follower may be catching up.
 const FULL_BYTES: usize = 1 << 20;
 const FULL_ENTRIES: usize = 128;
-
-type Request = AppendEntriesRequest<Types>;
 
 /// What the replication streams of one group know of each other.
 #[derive(Debug, Default)]
@@ -88,85 +90,130 @@ impl Pacing {
 pub(super) struct Paced<S> {
     requests: Fuse<S>,
     gate: Gate,
-    was_full: bool,
+    /// Built by openraft and not sent yet.
+    delayed: Option<Request>,
 }
 
-/// A token bucket for the appends that may wait.
+/// Holds back the appends that may wait.
 struct Gate {
     peer: u64,
     state: watch::Receiver<State>,
-    /// When the bucket is full again.
-    full_at: Instant,
+    cadence: Arc<Cadence>,
+    /// The tick at which the current wait ends.
+    due: Option<Instant>,
     /// Reused, because postponing a timer is cheaper than starting one.
     timer: Pin<Box<Sleep>>,
     sent_commit: Option<u64>,
+    next_announcement: Instant,
 }
 
 impl<S: Stream<Item = Request> + Unpin> Paced<S> {
-    pub(super) fn new(requests: S, peer: u64, pacing: &Pacing) -> Self {
+    pub(super) fn new(requests: S, peer: u64, timers: &Timers) -> Self {
         let now = Instant::now();
         let gate = Gate {
             peer,
-            state: pacing.0.subscribe(),
-            full_at: now,
+            state: timers.pacing.0.subscribe(),
+            cadence: Arc::clone(&timers.cadence),
+            due: None,
             timer: Box::pin(sleep_until(now)),
             sent_commit: None,
+            next_announcement: now,
         };
         Self {
             requests: requests.fuse(),
             gate,
-            was_full: false,
+            delayed: None,
         }
     }
 
-    /// The next append to send. Not cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Request> {
-        if !self.was_full {
-            // openraft builds a request when it is polled, from all entries so far.
-            let peer = self.gate.peer;
-            self.gate.wait_while(|state| state.spare.contains(&peer)).await;
+    /// The next append to send. Cancel safe.
+    ///
+    /// One without entries is not delayed behind others `in_flight`, because the pipeline holds their response back for it.
+    pub(super) async fn next(&mut self, in_flight: bool) -> Option<Request> {
+        if self.delayed.is_none() {
+            if in_flight {
+                self.gate.wait(true).await;
+            }
+            self.delayed = Some(self.requests.next().await?);
+            // Unless it has waited already, its wait begins now.
+            self.gate.due.take_if(|_| !in_flight);
         }
-        let mut request = self.requests.next().await?;
-        while request.entries.is_empty() {
+        loop {
+            let delayed = self.delayed.as_mut()?;
+            let has_entries = !delayed.entries.is_empty();
+            if is_full(delayed) || in_flight && !has_entries {
+                break;
+            }
+            // openraft builds a request when it is polled, from all entries so far. So a spare follower's is built last.
             tokio::select! {
                 biased;
-                later = self.requests.next() => match later {
-                    Some(later) => request = later,
-                    None => break,
-                },
-                () = self.gate.wait_while(|state| !state.voters.is_empty()) => break,
+                Some(later) = self.requests.next(), if !has_entries => merge(delayed, later),
+                () = self.gate.wait(has_entries) => {
+                    if self.gate.due.is_some() && let Some(Some(later)) = self.requests.next().now_or_never() {
+                        merge(delayed, later);
+                    }
+                    break;
+                }
             }
         }
-        self.was_full = is_full(&request);
-        self.gate.take_token(&request);
+        let request = self.delayed.take()?;
+        self.gate.record_sent(&request);
         Some(request)
     }
 }
 
 impl Gate {
-    /// Waits for a token, as long as `may_wait` holds and no announcement is due.
-    async fn wait_while(&mut self, may_wait: impl Fn(&State) -> bool) {
-        let now = Instant::now();
-        let delay = self
-            .full_at
-            .saturating_duration_since(now + INTERVAL * (BURST - 1));
-        let is_urgent = |state: &State| !may_wait(state) || state.announced > self.sent_commit;
-        if delay.is_zero() || is_urgent(&self.state.borrow()) {
-            return;
-        }
-        self.timer.as_mut().reset(now + delay);
-        tokio::select! {
-            biased;
-            () = &mut self.timer => {}
-            _ = self.state.wait_for(is_urgent) => {}
+    /// Returns when an append with or without entries is due.
+    async fn wait(&mut self, has_entries: bool) {
+        let may_wait = |state: &State| {
+            if has_entries {
+                state.spare.contains(&self.peer)
+            } else {
+                !state.voters.is_empty()
+            }
+        };
+        loop {
+            let now = Instant::now();
+            let is_announced = {
+                let state = self.state.borrow_and_update();
+                if !may_wait(&state) || !self.cadence.is_busy(now) {
+                    return;
+                }
+                state.announced > self.sent_commit
+            };
+            let tick = self.cadence.next_tick(now, INTERVAL);
+            let mut due = *self.due.get_or_insert(tick);
+            if is_announced {
+                due = due.min(self.next_announcement);
+            }
+            if due <= now {
+                return;
+            }
+            self.timer.as_mut().reset(due);
+            tokio::select! {
+                biased;
+                () = &mut self.timer => return,
+                // The sender outlives the stream.
+                _ = self.state.changed() => {}
+            }
         }
     }
 
-    fn take_token(&mut self, request: &Request) {
+    fn record_sent(&mut self, request: &Request) {
         let now = Instant::now();
-        self.full_at = (self.full_at.max(now) + INTERVAL).min(now + INTERVAL * BURST);
+        self.cadence.count_append(now);
+        self.due = None;
+        if self.state.borrow().announced > self.sent_commit {
+            self.next_announcement = now + ANNOUNCEMENT_GAP;
+        }
         self.sent_commit = request.leader_commit.map(|id| id.index);
     }
+}
+
+/// `later` is the next request of the same stream, so its entries follow those of `request`.
+fn merge(request: &mut Request, later: Request) {
+    request.entries.extend(later.entries);
+    request.leader_commit = later.leader_commit;
 }
 
 fn is_full(request: &Request) -> bool {

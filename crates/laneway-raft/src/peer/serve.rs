@@ -337,11 +337,12 @@ async fn carry_out(
     if verb == Verb::Keepalive {
         return Ok(vec![super::keepalive::respond(inner, node, &body)]);
     }
+    // Boxed, so that the task of a forwarded request stays small.
     let member = inner.group(partition).ok_or_else(|| not_here(partition))?;
     if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
-        return snapshot(&member, node, verb, body).await;
+        return Box::pin(snapshot(&member, node, verb, body)).await;
     }
-    let answer = timeout(RAFT_CALL_MAX, raft_call(&member, verb, body)).await;
+    let answer = timeout(RAFT_CALL_MAX, Box::pin(raft_call(&member, verb, body))).await;
     answer.unwrap_or_else(|_| {
         let seconds = RAFT_CALL_MAX.as_secs();
         Err(format!("group {partition} has not responded for {seconds} s"))

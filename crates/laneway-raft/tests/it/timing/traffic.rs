@@ -25,7 +25,8 @@ async fn busy() -> (Cluster, u64) {
 #[tokio::test(start_paused = true)]
 async fn spare_follower_gets_every_entry_with_fewer_syncs() {
     let (cluster, _) = busy().await;
-    sleep(ms(50)).await;
+    // One interval of pacing, and the link.
+    sleep(ms(60)).await;
     for node in [2, 3] {
         assert_eq!(cluster.node(node).machine.seen().bodies(), bodies(0..200));
     }

@@ -1,0 +1,259 @@
+//! A stream of appends to one follower, several of them in flight.
+//!
+//! **Invariant.** openraft takes a response as proof of leadership at the time it built the *newest* request that ends at the
+//! same entry. An append without entries ends where the one before it does, so the earlier response would confirm a read that
+//! began after the follower sent it. Only the last of such responses is passed on.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use openraft::errors::NetworkError;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::pacing::Paced;
+use super::{Appended, PeerLink, failure};
+use crate::peer::{self, PeerCallError, WireStream, decode_appended, time_for};
+use crate::types::{LogId, Types};
+
+/// Appends of one group to one peer that wait for their response.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// Longest wait for the response to an append, once it has arrived: the peer may have a slow disk, but not a dead one.
+const APPEND_MAX: Duration = Duration::from_secs(5);
+
+type Response = Result<Bytes, PeerCallError>;
+
+/// Where a pipeline writes its appends.
+pub(super) trait AppendSink {
+    fn send(&self, body: Vec<Bytes>);
+    /// Bytes that are written before the next append, those of other groups included.
+    fn unsent_bytes(&self) -> usize;
+}
+
+impl AppendSink for WireStream {
+    fn send(&self, body: Vec<Bytes>) {
+        Self::send(self, body);
+    }
+
+    fn unsent_bytes(&self) -> usize {
+        Self::unsent_bytes(self)
+    }
+}
+
+struct InFlight {
+    /// The entry that the response must confirm.
+    last: Option<LogId>,
+    timeout: Duration,
+}
+
+pub(super) struct Pipeline<S, W = WireStream> {
+    link: PeerLink,
+    term: u64,
+    /// `None` once openraft has no more.
+    requests: Option<Paced<S>>,
+    sink: W,
+    responses: mpsc::Receiver<Response>,
+    in_flight: VecDeque<InFlight>,
+    /// For the oldest append in flight. Reused, because postponing a timer is cheaper than starting one.
+    deadline: Pin<Box<Sleep>>,
+    failed: bool,
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin, W: AppendSink> Pipeline<S, W> {
+    pub(super) fn new(
+        link: PeerLink,
+        term: u64,
+        requests: S,
+        sink: W,
+        responses: mpsc::Receiver<Response>,
+    ) -> Self {
+        Self {
+            requests: Some(Paced::new(requests, link.peer, &link.timers)),
+            link,
+            term,
+            sink,
+            responses,
+            in_flight: VecDeque::new(),
+            deadline: Box::pin(sleep_until(Instant::now())),
+            failed: false,
+        }
+    }
+
+    /// Sends appends until there is a response for openraft. Nothing is sent between two calls.
+    pub(super) async fn next(&mut self) -> Option<Appended> {
+        while !self.failed {
+            let waiting = self.in_flight.len();
+            let requests = self.requests.as_mut().filter(|_| waiting < IN_FLIGHT_MAX);
+            let has_room = requests.is_some();
+            let response = tokio::select! {
+                biased;
+                response = self.responses.recv(), if waiting > 0 => response,
+                () = &mut self.deadline, if waiting > 0 => None,
+                request = async { requests?.next(waiting > 0).await }, if has_room => {
+                    match request {
+                        Some(request) => self.send(request),
+                        None => self.requests = None,
+                    }
+                    continue;
+                }
+                else => break,
+            };
+            if let Some(appended) = self.receive(response) {
+                return Some(appended);
+            }
+        }
+        None
+    }
+
+    fn send(&mut self, request: AppendEntriesRequest<Types>) {
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id);
+        let body = peer::encode_append(request);
+        let bytes = self.sink.unsent_bytes() + body.iter().map(Bytes::len).sum::<usize>();
+        let timeout = APPEND_MAX.saturating_add(time_for(bytes));
+        if self.in_flight.is_empty() {
+            self.deadline.as_mut().reset(Instant::now() + timeout);
+        }
+        self.in_flight.push_back(InFlight { last, timeout });
+        self.sink.send(body);
+    }
+
+    /// Handles the response to the oldest append, or its absence. Returns it unless the invariant holds it back.
+    fn receive(&mut self, response: Option<Response>) -> Option<Appended> {
+        let last = self.in_flight.pop_front()?.last;
+        let appended = self.decode(response, last);
+        if let Ok(appended) = &appended {
+            self.link.note(self.term, appended);
+        }
+        let PeerLink { timers, peer, .. } = &self.link;
+        timers.record_replication(*peer, appended.is_ok());
+        self.failed = !matches!(appended, Ok(Ok(_)));
+        if let Some(next) = self.in_flight.front().filter(|_| !self.failed) {
+            self.deadline.as_mut().reset(Instant::now() + next.timeout);
+            if next.last == last {
+                return None;
+            }
+        }
+        Some(appended)
+    }
+
+    fn decode(&self, response: Option<Response>, last: Option<LogId>) -> Appended {
+        let timed_out = || {
+            let error = io::Error::new(io::ErrorKind::TimedOut, "no response to an append");
+            NetworkError::new(&error)
+        };
+        let body = response.ok_or_else(timed_out)?.map_err(|error| failure(&error))?;
+        match decode_appended(&body).map_err(|error| self.link.malformed(&error))? {
+            // Responses have no numbers, so after one too many the last entry would never count as confirmed.
+            Ok(matching) if matching != last => {
+                let reason = format!("it confirms {matching:?}, and {last:?} was sent");
+                Err(self.link.malformed(&reason))
+            }
+            appended => Ok(appended),
+        }
+    }
+}
+
+impl<S, W> Drop for Pipeline<S, W> {
+    fn drop(&mut self) {
+        self.link.timers.pacing.stream_ended();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::{FutureExt, StreamExt, stream};
+    use laneway_core::ids::PartitionId;
+
+    use super::*;
+    use crate::peer::encode_appended;
+    use crate::timers::Timers;
+    use crate::types::{Entry, LeaderId, Payload, Vote};
+
+    /// Counts the appends.
+    impl AppendSink for Cell<usize> {
+        fn send(&self, _body: Vec<Bytes>) {
+            self.set(self.get() + 1);
+        }
+
+        fn unsent_bytes(&self) -> usize {
+            0
+        }
+    }
+
+    type Requests = stream::BoxStream<'static, AppendEntriesRequest<Types>>;
+
+    fn id(index: u64) -> LogId {
+        LogId::new(LeaderId { term: 1, node_id: 1 }, index)
+    }
+
+    /// A pipeline that has sent the entries after `prev` up to `last` for each pair, and how to confirm an index.
+    fn pipeline(appends: &[(u64, u64)]) -> (Pipeline<Requests, Cell<usize>>, impl Fn(u64) + use<>) {
+        let entry = |index| Entry {
+            log_id: id(index),
+            payload: Payload::Blank,
+        };
+        let request = |&(prev, last): &(u64, u64)| AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(id(prev)),
+            leader_commit: None,
+            entries: (prev + 1..=last).map(entry).collect(),
+        };
+        let requests: Vec<_> = appends.iter().map(request).collect();
+        let link = PeerLink {
+            partition: PartitionId(0),
+            peer: 2,
+            peers: None,
+            snapshots: None,
+            timers: Timers::new(crate::GroupOptions::new(PartitionId(0), 1), None),
+        };
+        link.timers.pacing.set_voters([1, 2, 3].into());
+        let (respond, responses) = mpsc::channel(8);
+        let requests = stream::iter(requests).chain(stream::pending()).boxed();
+        let mut pipeline = Pipeline::new(link, 1, requests, Cell::new(0), responses);
+        assert!(pipeline.next().now_or_never().is_none());
+        assert_eq!(pipeline.sink.get(), appends.len());
+        let confirm = move |index| {
+            let response = encode_appended(&Ok(Some(id(index))));
+            respond.try_send(Ok(response)).unwrap();
+        };
+        (pipeline, confirm)
+    }
+
+    #[tokio::test]
+    async fn responses_are_those_of_the_requests_in_their_order() {
+        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)]);
+        for index in [5, 9] {
+            confirm(index);
+            assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(index))));
+        }
+    }
+
+    #[tokio::test]
+    async fn one_response_too_many_ends_the_stream() {
+        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 9)]);
+        confirm(5);
+        confirm(5);
+        assert!(pipeline.next().await.unwrap().is_ok());
+        let refused = pipeline.next().await.unwrap().unwrap_err();
+        assert!(refused.to_string().contains("malformed"), "{refused}");
+        assert!(pipeline.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn response_does_not_vouch_for_a_later_append_without_entries() {
+        let (mut pipeline, confirm) = pipeline(&[(4, 5), (5, 5)]);
+        confirm(5);
+        assert!(pipeline.next().now_or_never().is_none());
+        confirm(5);
+        assert_eq!(pipeline.next().await.unwrap().unwrap(), Ok(Some(id(5))));
+    }
+}
