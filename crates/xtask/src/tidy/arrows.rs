@@ -63,6 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
     ("laneway-bench", &[]),
     ("xtask", &[]),
+    ("base2histogram", &[]),
     (
         "laneway-fuzz",
         &[
