@@ -23,6 +23,9 @@ pub use frame::{
 /// Version of values made by [`encode`].
 const VALUE_VERSION: u8 = 1;
 
+/// Enough for most requests between nodes.
+const VALUE_BYTES_GUESS: usize = 128;
+
 /// Bytes that could not be decoded. Nothing of them was used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -74,7 +77,8 @@ pub enum DecodeError {
 ///
 /// Panics if `T` is not plain data (a sequence of unknown length): a bug in the type, not in the value.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut out = vec![VALUE_VERSION];
+    let mut out = Vec::with_capacity(VALUE_BYTES_GUESS);
+    out.push(VALUE_VERSION);
     encode_into(&mut out, value);
     out
 }

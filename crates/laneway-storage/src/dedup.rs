@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use laneway_core::command::RequestKey;
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::time::WallTime;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::damage::{Damage, DamagedFile, ScrubCursor};
 use crate::failpoint;
@@ -188,27 +188,32 @@ impl DedupStore {
 
     /// The key of a message.
     pub fn key(queue: QueueId, lane: &str, transaction_id: &str) -> DedupKey {
-        let mut hash = Xxh3::new();
-        hash.update(&queue.0.to_le_bytes());
-        hash.update(lane.as_bytes());
-        hash.update(&[0]);
-        hash.update(transaction_id.as_bytes());
-        DedupKey(hash.digest128())
+        let parts = [
+            &queue.0.to_le_bytes(),
+            lane.as_bytes(),
+            &[0],
+            transaction_id.as_bytes(),
+        ];
+        DedupKey(hash_parts(&parts, 0))
     }
 
     /// The key of a push that may be sent again. Its row tells where the first message that it stored is.
     pub fn push_key(queue: QueueId, lane: &str, push: &RequestKey) -> DedupKey {
+        let id: [&[u8]; 2] = if push.is_of_gateway() {
+            [&[], &[]]
+        } else {
+            [push.id.as_bytes(), &[0]]
+        };
+        let (queue, part, content) = (
+            queue.0.to_le_bytes(),
+            push.part.to_le_bytes(),
+            push.content.to_le_bytes(),
+        );
         // With a seed of their own they are not those of transaction ids.
-        let mut hash = Xxh3::with_seed(1);
-        hash.update(&queue.0.to_le_bytes());
-        hash.update(&push.part.to_le_bytes());
-        hash.update(&push.content.to_le_bytes());
-        if !push.is_of_gateway() {
-            hash.update(push.id.as_bytes());
-            hash.update(&[0]);
-        }
-        hash.update(lane.as_bytes());
-        DedupKey(hash.digest128())
+        DedupKey(hash_parts(
+            &[&queue, &part, &content, id[0], id[1], lane.as_bytes()],
+            1,
+        ))
     }
 
     /// Notes that a message was stored. Memory only. Of several rows of a key the one with the newest stamp counts.
@@ -477,4 +482,9 @@ impl DedupStore {
             .write()
             .expect("nobody panicked while changing the state")
     }
+}
+
+/// Hashes the concatenation. For short input that is much cheaper than setting up the streaming hasher.
+fn hash_parts(parts: &[&[u8]], seed: u64) -> u128 {
+    xxh3_128_with_seed(&parts.concat(), seed)
 }

@@ -204,6 +204,19 @@ impl VfsFile for RealFile {
         Ok(rustix::fs::fdatasync(&self.0)?)
     }
 
+    // One page at a time. A larger write is cached as one large folio, and every later write to a part of it then counts as a write of
+    // all of it: in I/O statistics, and in the limits of a cgroup.
+    fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
+        const PAGE: [u8; 4096] = [0; 4096];
+        let mut at = from;
+        while at < to {
+            let end = (at + 1).next_multiple_of(PAGE.len() as u64).min(to);
+            self.write_at(&PAGE[..usize::try_from(end - at).expect("at most a page")], at)?;
+            at = end;
+        }
+        Ok(())
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
     }

@@ -29,6 +29,8 @@ pub(crate) struct Segment {
     /// Carried by each of its records.
     pub(crate) life: u64,
     pub(crate) file_bytes: u64,
+    /// Up to where the file had been written before it became this segment.
+    pub(crate) filled: u64,
     /// Whether it was made for one entry: never recycled.
     pub(crate) oversize: bool,
 }

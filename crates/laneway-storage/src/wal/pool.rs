@@ -13,7 +13,7 @@ pub(crate) const FREE_SUFFIX: &str = ".free";
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 
 /// Bytes of a new file that are written with zeros. The writer fills the rest where that pays.
-pub(crate) const PREFILLED_BYTES: u64 = 1024 * 1024;
+const PREFILLED_BYTES: u64 = 64 * 1024;
 
 /// Size of a log's first files, so that a node with little data takes little space.
 pub(crate) const INITIAL_FILE_BYTES: u64 = 4 * 1024 * 1024;
@@ -30,6 +30,8 @@ pub(crate) struct FreeFile {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn VfsFile>,
     pub(crate) bytes: u64,
+    /// Up to where it is known to have been written, so that zeros would gain nothing.
+    pub(crate) filled: u64,
 }
 
 #[derive(Debug)]
@@ -141,6 +143,7 @@ impl Pool {
             path,
             file: made?,
             bytes,
+            filled: PREFILLED_BYTES,
         })
     }
 

@@ -165,6 +165,7 @@ fn read_segment(
     }
     let oversize = false;
     let segment = Segment {
+        filled: 0,
         id: number,
         file,
         life: header.life,
@@ -301,7 +302,12 @@ fn open_pool(
         if unfinished || ![segment_bytes, segment_bytes.min(INITIAL_FILE_BYTES)].contains(&bytes) {
             vfs.remove(&path).map_err(error)?;
         } else {
-            free.push(FreeFile { path, file, bytes });
+            free.push(FreeFile {
+                path,
+                file,
+                bytes,
+                filled: 0,
+            });
         }
     }
     Ok(Pool::new(

@@ -83,6 +83,7 @@ pub(crate) fn create_segment(
         file: free.file.clone(),
         life,
         file_bytes,
+        filled: free.filled,
         oversize,
     };
     let named = name_segment(
@@ -149,7 +150,12 @@ fn create_oversize(shared: &Shared, bytes: u64) -> io::Result<FreeFile> {
         let _ = shared.vfs.remove(&path);
         return Err(error);
     }
-    Ok(FreeFile { path, file, bytes })
+    Ok(FreeFile {
+        path,
+        file,
+        bytes,
+        filled: 0,
+    })
 }
 
 /// Length of the part of a segment that only small records may use.

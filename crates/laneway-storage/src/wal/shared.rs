@@ -294,6 +294,7 @@ impl Shared {
             path: free,
             file: segment.file,
             bytes: segment.file_bytes,
+            filled: segment.file_bytes,
         });
         Ok(())
     }

@@ -14,7 +14,6 @@ use super::format::{
     Facts, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, encode_state,
 };
 use super::log::Segment;
-use super::pool::PREFILLED_BYTES;
 use super::queue::{Item, Op, Queue};
 use super::roll::{Stop, create_segment, failed, file_end, position, reserve_bytes};
 use super::shared::Shared;
@@ -74,11 +73,11 @@ impl WalWriter {
     ) -> Self {
         Self {
             shared,
+            filled: active.filled,
             active,
             at,
             number,
             facts,
-            filled: PREFILLED_BYTES,
             deferred: Vec::new(),
             drain: Drain::default(),
         }
@@ -394,8 +393,8 @@ impl WalWriter {
         self.shared
             .log_write()
             .put_segment(segment.clone(), u64::from(position(at)), Vec::new());
+        self.filled = segment.filled;
         self.active = segment;
-        self.filled = PREFILLED_BYTES;
         self.at = at;
         self.number += 1;
     }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use laneway_core::command::RequestKey;
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::time::WallTime;
 use laneway_storage::dedup::{DedupBound, DedupFileName, DedupKey, DedupOptions, DedupStore};
 use laneway_storage::vfs::{Crash, SimVfs, Vfs};
 use proptest::prelude::*;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::world::cases;
 
@@ -383,5 +385,28 @@ fn deleting_a_queue_frees_its_rows_and_no_others() {
             store.get(key(id), WallTime(0)).unwrap(),
             Some((Offset(id.into()), WallTime(1)))
         );
+    }
+}
+
+#[test]
+fn keys_are_those_that_version_0_1_stored() {
+    let streamed = |seed, parts: &[&[u8]]| {
+        let mut hash = Xxh3::with_seed(seed);
+        parts.iter().for_each(|part| hash.update(part));
+        DedupKey(hash.digest128())
+    };
+    let queue = QueueId(7);
+    let (of_queue, part, content) = (7u64.to_le_bytes(), 1u32.to_le_bytes(), 2u64.to_le_bytes());
+    // xxh3 treats each of these lengths in another way.
+    for bytes in [1, 100, 200, 300, 5_000] {
+        let id = "x".repeat(bytes);
+        let expected = streamed(0, &[&of_queue, b"lane\0", id.as_bytes()]);
+        assert_eq!(DedupStore::key(queue, "lane", &id), expected);
+        let mut push = RequestKey::of_gateway((1, 2));
+        let expected = streamed(1, &[&of_queue, &part, &content, id.as_bytes()]);
+        assert_eq!(DedupStore::push_key(queue, &id, &push), expected);
+        push.id.clone_from(&id);
+        let expected = streamed(1, &[&of_queue, &part, &content, id.as_bytes(), b"\0lane"]);
+        assert_eq!(DedupStore::push_key(queue, "lane", &push), expected);
     }
 }

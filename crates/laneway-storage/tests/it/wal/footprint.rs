@@ -49,6 +49,35 @@ fn idle_log_keeps_one_spare_segment() {
 }
 
 #[test]
+fn recycled_segment_is_not_filled_with_zeros_again() {
+    let options = WalOptions {
+        segment_bytes: 1 << 20,
+        ..SMALL
+    };
+    let mut node = Node::new(SMALL).reopen(options).unwrap();
+    let mut next = 0;
+    // Starts a segment, and returns the disk operations of 40 small appends to it.
+    let mut small_appends = |node: &mut Node| {
+        node.append(P0, vec![entry(next, 1, 500 << 10)]);
+        let before = node.vfs.operations();
+        for index in next + 1..=next + 40 {
+            node.append(P0, vec![entry(index, 1, 8 << 10)]);
+        }
+        let operations = node.vfs.operations() - before;
+        next += 41;
+        node.purge(P0, next - 1).unwrap();
+        node.release_all();
+        operations
+    };
+    let (new, recycled) = (
+        small_appends(&mut node),
+        [(); 2].map(|()| small_appends(&mut node))[1],
+    );
+    // A write and a sync each.
+    assert!(new > 80 && recycled == 80, "{new} and {recycled}");
+}
+
+#[test]
 fn evicted_entries_stay_readable() {
     let mut node = Node::new(SMALL);
     let entries = [entry(0, 1, 10), entry(1, 1, 10)];
