@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::extract::Request;
 use axum::http::HeaderMap;
@@ -14,12 +15,14 @@ use tokio::sync::watch;
 use self::body::{BodyReader, Received};
 use self::counts::Counts;
 use self::failure_log::FailureLog;
+use self::shedding::Shedder;
 use crate::error::ApiError;
 use crate::options::{HttpOptions, HttpSettings};
 
 pub(crate) mod body;
 pub(crate) mod counts;
 mod failure_log;
+mod shedding;
 
 /// Marks a request of this machine that came to another address of it than a loopback one.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +42,7 @@ pub(crate) struct Shared {
     pub(crate) options: HttpOptions,
     pub(crate) settings: HttpSettings,
     pub(crate) bodies: BodyReader,
+    pub(crate) sends: Shedder,
     pub(crate) responses: ResponseBudget,
     pub(crate) counts: Counts,
     pub(crate) failures: FailureLog,
@@ -65,6 +69,7 @@ impl Gateway {
         Self(Arc::new(Shared {
             node,
             bodies: BodyReader::new(&options),
+            sends: Shedder::new(Instant::now()),
             responses: ResponseBudget::new(settings.responses_bytes_max as u64),
             options,
             settings,

@@ -74,7 +74,7 @@ impl BodyReader {
     pub(crate) async fn read(&self, headers: &HeaderMap, body: Body) -> Result<Received, ApiError> {
         let mut received = self.read_verbatim(headers, body).await?;
         if is_gzip(headers, &received.bytes) {
-            self.gunzip(&mut received).await?;
+            Box::pin(self.gunzip(&mut received)).await?;
         }
         received.bytes = json::or_empty_object(received.bytes);
         Ok(received)
@@ -90,13 +90,13 @@ impl BodyReader {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
         if announced.is_some_and(|bytes| bytes > self.body_bytes_max) {
-            discard(headers, body).await;
+            Box::pin(discard(headers, body)).await;
             return Err(ApiError::payload_too_large(self.body_bytes_max));
         }
         let result = self.collect(announced, &mut body).await;
         if result.as_ref().is_err_and(ApiError::leaves_body) {
             // Whoever waited for `100 Continue` got it with the first look at the body.
-            drain(body).await;
+            Box::pin(drain(body)).await;
         }
         result
     }

@@ -1,11 +1,16 @@
 //! The steps that every request goes through: routing, access check, handler, metrics and logging.
+//!
+//! A request's future is copied several times, and is as large as its largest branch. So rare branches are boxed, and futures are
+//! pinned before they are passed to a wrapper.
 
+use std::pin::{Pin, pin};
 use std::time::Instant;
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use http_body::Body as _;
+use laneway_node::access::{AuditAction, Permission};
 use laneway_node::{offload_future, with_positions};
 use laneway_wire::limits::{
     POSITION_HEADER, POSITIONS_MAX, REQUEST_ID_HEADER, WANT_POSITION_HEADER, WARNING_HEADER,
@@ -35,7 +40,7 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
             Ok(route) => (route.label, run(&gateway, route, request).await),
             Err(miss) => match console::serve(&gateway, &request) {
                 Some(page) => (UNROUTED_LABEL, page.await),
-                None => (UNROUTED_LABEL, unrouted(miss, request).await),
+                None => (UNROUTED_LABEL, Box::pin(unrouted(miss, request)).await),
             },
         },
     };
@@ -60,9 +65,27 @@ async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> 
     if let Err(error) = guard::admit(gateway, route, &mut request).await {
         return reject(error, request).await;
     }
-    let Some(action) = audit::action(gateway, route) else {
-        return handle(gateway, route, request).await;
+    let admit = || gateway.sends.admit(expected_body_bytes(&request), Instant::now());
+    let send = match (route.permission == Permission::Send).then(admit).transpose() {
+        Ok(send) => send,
+        Err(error) => return reject(error, request).await,
     };
+    let response = match audit::action(gateway, route) {
+        Some(action) => Box::pin(handle_audited(gateway, route, action, request)).await,
+        None => handle(gateway, route, request).await,
+    };
+    if let Some(send) = send.filter(|_| response.status().is_success()) {
+        send.succeeded(Instant::now());
+    }
+    response
+}
+
+async fn handle_audited(
+    gateway: &Gateway,
+    route: &'static Route,
+    action: AuditAction,
+    request: Request,
+) -> Response {
     let audited = Audited {
         gateway: gateway.clone(),
         route,
@@ -102,9 +125,10 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
     let mut handler = (route.handler)(gateway.clone(), request);
-    let handled = offload_future(bytes, handler.as_mut()).instrument(span);
-    let response = async {
-        let ((result, warning), charge) = gateway.responses.scope(warning::collect(handled)).await;
+    let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
+    let collected = pin!(warning::collect(handled));
+    let response = pin!(async {
+        let ((result, warning), charge) = gateway.responses.scope(collected).await;
         let mut response = result.unwrap_or_else(|error| error_response(error, route.operation.path));
         if let Some(warning) = warning {
             gateway
@@ -113,9 +137,9 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
             response.headers_mut().insert(WARNING_HEADER, warning);
         }
         response.map(|body| charged::body(body, charge))
-    };
+    });
     if wants_position {
-        positioned(response).await
+        Box::pin(positioned(response)).await
     } else {
         response.await
     }
@@ -141,10 +165,12 @@ async fn unrouted(miss: Miss, request: Request) -> Response {
     }
 }
 
-async fn reject(error: ApiError, request: Request) -> Response {
-    let (parts, body) = request.into_parts();
-    discard(&parts.headers, body).await;
-    error_response(error, parts.uri.path())
+fn reject(error: ApiError, request: Request) -> Pin<Box<impl Future<Output = Response>>> {
+    Box::pin(async move {
+        let (parts, body) = request.into_parts();
+        discard(&parts.headers, body).await;
+        error_response(error, parts.uri.path())
+    })
 }
 
 fn error_response(error: ApiError, path: &str) -> Response {

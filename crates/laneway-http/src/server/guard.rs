@@ -30,7 +30,7 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
         let caller = authenticate(gateway, token).await?;
         caller.check(permission)?;
         let uri = request.uri();
-        scope::check_route(gateway, &caller, route, uri).await?;
+        Box::pin(scope::check_route(gateway, &caller, route, uri)).await?;
         caller
     } else {
         let changes_state = route.operation.method != "get" || permission == Permission::Receive;
@@ -52,7 +52,7 @@ pub(crate) fn requires_credentials(gateway: &Gateway) -> bool {
 async fn authenticate(gateway: &Gateway, token: &str) -> Result<Principal, ApiError> {
     match &gateway.options.auth {
         Some(jwt) if !(gateway.settings.api_keys && token.starts_with(API_KEY_PREFIX)) => {
-            let claims = jwt.verify(token).await?;
+            let claims = Box::pin(jwt.verify(token)).await?;
             Ok(Principal::from_jwt(claims.subject, claims.roles))
         }
         _ => {

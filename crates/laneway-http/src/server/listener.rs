@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::ConnectInfo;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -173,8 +174,7 @@ impl Connection {
             if from_here {
                 request.extensions_mut().insert(FromOwnAddress);
             }
-            let response = dispatch::respond(gateway.clone(), request.map(Body::new));
-            async { Ok::<_, Infallible>(response.await) }
+            dispatch::respond(gateway.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
         });
         let mut connection = pin!(
             http1::Builder::new()
