@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::catalog::CatalogMachine;
-use laneway_core::ids::{CatalogVersion, QueueId, Slot};
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use tokio::sync::{Semaphore, watch};
@@ -127,6 +127,11 @@ impl Waiters {
                 .publish(self.router.partition_of_slot(Slot::of(queue, lane)), &key, 1);
         }
         waiter
+    }
+
+    /// The partitions in which the board shows work for `key`.
+    pub(crate) fn ready_partitions(&self, key: &ReadyKey) -> Vec<PartitionId> {
+        self.board.lock().ready_partitions(key)
     }
 
     /// The right to wait for messages; there is a bound on those who do.

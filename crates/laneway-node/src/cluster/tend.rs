@@ -73,6 +73,7 @@ pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn
             mover.round(&tender.cluster, layout, &tender.seen).await;
         }
         let groups: Vec<PartitionId> = tender.cluster.router.group_ids().collect();
+        let fitness = tender.cluster.fitness();
         for id in groups {
             if layout.is_none()
                 && id != PartitionId::CATALOG
@@ -80,7 +81,7 @@ pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn
             {
                 tracing::debug!(partition = %id, %error, "cannot open a replica yet");
             }
-            tender.tend_group(id).await;
+            tender.tend_group(id, fitness).await;
         }
     }
 }
@@ -143,13 +144,10 @@ impl Tender {
         }
     }
 
-    async fn tend_group(&mut self, id: PartitionId) {
-        let group = self
-            .cluster
-            .replicas
-            .group(id)
-            .filter(|_| self.cluster.router.lack_of(id).is_none());
-        let Some(group) = group.filter(|group| group.leadership().is_self) else {
+    async fn tend_group(&mut self, id: PartitionId, fitness: Fitness) {
+        let group = self.cluster.replicas.group(id);
+        let serves = |group: &Group| group.leadership().is_self && self.cluster.router.lack_of(id).is_none();
+        let Some(group) = group.filter(serves) else {
             self.led.remove(&id);
             return;
         };
@@ -161,7 +159,6 @@ impl Tender {
             Some(_) => Ok(()),
             None => self.replace(id, &group).await,
         };
-        let fitness = self.cluster.fitness();
         if outcome.is_ok() && fitness != Fitness::Whole {
             outcome = self.give_away(id, &group, fitness).await;
         } else if outcome.is_ok() {

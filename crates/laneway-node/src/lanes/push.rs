@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt, join_all};
 use futures_util::stream::{self, StreamExt};
 use laneway_core::command::RequestKey;
 use laneway_core::ids::{MessageId, PartitionId, Slot};
@@ -125,8 +125,8 @@ impl Lanes {
     ) -> Vec<Result<LanePushed, RequestError>> {
         let push = |at: usize| {
             let (part, key) = (&parts[at], keys[at].clone());
-            let pushed = self.push_part(part, key, Arc::clone(&queues[&part.queue]), request);
-            async move { pushed.await.map_err(with_push_remedy) }
+            self.push_part(part, key, Arc::clone(&queues[&part.queue]), request)
+                .map_err(with_push_remedy)
         };
         if parts.len() == 1 {
             return vec![Box::pin(push(0)).await];
@@ -309,12 +309,12 @@ impl Lanes {
                 // What an earlier attempt stored may have been delivered before the queue was deleted.
                 Reply::Refused(Refusal::QueueGone) if tries <= STALE_RETRIES_MAX && unheard.is_none() => {
                     // Deleted meanwhile: a push makes the queue anew.
-                    self.router.catalog_up_to_date().await?;
-                    row = self.queue_for_push(&part.queue).await?;
+                    Box::pin(self.router.catalog_up_to_date()).await?;
+                    row = Box::pin(self.queue_for_push(&part.queue)).await?;
                 }
                 Reply::Refused(Refusal::PlanOutdated) if tries <= STALE_RETRIES_MAX => {
                     // Its payloads may have to be encrypted by now.
-                    if self.router.catalog_up_to_date().await.is_ok()
+                    if Box::pin(self.router.catalog_up_to_date()).await.is_ok()
                         && let Some(known) = self.known_queue(&part.queue)
                         && known.id == row.id
                     {

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
 use laneway_core::messages::{Operation, Receive, Settle};
-use laneway_replica::ready::Consumer;
+use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
@@ -192,7 +192,8 @@ impl<'a> Receiver<'a> {
             (receiver.lease, receiver.batches) = (lease, Vec::new());
         }
         if !receiver.has_result() {
-            receiver.sweep().await?;
+            let waits = wait_seconds.unwrap_or(receiver.queue.settings.wait_seconds) > 0;
+            receiver.sweep(waits).await?;
         }
         Ok(receiver)
     }
@@ -229,13 +230,31 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Tries the partitions that have a leader, starting at a random one.
-    async fn sweep(&mut self) -> Result<(), Error> {
-        let mut partitions: Vec<_> = self.owner.router.partition_ids().collect();
+    /// The partitions that are worth a call; at least one.
+    fn candidates(&self, waits: bool) -> Vec<PartitionId> {
+        let (router, replicas) = (&self.owner.router, &self.owner.replicas);
         if self.queue.single_slot && !self.queue.is_fifo() {
             // Sends go to one partition. The long poll or the final probe finds what was moved in elsewhere.
-            partitions = vec![self.owner.router.partition_of_slot(self.queue.home_slot())];
+            return vec![router.partition_of_slot(self.queue.home_slot())];
         }
+        if !waits || self.lease.replay_key.is_some() {
+            return router.partition_ids().collect();
+        }
+        // The long poll finds what the board does not show yet.
+        let mut ready = self.owner.waiters.ready_partitions(&ReadyKey {
+            consumer: Consumer::Messages,
+            queue: self.lease.queue,
+        });
+        if ready.is_empty() {
+            // One leader is asked all the same, since it may know that the queue was deleted.
+            ready.extend(router.partition_ids().max_by_key(|id| replicas.leads(*id)));
+        }
+        ready
+    }
+
+    /// Tries the partitions that have a leader, starting at a random one.
+    async fn sweep(&mut self, waits: bool) -> Result<(), Error> {
+        let mut partitions = self.candidates(waits);
         let first = self
             .lease
             .replay_key

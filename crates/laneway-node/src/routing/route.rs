@@ -1,5 +1,6 @@
 //! Finding the leader, and trying again as long as nothing can have been done.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// How long an answer may still come after another leader was seen: the old one may have committed and answered.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
+
+/// A forwarded request waits this long before it also watches for another leader.
+const WATCH_AFTER: Duration = Duration::from_millis(50);
 
 /// Between two looks at whether the quorum is still there, while a request waits for it.
 const QUORUM_LOOK: Duration = Duration::from_millis(200);
@@ -225,7 +229,8 @@ impl Router {
             else {
                 return Ok(call.answer.expect("a successful call stores its response"));
             };
-            if !error.is(ErrorCode::WrongPartition) || !self.await_table_beyond(table.count()).await {
+            if !error.is(ErrorCode::WrongPartition) || !Box::pin(self.await_table_beyond(table.count())).await
+            {
                 return Err(slots::note_outdated(error));
             }
         }
@@ -327,12 +332,37 @@ impl Router {
         let limits = &self.replicas.limits;
         let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
-        let sent = peers.call(node, within, call.encode(group));
+        let mut sent = pin!(peers.call(node, within, call.encode(group)));
         let term = place.seen().term;
+        // Nearly all responses come before it is worth watching the leader.
+        let answered = match tokio::time::timeout(WATCH_AFTER, &mut sent).await {
+            Ok(answered) => answered,
+            Err(_) => tokio::select! {
+                biased;
+                answered = sent => answered,
+                why = Box::pin(self.leader_lost(node, term, place)) => return Err(unheard(writes, why, place.whose)),
+            },
+        };
+        match answered {
+            Ok(answer) => call.decode(answer).unwrap_or_else(|error| {
+                tracing::error!(node, %error, "a peer's response is malformed");
+                Err(unheard(writes, "the leader's response is malformed", place.whose))
+            }),
+            Err(PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. }) => {
+                Err(place.whose.not_taken_up())
+            }
+            Err(error @ PeerCallError::NoAnswer { .. }) => {
+                let why = format!("it was sent to the leader, but {error}");
+                Err(unheard(writes, &why, place.whose))
+            }
+        }
+    }
+
+    /// Resolves with the reason once no response is to be expected from `node`, which led in `term`.
+    async fn leader_lost(&self, node: u16, term: u64, place: &mut Place<'_>) -> &'static str {
         let is_another = |seen: &Leadership| {
             seen.term >= term && seen.leader.is_some_and(|leader| node_number(leader) != node)
         };
-        let waiting = Instant::now();
         let another_leads = async {
             let hinted = async {
                 match place.hint {
@@ -354,37 +384,15 @@ impl Router {
         };
         let silent = async {
             // It may just have come: the first answer takes a moment.
-            loop {
+            tokio::time::sleep(QUORUM_LOOK * 5).await;
+            while self.pulses.answers(node) {
                 tokio::time::sleep(QUORUM_LOOK).await;
-                if waiting.elapsed() > QUORUM_LOOK * 5 && !self.pulses.answers(node) {
-                    return;
-                }
             }
         };
-        let answered = tokio::select! {
+        tokio::select! {
             biased;
-            answered = sent => answered,
-            () = silent => {
-                let why = "it was sent to the leader, whose node has stopped responding";
-                return Err(unheard(writes, why, place.whose));
-            }
-            () = another_leads => {
-                let why = "it was sent to the leader; another node leads by now and no response came";
-                return Err(unheard(writes, why, place.whose));
-            }
-        };
-        match answered {
-            Ok(answer) => call.decode(answer).unwrap_or_else(|error| {
-                tracing::error!(node, %error, "a peer's response is malformed");
-                Err(unheard(writes, "the leader's response is malformed", place.whose))
-            }),
-            Err(PeerCallError::NotConnected { .. } | PeerCallError::Refused { .. }) => {
-                Err(place.whose.not_taken_up())
-            }
-            Err(error @ PeerCallError::NoAnswer { .. }) => {
-                let why = format!("it was sent to the leader, but {error}");
-                Err(unheard(writes, &why, place.whose))
-            }
+            () = silent => "it was sent to the leader, whose node has stopped responding",
+            () = another_leads => "it was sent to the leader; another node leads by now and no response came",
         }
     }
 }

@@ -34,10 +34,9 @@ pub(crate) fn encode_routed<R: AtLeader<H>, H>(
     mut request: R,
 ) -> Vec<Bytes> {
     let payload = request.take_payload();
-    let mut start = vec![R::NUMBER];
-    start.extend_from_slice(&group.0.to_le_bytes());
-    start.extend_from_slice(&routed_by.to_le_bytes());
-    with_payload(start, &request, payload)
+    let (group, routed_by) = (group.0.to_le_bytes(), routed_by.to_le_bytes());
+    let start = [R::NUMBER, group[0], group[1], routed_by[0], routed_by[1]];
+    with_payload(&start, &request, payload)
 }
 
 /// Verb, group, slot table, and the rest.
@@ -61,7 +60,7 @@ pub(crate) fn encode_answer<R: AtLeader<H>, H>(mut answer: Result<R::Answer, Req
     let payload = answer
         .as_mut()
         .map_or_else(|_| Vec::new(), |answer| R::take_answer_payload(answer));
-    with_payload(Vec::new(), &answer, payload)
+    with_payload(&[], &answer, payload)
 }
 
 pub(crate) fn decode_answer<R: AtLeader<H>, H>(
@@ -75,14 +74,11 @@ pub(crate) fn decode_answer<R: AtLeader<H>, H>(
     if fits { Ok(answer) } else { Err(WireError::Payload) }
 }
 
-fn with_payload(mut start: Vec<u8>, head: &impl Serialize, payload: Vec<Bytes>) -> Vec<Bytes> {
+fn with_payload(start: &[u8], head: &impl Serialize, payload: Vec<Bytes>) -> Vec<Bytes> {
     let head = codec::encode(head);
     let head_bytes = u32::try_from(head.len()).expect("a request body is far below 4 GiB");
-    start.extend_from_slice(&head_bytes.to_le_bytes());
-    start.extend_from_slice(&head);
-    let mut pieces = vec![Bytes::from(start)];
-    pieces.extend(payload);
-    pieces
+    let first = [start, &head_bytes.to_le_bytes(), &head].concat();
+    [Bytes::from(first)].into_iter().chain(payload).collect()
 }
 
 fn without_payload<T: DeserializeOwned>(mut body: Bytes) -> Result<(T, Bytes), WireError> {

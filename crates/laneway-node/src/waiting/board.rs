@@ -135,6 +135,12 @@ impl State {
             .is_some_and(|topic| topic.watched.contains_key(&Some(key.queue)))
     }
 
+    pub(super) fn ready_partitions(&self, key: &ReadyKey) -> Vec<PartitionId> {
+        let (topic, queue) = (self.topics.get(&key.consumer), [key.queue]);
+        let entries = topic.into_iter().flat_map(|topic| topic.available(&queue));
+        entries.map(|((_, partition), _)| partition).collect()
+    }
+
     /// What requests wait for, each once. `None` stands for several queues.
     pub(super) fn watched(&self) -> impl Iterator<Item = (&Consumer, Option<QueueId>)> {
         self.topics

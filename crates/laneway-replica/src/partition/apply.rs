@@ -226,9 +226,11 @@ impl Running {
                     bytes: block.bytes,
                 };
                 payloads.stored(lane, offset_first, count, stamps.wall, place_in_wal);
-                self.handle
-                    .stored
-                    .send_modify(|stored| *stored += u64::from(count));
+                // Waking costs more than counting, and only a waiting fetch subscribes.
+                self.handle.stored.send_if_modified(|stored| {
+                    *stored += u64::from(count);
+                    self.handle.stored.receiver_count() > 0
+                });
                 if dedup {
                     let frames = place
                         .blob

@@ -219,6 +219,11 @@ impl Running {
                 return;
             };
             let mut draft = Draft::new(stamps, self.next_proposal);
+            // Growing the blob would copy its payloads again.
+            let queued_bytes = self.handle.admission.bytes_in_flight();
+            draft
+                .blob
+                .reserve(queued_bytes.min(self.limits.entry_bytes_max as usize));
             while draft.bytes < self.limits.entry_bytes_max as usize {
                 // A split is alone in its entry, so that replicas can write the child just before they apply it.
                 let is_split = self.queue.front().is_some_and(|(ask, _)| ask.is_split());
