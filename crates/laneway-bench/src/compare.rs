@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 
 use crate::broker::Broker;
 use crate::cluster::Cluster;
+use crate::messages::MessageQueues;
 use crate::workload::{PACED, Sample, Workload, median};
 use crate::{Args, chart};
 
@@ -60,20 +61,41 @@ pub(crate) async fn run(args: &Args, nats_server: &Path, out: &Path) -> Result<S
             nats,
         ]);
     }
-    let mut table = String::from(
-        "| Workload | Laneway | NATS | Ratio (range) | CPU µs per message: Laneway, NATS | Resident MiB: Laneway, NATS |\n\
-         | --- | --- | --- | --- | --- | --- |\n",
+    let (table, bars) = tabulate(["Laneway", "NATS"], &rounds);
+    std::fs::write(out.join("comparison.md"), &table)?;
+    std::fs::write(out.join("comparison.svg"), chart::svg(&bars))?;
+    Ok(table)
+}
+
+pub(crate) async fn messages(args: &Args) -> Result<String> {
+    let mut rounds = Vec::new();
+    for _ in 0..args.rounds {
+        let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+        rounds.push([
+            measure(args, (cluster, MessageQueues(client))).await?,
+            measure(args, Cluster::laneway(&args.binary, None).await?).await?,
+        ]);
+    }
+    Ok(tabulate(["Message queue", "Lane queue"], &rounds).0)
+}
+
+/// The table, and each workload's ratio.
+fn tabulate([ours, theirs]: [&str; 2], rounds: &[[Vec<Sample>; 2]]) -> (String, Vec<(&'static str, f64)>) {
+    let mut table = format!(
+        "| Workload | {ours} | {theirs} | Ratio (range) | CPU µs per message | Resident MiB |\n\
+         | --- | --- | --- | --- | --- | --- |\n"
     );
     let mut bars = Vec::new();
     for (at, (name, workload)) in WORKLOADS.into_iter().enumerate() {
-        let pairs: Vec<_> = rounds.iter().map(|[ours, nats]| [ours[at], nats[at]]).collect();
+        let pairs: Vec<_> = rounds
+            .iter()
+            .map(|[ours, theirs]| [ours[at], theirs[at]])
+            .collect();
         let (ratio, cells) = summarize(workload, &pairs);
         table += &format!("| {name} | {cells} |\n");
         bars.push((name, ratio));
     }
-    std::fs::write(out.join("comparison.md"), &table)?;
-    std::fs::write(out.join("comparison.svg"), chart::svg(&bars))?;
-    Ok(table)
+    (table, bars)
 }
 
 async fn measure(args: &Args, (cluster, broker): (Cluster, impl Broker)) -> Result<Vec<Sample>> {

@@ -5,6 +5,7 @@ mod chart;
 mod cluster;
 mod compare;
 mod laneway;
+mod messages;
 mod nats;
 mod resources;
 mod workload;
@@ -23,7 +24,7 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `compare` and `partitions`, which report the median.
+    /// Rounds of `compare`, `messages` and `partitions`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -44,6 +45,8 @@ enum Benchmark {
         #[arg(long, default_value = "docs/benchmarks")]
         out: PathBuf,
     },
+    /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
+    Messages,
     /// Latency with 16 partitions and with 1.
     Partitions,
     /// Memory, disk and CPU of an empty node.
@@ -74,6 +77,7 @@ async fn main() -> Result<()> {
     let run = async {
         match &args.benchmark {
             Benchmark::Compare { nats_server, out } => compare::run(&args, nats_server, out).await,
+            Benchmark::Messages => compare::messages(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
