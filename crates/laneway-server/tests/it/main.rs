@@ -27,3 +27,4 @@ mod rolling;
 mod security;
 mod tls;
 mod upgrade;
+mod zones;
