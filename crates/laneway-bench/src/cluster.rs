@@ -155,6 +155,15 @@ impl Cluster {
         })
     }
 
+    pub(crate) fn written_bytes(&self) -> Result<f64> {
+        self.sum("io", |io| {
+            io.lines()
+                .find_map(|line| line.strip_prefix("write_bytes: "))?
+                .parse()
+                .ok()
+        })
+    }
+
     pub(crate) fn resident_mib(&self) -> Result<f64> {
         self.sum("status", |status| {
             Some(

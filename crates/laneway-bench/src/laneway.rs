@@ -1,5 +1,6 @@
 //! Lane queues over HTTP. The client uses hyper directly, because it shares its cores with the nodes.
 
+use std::fmt::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
@@ -91,6 +92,33 @@ impl Laneway {
         self.call(client, "GET", path, String::new()).await
     }
 
+    /// Pushes one message to each of `lanes`, in one request.
+    pub(crate) async fn push_to(
+        &self,
+        client: usize,
+        queue: &str,
+        lanes: impl Iterator<Item = u32>,
+        due: Instant,
+    ) -> Result<()> {
+        let (stamp, mut count) = (stamp(due), 0);
+        let mut body = String::from(r#"{"items":["#);
+        for lane in lanes {
+            let comma = if count == 0 { "" } else { "," };
+            write!(
+                body,
+                r#"{comma}{{"queue":"{queue}","partition":"{lane}","payload":"{stamp}{}"}}"#,
+                filler()
+            )?;
+            count += 1;
+        }
+        body += "]}";
+        let response = self.call(client, "POST", "/api/v1/push", body).await?;
+        let results: Vec<Pushed<'_>> = serde_json::from_slice(&response)?;
+        let queued = results.iter().filter(|result| result.status == "queued").count();
+        ensure!(queued == count, "only {queued} of {count} messages were queued");
+        Ok(())
+    }
+
     async fn ack(self, client: usize, items: String, tally: Arc<Tally>) -> Result<()> {
         let body = format!(r#"{{"consumerGroup":"bench","acknowledgments":{items}}}"#);
         let results: Vec<Acked> =
@@ -129,22 +157,7 @@ impl Broker for Laneway {
 
     async fn push(&self, client: usize, queue: &str, count: u64, due: Instant) -> Result<()> {
         let lane = rand::random_range(0..LANES);
-        let head = format!(
-            r#"{{"queue":"{queue}","partition":"{lane}","payload":"{}"#,
-            stamp(due)
-        );
-        let mut body = String::from(r#"{"items":["#);
-        for left in (0..count).rev() {
-            body.extend([head.as_str(), filler(), "\"}", if left == 0 { "]}" } else { "," }]);
-        }
-        let response = self.call(client, "POST", "/api/v1/push", body).await?;
-        let results: Vec<Pushed<'_>> = serde_json::from_slice(&response)?;
-        let queued = results.iter().filter(|result| result.status == "queued").count();
-        ensure!(
-            queued as u64 == count,
-            "only {queued} of {count} messages were queued"
-        );
-        Ok(())
+        self.push_to(client, queue, (0..count).map(|_| lane), due).await
     }
 
     async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {

@@ -8,6 +8,7 @@ mod laneway;
 mod messages;
 mod nats;
 mod resources;
+mod sizing;
 mod workload;
 
 use std::io::Write;
@@ -54,6 +55,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 4)]
         partitions: u16,
     },
+    /// Memory and disk writes per lane and per stored message.
+    Sizing,
     /// Time to drain a backlog and a tenth of it, and the WAL's size after the queue is deleted.
     Backlog {
         #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
@@ -80,6 +83,7 @@ async fn main() -> Result<()> {
             Benchmark::Messages => compare::messages(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
+            Benchmark::Sizing => sizing::run(&args).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Overload => resources::overload(&args).await,
             Benchmark::Floor => resources::floor(&args).await,
