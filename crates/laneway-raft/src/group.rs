@@ -364,7 +364,7 @@ impl Group {
         answer.await.unwrap_or(Err(ReadIndexError::Stopped))
     }
 
-    /// Tells the followers at once that `index` is committed. A busy leader otherwise tells them within 50 ms.
+    /// Tells the followers within 5 ms that `index` is committed. A busy node otherwise takes up to 50 ms.
     pub fn announce_commit(&self, index: u64) {
         self.inner.timers.pacing.announce(index);
     }

@@ -337,8 +337,8 @@ async fn carry_out(
     if verb == Verb::Keepalive {
         return Ok(vec![super::keepalive::respond(inner, node, &body)]);
     }
-    // Boxed, so that the task of a forwarded request stays small.
     let member = inner.group(partition).ok_or_else(|| not_here(partition))?;
+    // Both calls are boxed, so that the task of a forwarded request stays small.
     if let Verb::SnapshotOffer | Verb::SnapshotState | Verb::SnapshotChunk = verb {
         return Box::pin(snapshot(&member, node, verb, body)).await;
     }

@@ -205,7 +205,7 @@ impl VfsFile for RealFile {
     }
 
     // One page at a time. A larger write is cached as one large folio, and every later write to a part of it then counts as a write of
-    // all of it: in I/O statistics, and in the limits of a cgroup.
+    // all of it in the process's I/O statistics.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         const PAGE: [u8; 4096] = [0; 4096];
         let mut at = from;
