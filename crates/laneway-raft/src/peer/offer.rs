@@ -19,8 +19,11 @@ impl FeatureLevel {
     pub const BASE: Self = Self(1);
     /// Membership in the catalog, the replication factor and partition splits.
     pub const SCALE_OUT: Self = Self(2);
+    /// Every stored form and peer call that release 0.3 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_3: Self = Self(3);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::SCALE_OUT;
+    pub const LATEST: Self = Self::RELEASE_0_3;
 }
 
 impl fmt::Display for FeatureLevel {

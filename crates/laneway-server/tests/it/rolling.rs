@@ -55,7 +55,7 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     wait_for_output(&cluster, "cluster features", Ok("level 1: finalized"));
 
     roll(&mut cluster, &[1, 2, 3], NEW);
-    wait_for_output(&cluster, "cluster finalize", Ok("feature level 2"));
+    wait_for_output(&cluster, "cluster finalize", Ok("feature level 3"));
     cluster.nodes.remove(&3);
     let file = cluster.configure(3, OLD, "");
     let refused = output(&["serve", "--config", file.to_str().unwrap()]);
@@ -70,14 +70,14 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     cluster.wait_for_reason(
         3,
         "cannot connect to peer",
-        "feature levels 1 to 1, this node 2 to 2",
+        "feature levels 1 to 1, this node 3 to 3",
     );
     cluster.nodes.remove(&3);
     std::fs::remove_dir_all(cluster.path("node-3/data")).unwrap();
     std::fs::rename(cluster.path("kept"), cluster.path("node-3/data")).unwrap();
 
     roll(&mut cluster, &[3], NEW);
-    eventually(|| (cluster.metric(3, "laneway_feature_level") == 2).then_some(()));
+    eventually(|| (cluster.metric(3, "laneway_feature_level") == 3).then_some(()));
     eventually(|| cluster.ctl(1, GROW).ok());
     eventually(|| {
         let groups = block_on(cluster.client("https", 3).cluster()).ok()?.groups;
@@ -91,5 +91,5 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
 fn new_cluster_starts_at_the_highest_level() {
     let mut cluster = Deployed::init(1);
     cluster.start(1, NEW, "");
-    wait_for_output(&cluster, "cluster features", Ok("level 2: finalized"));
+    wait_for_output(&cluster, "cluster features", Ok("level 3: finalized"));
 }
