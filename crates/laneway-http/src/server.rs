@@ -6,5 +6,6 @@ mod console;
 mod dispatch;
 pub(crate) mod guard;
 pub(crate) mod listener;
-pub(crate) mod router;
+pub(crate) mod overflow;
+mod router;
 mod scope;

@@ -165,7 +165,7 @@ async fn unrouted(miss: Miss, request: Request) -> Response {
     }
 }
 
-fn reject(error: ApiError, request: Request) -> Pin<Box<impl Future<Output = Response>>> {
+pub(super) fn reject(error: ApiError, request: Request) -> Pin<Box<impl Future<Output = Response>>> {
     Box::pin(async move {
         let (parts, body) = request.into_parts();
         discard(&parts.headers, body).await;

@@ -18,11 +18,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
+use super::overflow::{self, Overflow};
 use super::{dispatch, router};
 use crate::gateway::{FromOwnAddress, Gateway, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
@@ -63,18 +64,24 @@ pub async fn serve_with(
     let own = listener.local_addr().ok().map(|address| address.ip());
     let own = own.filter(|own| !own.is_unspecified());
     let mut connections = JoinSet::new();
+    let mut overflow = Overflow::default();
     let mut shutdown = pin!(shutdown);
     loop {
         tokio::select! {
             () = &mut shutdown => break,
             Some(ended) = connections.join_next() => report(ended),
-            (stream, peer, permit) = accept(&listener, &permits) => {
-                let connection = Connection { stream, peer, own, gateway: gateway.clone() };
+            (stream, peer) = accept(&listener, &mut overflow) => {
+                let permit = Arc::clone(&permits).try_acquire_owned().ok();
+                let is_overflow = permit.is_none();
+                let connection = Connection { stream, peer, own, is_overflow, gateway: gateway.clone() };
                 let closing = closing.clone();
-                connections.spawn(async move {
+                let task = connections.spawn(async move {
                     connection.run(closing).await;
                     drop(permit);
                 });
+                if is_overflow {
+                    overflow.add(task, gateway.options.connections_max);
+                }
             }
         }
     }
@@ -93,17 +100,11 @@ pub async fn serve_with(
 }
 
 /// The next connection, once there is room for it. Cancel safe.
-async fn accept(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
-    let permit = Arc::clone(permits)
-        .acquire_owned()
-        .await
-        .expect("the semaphore is never closed");
+async fn accept(listener: &TcpListener, overflow: &mut Overflow) -> (TcpStream, SocketAddr) {
+    overflow.make_room().await;
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => return (stream, peer, permit),
+            Ok(accepted) => return accepted,
             Err(error) if concerns_peer(&error) => debug!(%error, "connection lost before it was accepted"),
             Err(error) => {
                 warn!(%error, "cannot accept connections");
@@ -135,6 +136,8 @@ struct Connection {
     /// The one address that is listened on. With all of them there is loopback, and a container's own address is that of whoever
     /// forwards connections into it.
     own: Option<IpAddr>,
+    /// Whether it is beyond `connections_max`.
+    is_overflow: bool,
     gateway: Gateway,
 }
 
@@ -144,6 +147,7 @@ impl Connection {
             stream,
             peer,
             own,
+            is_overflow,
             gateway,
         } = self;
         let _open = Open::new(&gateway);
@@ -174,11 +178,17 @@ impl Connection {
             if from_here {
                 request.extensions_mut().insert(FromOwnAddress);
             }
-            dispatch::respond(gateway.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
+            let request = request.map(Body::new);
+            match is_overflow.then(|| overflow::rejection(&request)).flatten() {
+                Some(error) => dispatch::reject(error, request).left_future(),
+                None => dispatch::respond(gateway.clone(), request).right_future(),
+            }
+            .map(Ok::<_, Infallible>)
         });
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
+                .keep_alive(!is_overflow)
                 .header_read_timeout(gateway.options.head_read_timeout)
                 .serve_connection(TokioIo::new(stream), service)
         );

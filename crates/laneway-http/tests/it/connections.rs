@@ -68,7 +68,7 @@ async fn connection_without_a_request_head_is_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_over_the_limit_wait_for_room() {
+async fn connections_over_the_limit_get_probes_or_a_rejection() {
     let broker = Broker::start_with(HttpOptions {
         connections_max: 1,
         ..HttpOptions::default()
@@ -76,12 +76,35 @@ async fn connections_over_the_limit_wait_for_room() {
     .await;
     let mut first = broker.client().await;
     first.request("GET", "/livez", "").await.expect(200);
+    let push = r#"{"items":[{"queue":"q","payload":1}]}"#;
     let mut second = broker.client().await;
-    second.send_with("GET", "/livez", "", "").await;
-    let waits = timeout(Duration::from_millis(200), second.try_answer("GET")).await;
-    assert!(waits.is_err(), "{waits:?}");
+    let rejected = second.request("POST", "/api/v1/push", push).await.expect(503);
+    assert_eq!(rejected.json()["code"], "overloaded");
+    assert_eq!(second.try_answer("GET").await, None);
+
+    // More silent clients than there are spare sockets.
+    let mut silent = Vec::new();
+    for _ in 0..100 {
+        silent.push(broker.client().await);
+    }
+    for path in ["/livez", "/metrics/prometheus"] {
+        broker.client().await.request("GET", path, "").await.expect(200);
+    }
+    assert_eq!(silent[0].try_answer("GET").await, None);
+    first.request("GET", "/api/v1/pop/queue/q", "").await.expect(204);
+
     drop(first);
-    second.answer("GET").await.expect(200);
+    let admitted = async {
+        while broker
+            .client()
+            .await
+            .request("POST", "/api/v1/push", push)
+            .await
+            .status
+            == 503
+        {}
+    };
+    timeout(Duration::from_secs(30), admitted).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
