@@ -25,8 +25,29 @@ impl Lines {
         }
     }
 
-    /// Whether the next line can be read without waiting for a slow pipe.
-    pub(super) fn is_ready(&self) -> bool {
+    /// Waits for one line and adds those already buffered, so that a slow pipe is not held up.
+    ///
+    /// Returns the lines before the first bad one, and its error. The batch is empty at the end of the input.
+    pub(super) fn read_batch<T>(
+        &mut self,
+        lines_max: usize,
+        parse: impl Fn(String) -> Result<T>,
+    ) -> (Vec<T>, Result<()>) {
+        let mut batch = Vec::new();
+        let mut fill = || {
+            while batch.is_empty() || (batch.len() < lines_max && self.is_line_buffered()) {
+                let Some((number, line)) = self.read()? else {
+                    break;
+                };
+                batch.push(parse(line).with_context(|| format!("stopped at line {number}"))?);
+            }
+            Ok(())
+        };
+        let result = fill();
+        (batch, result)
+    }
+
+    fn is_line_buffered(&self) -> bool {
         self.input.buffer().trim_ascii_start().contains(&b'\n')
     }
 

@@ -87,8 +87,7 @@ impl PushArgs {
     async fn push_lines(&self, client: &Client, pushed: &mut Pushed) -> Result<()> {
         let (mut lines, bar) = (Lines::stdin(), progress(None));
         loop {
-            let mut batch = Vec::new();
-            let read = self.read_batch(&mut lines, &mut batch);
+            let (batch, read) = lines.read_batch(BATCH_MAX, |line| self.message(&line));
             if batch.is_empty() {
                 return read;
             }
@@ -96,19 +95,6 @@ impl PushArgs {
             bar.inc(batch.len() as u64);
             read?;
         }
-    }
-
-    fn read_batch(&self, lines: &mut Lines, batch: &mut Vec<Push>) -> Result<()> {
-        while batch.is_empty() || (batch.len() < BATCH_MAX && lines.is_ready()) {
-            let Some((number, line)) = lines.read()? else {
-                break;
-            };
-            batch.push(
-                self.message(&line)
-                    .with_context(|| format!("stopped at line {number}"))?,
-            );
-        }
-        Ok(())
     }
 
     fn message(&self, text: &str) -> Result<Push> {
