@@ -25,7 +25,7 @@ const VARIABLE: &str = "LANEWAY_ENCRYPTION_KEYS";
 pub(super) fn load(node_file: &Path, key_file: &str) -> Result<Vec<EncryptionKey>, ConfigError> {
     if key_file.is_empty() {
         let text = std::env::var(VARIABLE).unwrap_or_default();
-        return parse(&text).map_err(|place| refused(node_file, place, VARIABLE));
+        return parse(super::values::unquoted(&text)).map_err(|place| refused(node_file, place, VARIABLE));
     }
     let path = Checker { path: node_file }.resolve("encryption_key_file", key_file)?;
     let remedy = format!(

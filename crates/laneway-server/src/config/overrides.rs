@@ -79,10 +79,11 @@ impl Key {
 
     /// The error describes a valid value.
     fn parse(&self, text: &str) -> Result<Value, String> {
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let written = text.trim_start_matches('\u{feff}').trim();
+        let text = values::unquoted(written);
         let items = text
             .split([',', '\n'])
-            .map(str::trim)
+            .map(values::unquoted)
             .filter(|item| !item.is_empty());
         let is_path = self.name.ends_with("_file") || self.name.ends_with("_dir");
         match &self.default {
@@ -99,7 +100,7 @@ impl Key {
             Value::Array(_) => Ok(items.collect()),
             // Relative to the working directory, not to the node file.
             _ if is_path && !text.is_empty() => {
-                let path = values::path(Path::new(""), text).map_err(valid_but)?;
+                let path = values::path(Path::new(""), written).map_err(valid_but)?;
                 Ok(std::path::absolute(path)
                     .map_err(valid_but)?
                     .to_string_lossy()
@@ -142,7 +143,9 @@ impl Overrides {
     ) -> Vec<String> {
         let mut unknown = Vec::new();
         // Templates often leave a variable empty to mean "unset".
-        for (name, text) in environment.filter(|(_, text)| !text.is_empty()) {
+        for (name, text) in
+            environment.filter(|(_, text)| !values::unquoted(&text.to_string_lossy()).is_empty())
+        {
             let origin = name.to_string_lossy().into_owned();
             let Some(suffix) = origin.strip_prefix(PREFIX) else {
                 continue;

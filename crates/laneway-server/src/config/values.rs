@@ -69,14 +69,30 @@ fn size(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// Resolves a path against `base`, expanding `~` and `${VAR}`.
+/// A value without surrounding white space and quotes. `docker run --env-file` passes an env file's quotes on.
+pub(crate) fn unquoted(text: &str) -> &str {
+    let text = text.trim_start_matches('\u{feff}').trim();
+    let inside = |quote| {
+        text.strip_prefix(quote)?
+            .strip_suffix(quote)
+            .filter(|inside| !inside.contains(quote))
+    };
+    inside('"').or_else(|| inside('\'')).unwrap_or(text)
+}
+
+/// Resolves a path against `base`, removing quotes and expanding `~` and `${VAR}`.
 ///
-/// A path that exists exactly as written is not expanded, so a node never abandons data in a directory named `~`.
+/// A path that exists exactly as written is left alone, so a node never abandons data in a directory named `~` or `"data"`.
 pub(crate) fn path(base: &Path, text: &str) -> Result<PathBuf, String> {
     let literal = base.join(text);
     if literal.exists() {
         return Ok(literal);
     }
+    let text = if text.starts_with(['"', '\'']) {
+        unquoted(text)
+    } else {
+        text
+    };
     // An empty variable would turn `${DIR}/data` into `/data`.
     let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
     let expanded = shellexpand::full_with_context(

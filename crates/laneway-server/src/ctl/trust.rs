@@ -7,15 +7,18 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
 
+use crate::config::values::unquoted;
+
 const CA_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A client of `url`. With a CA file it uses HTTPS only, so that a forgotten scheme cannot expose a token.
 pub(super) fn client(url: &str, ca_file: Option<&Path>) -> Result<Client> {
+    let url = unquoted(url);
     let Some(path) = ca_file else {
         return Ok(Client::new(url)?);
     };
     let scheme = if url.contains("://") { "" } else { "https://" };
-    let url = format!("{scheme}{}", url.trim());
+    let url = format!("{scheme}{url}");
     ensure!(
         !url.to_ascii_lowercase().starts_with("http://"),
         "--ca-file and LANEWAY_CA_FILE need an https:// URL, not {url}"

@@ -73,6 +73,40 @@ fn flags_win_over_variables_and_variables_over_files() {
 }
 
 #[test]
+fn quotes_from_an_env_file_are_not_part_of_a_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().canonicalize().unwrap();
+    let key = format!("'{}'", "07".repeat(32));
+    let environment = [
+        ("LANEWAY_DATA_DIR", "\"/srv/data\"\r"),
+        ("LANEWAY_NODE", "'7'"),
+        ("LANEWAY_PARTITIONS", "\"\""),
+        ("LANEWAY_HTTP_API_KEYS", "\"false\""),
+        ("LANEWAY_WEBHOOKS_DENY", "\"10.0.0.0/8\", \"::1\""),
+        ("LANEWAY_LOG", "\"laneway_node=debug,info\""),
+        ("LANEWAY_ENCRYPTION_KEYS", &key),
+    ];
+    let (passed, text) = check(&dir, "", &environment);
+    assert!(passed, "{text}");
+    for line in [
+        "node 7,",
+        "data in /srv/data ",
+        "partitions = 4 # default",
+        "deny = [\"10.0.0.0/8\",\"::1\"]",
+    ] {
+        assert!(text.contains(line), "{line}: {text}");
+    }
+
+    // Release 0.2 kept the quotes, and its data must still be found.
+    fs::create_dir_all(dir.join("\"/srv/data\"")).unwrap();
+    let (_, text) = check(&dir, "", &environment);
+    assert!(
+        text.contains(&format!("data in {}/\"/srv/data\" ", dir.display())),
+        "{text}"
+    );
+}
+
+#[test]
 fn service_variables_change_nothing_and_misspellings_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let injected = [
