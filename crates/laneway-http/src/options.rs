@@ -18,7 +18,7 @@ pub struct HttpOptions {
     pub body_bytes_max: usize,
     /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512 MiB.
     pub bodies_bytes_max: usize,
-    /// Open connections; further ones wait in the listener's queue. Default 10 000.
+    /// Open connections; on further ones, only probes and scrapes are served. Default 10 000.
     pub connections_max: usize,
     /// A connection that sends no complete request head for so long is closed, idle ones too. It should be longer than
     /// the time for which clients keep idle connections (90 s for the published ones). Default 120 s.
@@ -62,6 +62,9 @@ pub struct HttpSettings {
     pub tls: Acceptor,
     /// The certificates whose expiry the metrics report.
     pub certificates: Option<Arc<Certificates>>,
+    /// Counts the log lines that the process could not write, for the metrics.
+    #[doc(hidden)]
+    pub dropped_log_lines: fn() -> u64,
     /// What `/api/v1/security` reports.
     pub security_warnings: Vec<SecurityWarning>,
     /// The addresses that a new webhook may name. Default: all but loopback, link-local and the like.
@@ -77,6 +80,7 @@ impl Default for HttpSettings {
             api_keys: false,
             tls: Acceptor::default(),
             certificates: None,
+            dropped_log_lines: || 0,
             security_warnings: Vec::new(),
             webhook_addresses: AddressPolicy::default(),
             sqs: SqsSettings::default(),

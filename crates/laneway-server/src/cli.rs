@@ -120,6 +120,7 @@ struct LogArgs {
 pub fn run(cli: Cli) -> Result<()> {
     #[cfg(feature = "failpoints")]
     crate::failpoint::arm_from_environment()?;
+    let _flush = logging::output::FlushOnDrop;
     match cli.command {
         Command::Dev(args) => dev(args),
         Command::Init(args) => init::init(&args),

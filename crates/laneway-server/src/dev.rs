@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::config::tyo::TyoSetup;
-use crate::logging::LogFormat;
+use crate::logging::{LogFormat, output};
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
@@ -346,7 +346,7 @@ fn said(status: std::io::Result<ExitStatus>) -> String {
 /// One line of standard output.
 fn say(line: impl std::fmt::Display) {
     // Nobody need listen: a closed standard output stops no node.
-    let _ = writeln!(std::io::stdout(), "{line}");
+    let _ = output::stdout().write_all(format!("{line}\n").as_bytes());
 }
 
 #[cfg(test)]

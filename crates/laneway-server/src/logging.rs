@@ -1,5 +1,7 @@
 //! The log: standard error, text or JSON, filtered by `log_level` or `LANEWAY_LOG`.
 
+pub(crate) mod output;
+
 use std::io::{self, IsTerminal};
 use std::panic;
 use std::sync::OnceLock;
@@ -10,6 +12,8 @@ use tracing::error;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+
+use crate::config::values::unquoted;
 
 /// Environment variable of the filter, such as `laneway_node=debug,info`.
 pub const FILTER_VARIABLE: &str = "LANEWAY_LOG";
@@ -35,8 +39,10 @@ pub fn install(format: LogFormat) -> Result<()> {
     let (filter, handle) = reload::Layer::new(environment_filter()?);
     let _ = FILTER.set(handle);
     let registry = Registry::default().with(filter);
-    // Reporting a closed standard error on standard error would panic.
-    let output = fmt::layer().with_writer(io::stderr).log_internal_errors(false);
+    // Internal errors would be reported on standard error directly, which can block or panic.
+    let output = fmt::layer()
+        .with_writer(output::stderr)
+        .log_internal_errors(false);
     match format {
         LogFormat::Text => registry.with(output.with_ansi(io::stderr().is_terminal())).init(),
         LogFormat::Json => registry.with(output.json()).init(),
@@ -80,7 +86,7 @@ pub(crate) fn parse_level(level: &str) -> Option<EnvFilter> {
 }
 
 fn environment_filter() -> Result<EnvFilter> {
-    match std::env::var(FILTER_VARIABLE).unwrap_or_default().trim() {
+    match unquoted(&std::env::var(FILTER_VARIABLE).unwrap_or_default()) {
         "" => Ok(EnvFilter::new(FILTER_DEFAULT)),
         filter => EnvFilter::try_new(with_replica(filter)).map_err(|error| {
             anyhow!("{FILTER_VARIABLE}={filter}: {error}: expected a filter such as laneway_node=debug,info")

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use clap::Parser;
 use laneway_server::cli::Cli;
@@ -11,13 +13,21 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 fn main() -> ExitCode {
     match laneway_server::cli::run(Cli::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody is left to tell when standard error is closed.
-            let _ = writeln!(std::io::stderr(), "laneway: {error:#}");
+            report(format!("laneway: {error:#}"));
             laneway_server::ctl::exit_code(&error).into()
         }
     }
+}
+
+/// A failed node must exit, so that it is restarted, even if standard error is closed or nobody reads it.
+fn report(line: String) {
+    let (written, wait) = mpsc::channel();
+    std::thread::spawn(move || written.send(writeln!(std::io::stderr(), "{line}")));
+    let _ = wait.recv_timeout(REPORT_TIMEOUT);
 }

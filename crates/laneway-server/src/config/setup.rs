@@ -104,7 +104,7 @@ impl From<Config> for Setup {
             sources: None,
             tyo: None,
             node: NodeSettings::default(),
-            http: HttpSettings::default(),
+            http: default_http_settings(),
             tls: TlsModes::OFF,
             tracing: None,
             jwks: Downloader::new(&config.jwt_keys_url),
@@ -159,8 +159,14 @@ fn node_settings(
     Ok(settings)
 }
 
-fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSettings, ConfigError> {
+fn default_http_settings() -> HttpSettings {
     let mut settings = HttpSettings::default();
+    settings.dropped_log_lines = crate::logging::output::dropped_log_lines;
+    settings
+}
+
+fn http_settings(raw: &RawHttpSettings, checker: &Checker<'_>) -> Result<HttpSettings, ConfigError> {
+    let mut settings = default_http_settings();
     checker.at_least(
         "http.responses_bytes_max",
         count(raw.responses_bytes_max),

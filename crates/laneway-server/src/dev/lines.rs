@@ -4,7 +4,7 @@ use std::io::Write;
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
-use crate::logging::LogFormat;
+use crate::logging::{LogFormat, output};
 
 /// Longest part of a line that is written at once; the rest follows as a line of its own.
 const LINE_BYTES_MAX: u64 = 1024 * 1024;
@@ -54,7 +54,7 @@ pub(super) async fn forward(from: impl AsyncRead + Unpin, prefix: Prefix) {
             // The pipe ended with the process.
             Ok(0) | Err(_) => return,
             // A closed standard error stops no node: the pipe is read on.
-            Ok(_) => drop(std::io::stderr().write_all(&prefix.mark(&line))),
+            Ok(_) => drop(output::stderr().write_all(&prefix.mark(&line))),
         }
     }
 }

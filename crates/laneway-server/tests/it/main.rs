@@ -8,6 +8,7 @@ mod broker;
 mod clients_page;
 mod controls;
 mod ctl;
+mod ctl_input;
 mod ctl_lanes;
 mod ctl_queues;
 mod demo;
@@ -17,6 +18,7 @@ mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod http;
+mod logging;
 mod otlp;
 mod overrides;
 mod queen_client;
