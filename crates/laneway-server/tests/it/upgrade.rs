@@ -1,5 +1,7 @@
 //! Data written by version 0.1 opens whole. `fixtures/write-v0.1.sh` wrote it.
 
+mod v0_2;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -13,11 +15,11 @@ use crate::broker::{Broker, WAIT_MAX};
 /// The fixture has each queue twice: in a checkpoint, and in the unreplayed WAL alone.
 const PREFIXES: [&str; 2] = ["checkpoint", "wal"];
 
-fn unpack() -> TempDir {
+fn unpack(release: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/v0.1.tar.gz");
+    let archive = format!("{}/tests/fixtures/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
-    tar.args(["-xpzf", archive, "-C"]).arg(dir.path());
+    tar.args(["-xpzf", &archive, "-C"]).arg(dir.path());
     assert!(tar.status().unwrap().success());
     dir
 }
@@ -121,13 +123,13 @@ async fn check_all(broker: &Broker, dir: &Path) {
 
 #[tokio::test]
 async fn released_data_opens_whole() {
-    let dir = unpack();
+    let dir = unpack("v0.1");
     check_all(&start(dir.path()), dir.path()).await;
 }
 
 #[tokio::test]
 async fn released_data_survives_a_kill_after_the_upgrade() {
-    let dir = unpack();
+    let dir = unpack("v0.1");
     let broker = start(dir.path());
     Client::new(&broker.url).unwrap().queues().await.unwrap();
     broker.kill();
@@ -144,7 +146,7 @@ fn assert_private(path: &Path) {
 
 #[test]
 fn new_and_upgraded_directories_are_private_and_fenced() {
-    for dir in [tempfile::tempdir().unwrap(), unpack()] {
+    for dir in [tempfile::tempdir().unwrap(), unpack("v0.1")] {
         start(dir.path()).kill();
         assert_private(&dir.path().join("data"));
         let identity = std::fs::read_to_string(dir.path().join("data/identity")).unwrap();
