@@ -51,6 +51,8 @@ enum Command {
     Crowd(CrowdArgs),
     /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills in each phase.
     Scale(ScaleArgs),
+    /// Upgrades three nodes from --from-binary one at a time under the same load, rolls back, upgrades again and finalizes.
+    Upgrade(ScaleArgs),
     /// Measures how long a split pauses a partition with many lanes.
     SplitPause(SplitPauseArgs),
     /// Takes a backup under load while a leader is killed, restores it to one node and to five, and checks the histories.
@@ -345,7 +347,8 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Backlog(args) => run_backlog(&args),
         Command::Load(args) => run_load(args),
         Command::Crowd(args) => run_crowd(&args),
-        Command::Scale(args) => run_scale(&args),
+        Command::Scale(args) => run_scale(&args, false),
+        Command::Upgrade(args) => run_scale(&args, true),
         Command::SplitPause(args) => in_folder(&args.common, |dir, binary| {
             until_stopped(THREADS, split_pause::run(&args.options, &binary, dir))
         }),
@@ -446,17 +449,17 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
     })
 }
 
-fn run_scale(args: &ScaleArgs) -> anyhow::Result<bool> {
-    say(format_args!("scale {}", args.run));
+fn run_scale(args: &ScaleArgs, is_upgrade: bool) -> anyhow::Result<bool> {
+    let name = if is_upgrade { "upgrade" } else { "scale" };
+    say(format_args!("{name} {}", args.run));
     let older = args.from_binary.as_deref().map(broker).transpose()?;
+    let change = match older.as_deref() {
+        Some(older) if is_upgrade => scale::Change::Upgrade { older },
+        None if is_upgrade => anyhow::bail!("upgrade needs --from-binary"),
+        older => scale::Change::Scale { older },
+    };
     in_folder(&args.common, |dir, binary| {
-        let work = scale::run(
-            &binary,
-            older.as_deref(),
-            args.run.storage.settings(),
-            args.run.seed,
-            dir,
-        );
+        let work = scale::run(&binary, change, args.run.storage.settings(), args.run.seed, dir);
         until_stopped(THREADS, Box::pin(work))
     })
 }

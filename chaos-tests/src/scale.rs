@@ -1,8 +1,9 @@
-//! Scales a cluster out and in again while lane queues, message queues, webhooks and tyo-mq are under load.
+//! Scales a cluster out and in again, or upgrades it, while lane queues, message queues, webhooks and tyo-mq are under load.
 
 mod ledger;
 mod operator;
 mod tyo;
+mod upgrade;
 mod webhook;
 
 use std::cell::Cell;
@@ -77,22 +78,34 @@ const MESSAGES: Size = Size {
     redrive_rate: 20,
 };
 
-/// Runs in the empty folder `dir`. An `older` binary serves the first seconds of load. Returns whether the history passed.
+/// What the operator does under load.
+#[derive(Clone, Copy, Debug)]
+pub enum Change<'a> {
+    /// Scales out and in. An `older` binary serves the first seconds, and is replaced in a full stop.
+    Scale { older: Option<&'a Path> },
+    /// Upgrades from `older` one node at a time, rolls back, and upgrades again.
+    Upgrade { older: &'a Path },
+}
+
+/// Runs in the empty folder `dir`. Returns whether the history passed.
 pub async fn run(
     binary: &Path,
-    older: Option<&Path>,
+    change: Change<'_>,
     settings: Settings,
     seed: u64,
     dir: &Path,
 ) -> anyhow::Result<bool> {
-    let mut nodes = Nodes::new(dir, older.unwrap_or(binary), NODES, settings)?;
+    let mut nodes = match change {
+        Change::Scale { older } => Nodes::new(dir, older.unwrap_or(binary), NODES, settings)?,
+        Change::Upgrade { older } => Nodes::new(dir, older, 3, settings)?,
+    };
     let tyo_addresses = configure(&mut nodes)?;
     start_founders(&mut nodes).await?;
     let mut fleet = Fleet::new(dir, nodes.addresses(), seed, DEADLINE, LOAD, &[])?;
     fleet.prepare().await?;
     fleet.start_load();
     tokio::time::sleep(WARM_UP).await;
-    if older.is_some() {
+    if let Change::Scale { older: Some(_) } = change {
         nodes.kill(&FOUNDERS)?;
         for node in nodes.all() {
             binary.clone_into(&mut nodes.options_mut(node)?.binary);
@@ -103,7 +116,11 @@ pub async fn run(
 
     let (shared, done, webhook_client) = (Arc::clone(&fleet.shared), Cell::new(false), fleet.client());
     let operations = async {
-        Operator::new(&mut nodes, &shared.recorder, seed).run().await?;
+        let operator = Operator::new(&mut nodes, &shared.recorder, seed);
+        match change {
+            Change::Scale { .. } => operator.run().await?,
+            Change::Upgrade { older } => operator.upgrade(older, binary).await?,
+        }
         done.set(true);
         Ok(())
     };

@@ -18,16 +18,16 @@ use crate::stats::say;
 
 const PLACEMENT: &str = "/admin/v1/cluster/placement";
 const PROGRESS: &str = "/api/v1/cluster/placement";
-const GROW: &str = "/admin/v1/cluster/growth";
-const GROWTH: &str = "/api/v1/cluster/growth";
+pub(super) const GROW: &str = "/admin/v1/cluster/growth";
+pub(super) const GROWTH: &str = "/api/v1/cluster/growth";
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(200);
 /// A member from start to end, which gets all requests.
 const CONTACT: u16 = 3;
 
 pub(super) struct Operator<'a> {
-    nodes: &'a mut Nodes,
-    recorder: &'a Recorder,
+    pub(super) nodes: &'a mut Nodes,
+    pub(super) recorder: &'a Recorder,
     rng: StdRng,
     kills: u32,
     started: Instant,
@@ -163,7 +163,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    async fn request(&self, path: &str, body: Value) -> anyhow::Result<()> {
+    pub(super) async fn request(&self, path: &str, body: Value) -> anyhow::Result<()> {
         let started = Instant::now();
         self.recorder.note(body.to_string());
         loop {
@@ -177,7 +177,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    async fn wait_for(&self, path: &str, reached: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
+    pub(super) async fn wait_for(&self, path: &str, reached: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             let last = match self.nodes.get::<Value>(CONTACT, path).await {

@@ -21,6 +21,7 @@ const STEPS: &[Step] = &[
     Step::new("tidy", Source, Xtask("tidy")),
     Step::new("scripts", Source, Xtask("lint-scripts")),
     Step::new("licenses", Source, Xtask("licenses")),
+    Step::new("api", Source, Xtask("api")),
     // Packages and features must match those of `test`, or cargo compiles again.
     Step::new(
         "build",

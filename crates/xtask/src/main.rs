@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+mod api;
 mod bench;
 mod broker;
 mod chaos;
@@ -22,6 +23,7 @@ mod fuzz;
 mod licenses;
 mod lint_scripts;
 mod mutants;
+mod release;
 mod repo;
 mod sim;
 mod tidy;
@@ -42,6 +44,12 @@ enum Task {
     Tidy,
     /// Runs ruff and mypy on Python files, tsc and eslint on JavaScript files. Installs the tools under `target/`.
     LintScripts,
+    /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
+    Api,
+    /// Upgrades three nodes under load from the previous release to this tree, rolls back, upgrades again and finalizes.
+    ///
+    /// Builds both versions, so it is not part of CI.
+    Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
     /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip` and `dpkg-dev`.
@@ -96,6 +104,8 @@ enum Task {
 fn main() -> ExitCode {
     let result = match Args::parse().task {
         Task::Tidy => tidy::run(),
+        Task::Api => api::check(),
+        Task::Upgrade(args) => release::test_upgrade(args),
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
         Task::DeployCheck => deploy::check(),

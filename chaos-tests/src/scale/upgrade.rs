@@ -1,0 +1,102 @@
+//! A rolling upgrade from the previous release, a rollback, and the upgrade again with its finalization.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use laneway_sim::oracle::history::{Fault, FaultKind, Record};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::FOUNDERS;
+use super::operator::{GROW, GROWTH, Operator};
+use crate::cluster::{READY_MAX, replicas};
+use crate::stats::say;
+
+const FEATURES: &str = "/api/v1/cluster/features";
+const FINALIZE: &str = "/admin/v1/cluster/finalize";
+
+/// How long the load runs on each mix of versions.
+const DWELL: Duration = Duration::from_secs(4);
+
+impl Operator<'_> {
+    pub(super) async fn upgrade(mut self, older: &Path, newer: &Path) -> anyhow::Result<()> {
+        let old_level = self.level().await?;
+        self.roll(&[1, 2], newer).await?;
+        let early = self.nodes.post(1, FINALIZE, &json!({})).await?;
+        ensure!(
+            early.status == 409,
+            "finalized with an old node: {}",
+            early.brief()
+        );
+        // Both versions must apply a split alike.
+        self.request(GROW, json!({"partitions": 6})).await?;
+        self.wait_for(GROWTH, |growth| growth["partitions"] == 6).await?;
+        self.roll(&[3], newer).await?;
+
+        self.roll(&[3, 2, 1], older).await?;
+        ensure!(
+            self.level().await? == old_level,
+            "the level rose before finalizing"
+        );
+        say(format_args!("PASS rolled back at feature level {old_level}"));
+
+        self.roll(&FOUNDERS, newer).await?;
+        self.request(FINALIZE, json!({})).await?;
+        self.wait_for(FEATURES, |features| features["level"].as_u64() > Some(old_level))
+            .await?;
+        let from = self.replace_binary(2, older)?;
+        let ended = self.nodes.ended(2, READY_MAX)?;
+        ensure!(
+            ended.is_some_and(|status| !status.success()),
+            "the old binary runs on finalized data"
+        );
+        newer.clone_into(&mut self.nodes.options_mut(2)?.binary);
+        self.nodes.start(2)?;
+        self.rejoin(2, from).await?;
+        say(format_args!(
+            "PASS finalized at feature level {}",
+            self.level().await?
+        ));
+        Ok(())
+    }
+
+    async fn level(&self) -> anyhow::Result<u64> {
+        let features: Value = self.nodes.get(1, FEATURES).await?;
+        features["level"].as_u64().context("no feature level")
+    }
+
+    async fn roll(&mut self, nodes: &[u16], binary: &Path) -> anyhow::Result<()> {
+        for node in nodes {
+            let from = self.replace_binary(*node, binary)?;
+            self.rejoin(*node, from).await?;
+            say(format_args!("node {node} runs {}", binary.display()));
+        }
+        Ok(())
+    }
+
+    /// Returns when the node was stopped.
+    fn replace_binary(&mut self, node: u16, binary: &Path) -> anyhow::Result<u64> {
+        let from = self.recorder.now();
+        self.nodes.stop(node)?;
+        binary.clone_into(&mut self.nodes.options_mut(node)?.binary);
+        self.nodes.start(node)?;
+        Ok(from)
+    }
+
+    /// Waits for a node that has been down since `from`, and then compares the replicas under load.
+    async fn rejoin(&mut self, node: u16, from: u64) -> anyhow::Result<()> {
+        self.nodes.ready_all(READY_MAX).await?;
+        self.recorder.record(&Record::Fault(Fault {
+            kind: FaultKind::Kill,
+            name: "restart".to_owned(),
+            nodes: vec![node.into()],
+            from,
+            until: Some(self.recorder.now()),
+            quorum: true,
+        }));
+        sleep(DWELL).await;
+        replicas::sample(self.nodes, self.recorder).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! Compares the public Rust API with the previous release. The rules are in docs/upgrading.md.
+
+mod listing;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+
+use self::listing::Listing;
+use crate::release;
+use crate::repo::{self, run, say};
+
+/// The crates meant for users. They may gain public items.
+const USER_CRATES: [&str; 2] = ["laneway-client", "laneway-wire"];
+
+const INTERNAL_CRATES: [&str; 11] = [
+    "laneway-console",
+    "laneway-core",
+    "laneway-http",
+    "laneway-node",
+    "laneway-raft",
+    "laneway-replica",
+    "laneway-server",
+    "laneway-storage",
+    "laneway-tls",
+    "laneway-tyo",
+    "laneway-webhook",
+];
+
+const MANUAL: &str = "docs/upgrading.md";
+const GROWING_ENUMS_START: &str = "These enums of `laneway-core` gain variants:";
+
+pub(crate) fn check() -> Result<()> {
+    let source = release::source()?;
+    let released = source.join("rustdoc");
+    if !released.exists() {
+        fs::rename(document(&source)?, &released)?;
+    }
+    let current = document(&repo::root())?;
+    let growing = growing_enums(&repo::read(Path::new(MANUAL))?)?;
+    let mut count = 0;
+    for name in USER_CRATES.into_iter().chain(INTERNAL_CRATES) {
+        let file = format!("{}.json", name.replace('-', "_"));
+        let [old, new] = [&released, &current].map(|dir| Listing::read(&dir.join(&file), &growing));
+        for problem in compare(&old?, &new?, USER_CRATES.contains(&name)) {
+            say(format_args!("{name}: {problem}"));
+            count += 1;
+        }
+    }
+    ensure!(
+        count == 0,
+        "{count} change(s) to the public API break the rules in {MANUAL}"
+    );
+    say(format_args!(
+        "the public API of {} is unchanged",
+        release::PREVIOUS
+    ));
+    Ok(())
+}
+
+/// Writes rustdoc's JSON for the workspace at `root`, and returns its directory.
+fn document(root: &Path) -> Result<PathBuf> {
+    // Both versions share the compiled dependencies, and the other builds are not disturbed by the variables below.
+    let target = repo::target_dir().join("api");
+    let output = target.join("doc");
+    if output.exists() {
+        fs::remove_dir_all(&output)?;
+    }
+    let mut cargo = repo::cargo();
+    cargo.args([
+        "doc",
+        "--quiet",
+        "--locked",
+        "--lib",
+        "--no-deps",
+        "--all-features",
+    ]);
+    for name in USER_CRATES.into_iter().chain(INTERNAL_CRATES) {
+        cargo.args(["--package", name]);
+    }
+    // The JSON format is unstable, but the toolchain is pinned.
+    cargo.env("RUSTC_BOOTSTRAP", "1");
+    cargo.env(
+        "RUSTDOCFLAGS",
+        "-Z unstable-options --output-format json --cap-lints allow",
+    );
+    run(cargo
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_TARGET_DIR", target)
+        .current_dir(root))?;
+    Ok(output)
+}
+
+/// The names in the manual's paragraph.
+fn growing_enums(manual: &str) -> Result<BTreeSet<String>> {
+    let (_, rest) = manual
+        .split_once(GROWING_ENUMS_START)
+        .with_context(|| format!("{MANUAL} lacks {GROWING_ENUMS_START:?}"))?;
+    let paragraph = rest.split("\n\n").next().unwrap_or_default();
+    Ok(paragraph
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect())
+}
+
+fn compare(old: &Listing, new: &Listing, is_for_users: bool) -> Vec<String> {
+    let mut problems = Vec::new();
+    for item in old.items.difference(&new.items) {
+        problems.push(format!("removed or changed: {item}"));
+    }
+    for (item, members) in &old.exhaustive {
+        if new.items.contains(item) && new.exhaustive.get(item) != Some(members) {
+            problems.push(format!(
+                "gained or lost a field, variant or required item: {item}"
+            ));
+        }
+    }
+    if is_for_users {
+        let added = new.exhaustive.keys().filter(|item| !old.items.contains(*item));
+        problems.extend(added.map(|item| format!("new, so it must be #[non_exhaustive]: {item}")));
+    } else {
+        let added = new.named.difference(&old.items);
+        problems.extend(added.map(|item| format!("new, so it must be #[doc(hidden)]: {item}")));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    const RELEASED: &str = "
+        mod inner { pub struct Id(pub u8); }
+        pub use inner::Id;
+        pub struct Plain { pub a: u8 }
+        #[non_exhaustive] pub struct Open { pub b: u8 }
+        pub enum Mode { On { level: u8 } }
+        pub enum Command { Push }
+        pub trait Sink { fn put(&self); }
+        pub fn find(id: Id) -> u32 { 0 }";
+
+    fn listing(source: &str) -> Listing {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("laneway_x.rs"), source).unwrap();
+        let mut rustdoc = Command::new("rustdoc");
+        rustdoc.args("laneway_x.rs --edition 2024 -Z unstable-options --output-format json -o".split(' '));
+        rustdoc.arg(dir.path()).env("RUSTC_BOOTSTRAP", "1");
+        run(rustdoc.current_dir(&dir)).unwrap();
+        let growing = growing_enums(&format!("{GROWING_ENUMS_START} `Command`.\n\n`Mode`")).unwrap();
+        Listing::read(&dir.path().join("laneway_x.json"), &growing).unwrap()
+    }
+
+    #[test]
+    fn breaking_changes_are_rejected_and_others_pass() {
+        let old = listing(RELEASED);
+        for (from, to, is_for_users, expected) in [
+            ("pub fn find", "fn find", true, "removed or changed"),
+            ("-> u32", "-> u64", true, "removed or changed"),
+            (
+                "pub struct Plain",
+                "#[non_exhaustive] pub struct Plain",
+                true,
+                "removed or changed",
+            ),
+            (
+                "pub b: u8",
+                "pub b: u8, c: std::rc::Rc<u8>",
+                true,
+                "impl core::marker::Send",
+            ),
+            ("pub a: u8", "pub a: u8, pub c: u8", true, "gained or lost"),
+            ("pub a: u8", "pub a: u8, c: u8", true, "gained or lost"),
+            ("level: u8 }", "level: u8 }, Off", true, "gained or lost"),
+            ("level: u8", "level: u8, c: u8", true, "gained or lost"),
+            (
+                "fn put(&self);",
+                "fn put(&self); fn flush(&self);",
+                true,
+                "gained or lost",
+            ),
+            (
+                "pub fn find",
+                "pub struct New { pub c: u8 } pub fn find",
+                true,
+                "non_exhaustive",
+            ),
+            ("pub fn find", "pub fn new() {} pub fn find", false, "doc(hidden)"),
+            ("pub fn find", "pub fn new() {} pub fn find", true, ""),
+            (
+                "pub fn find",
+                "#[doc(hidden)] pub fn new() {} pub fn find",
+                false,
+                "",
+            ),
+            ("pub b: u8", "pub b: u8, pub c: u8", false, ""),
+            ("Push", "Push, Pop", false, ""),
+            ("inner", "moved", false, ""),
+        ] {
+            let new = listing(&RELEASED.replace(from, to));
+            let problems = compare(&old, &new, is_for_users).join("\n");
+            assert!(
+                problems.contains(expected) && problems.is_empty() == expected.is_empty(),
+                "{to}: {problems}"
+            );
+        }
+    }
+}
