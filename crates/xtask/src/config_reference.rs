@@ -50,8 +50,8 @@ defaults and the cluster name `dev`.
 | Listen address | `127.0.0.1:6632`, `[::1]:6632`, `localhost:6632` |
 
 SIGHUP reloads the keys and `log_level`; if a file is invalid, the node logs an error and changes nothing. Other changes need a
-restart. Nodes reject a peer that is not in their `[[nodes]]` or whose other cluster settings differ. You can change
-`[[nodes]]` with a rolling restart; for the rest of the cluster file, stop all nodes first.
+restart. Nodes reject a peer whose cluster settings differ, so stop all nodes before you change the cluster file. The exception is `[[nodes]]`,
+which may differ between nodes: a member that was [added with its address](scaling.md#operations) need not be listed there.
 "#;
 
 struct Key {
