@@ -51,7 +51,7 @@ pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
 /// Serves a request, and returns its metric label with the response.
 pub(crate) async fn respond(
     gateway: &Gateway,
-    protocol: Protocol,
+    mut protocol: Protocol,
     requires_signature: bool,
     request: Request,
 ) -> (&'static str, Response) {
@@ -71,6 +71,7 @@ pub(crate) async fn respond(
                 "a request can have at most {REQUEST_BYTES_MAX} bytes"
             )));
         }
+        protocol = protocol.for_body(&parts, &body.bytes);
         if let Some((signature, secret)) = proof {
             signature.verify(&secret, &parts, &body.bytes)?;
         }

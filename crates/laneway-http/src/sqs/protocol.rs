@@ -17,6 +17,8 @@ use crate::json::or_empty_object;
 
 static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 
+const FORM_TYPE: &str = "application/x-www-form-urlencoded";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Json,
@@ -27,8 +29,17 @@ impl Protocol {
     /// `None` unless this is an SQS request.
     pub(crate) fn of(request: &Request) -> Option<Self> {
         let is_post = request.method() == Method::POST;
+        let content_type = || {
+            header_text(request.headers(), "content-type")
+                .unwrap_or_default()
+                .to_ascii_lowercase()
+        };
         if is_post && request.headers().contains_key(&TARGET) {
-            return Some(Self::Json);
+            return Some(if content_type().starts_with(FORM_TYPE) {
+                Self::Query
+            } else {
+                Self::Json
+            });
         }
         // The path is `/`, or begins with an account id.
         let account = request.uri().path().trim_start_matches('/').split('/').next()?;
@@ -36,9 +47,7 @@ impl Protocol {
         {
             return None;
         }
-        let content_type = header_text(request.headers(), "content-type")
-            .unwrap_or_default()
-            .to_ascii_lowercase();
+        let content_type = content_type();
         if is_post && content_type.starts_with("application/x-amz-json") {
             return Some(Self::Json);
         }
@@ -48,8 +57,20 @@ impl Protocol {
             .unwrap_or_default()
             .split('&')
             .any(|pair| pair.starts_with("Action="));
-        (has_action || is_post && content_type.starts_with("application/x-www-form-urlencoded"))
-            .then_some(Self::Query)
+        (has_action || is_post && content_type.starts_with(FORM_TYPE)).then_some(Self::Query)
+    }
+
+    /// Corrects the choice for a JSON request that is labelled as a form, as `curl -d` does by default.
+    pub(super) fn for_body(self, parts: &Parts, body: &Bytes) -> Self {
+        let is_json = || match body.trim_ascii_start().first() {
+            Some(first) => *first == b'{',
+            None => parts.uri.query().is_none(),
+        };
+        if parts.method == Method::POST && parts.headers.contains_key(&TARGET) && is_json() {
+            Self::Json
+        } else {
+            self
+        }
     }
 
     /// The action's name and its parameters.

@@ -8,9 +8,13 @@ use super::call::Call;
 use super::content::{self, DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX};
 use super::error::{Code, Result, invalid, missing};
 use super::params::Params;
+use super::protocol::header_text;
 
 const GROUP_ID: &str = "MessageGroupId";
 const DEDUP_ID: &str = "MessageDeduplicationId";
+
+/// The longest `AWSTraceHeader` that a message can have.
+const TRACE_HEADER_BYTES_MAX: usize = 1_024;
 
 pub(super) async fn one(call: &Call, params: Params) -> Result<Value> {
     let (name, queue) = call.cached_queue(&params).await?;
@@ -54,12 +58,16 @@ async fn send(
         ));
     }
     let trace_parent = call.gateway.trace_parent(&call.parts.headers);
+    // Proxies and SDKs add this header unasked, so an unusable one must not fail the send.
+    let trace_header = header_text(&call.parts.headers, "x-amzn-trace-id")
+        .filter(|text| (1..=TRACE_HEADER_BYTES_MAX).contains(&text.len()));
     let sender = call.caller.subject();
     let (mut messages, mut results) = (Vec::with_capacity(entries.len()), Vec::new());
     for entry in entries {
         results.push(parse(entry, queue.is_fifo()).map(|(mut message, digests)| {
             message.sender = sender.as_deref().map(str::to_owned);
             message.trace_parent = trace_parent;
+            message.trace_header = message.trace_header.or_else(|| trace_header.map(str::to_owned));
             messages.push(message);
             digests
         }));

@@ -159,3 +159,49 @@ PurgeQueue q {}"##,
     let line = r#"SendMessage q {"MessageBody":"a"} => ServiceUnavailable 503"#;
     tokio::join!(json.run(line), query.run(line));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_id_header_is_the_default_trace_header() {
+    let broker = &Broker::start().await;
+    let too_long = format!("x-amzn-trace-id: {}\r\n", "x".repeat(1_025));
+    for mut sqs in Sqs::both(broker) {
+        sqs.headers = "X-Amzn-Trace-Id: Root=1-5759e988-bd862e3fe1be46a994272793;Sampled=1\r\n";
+        sqs.run(
+            r#"
+CreateQueue q {"Attributes":{"VisibilityTimeout":"600"}}
+SendMessage q {"MessageBody":"a"} => {"MD5OfMessageSystemAttributes":null}
+SendMessageBatch q {"Entries":[{"Id":"1","MessageBody":"a"}]}
+ReceiveMessage q {"AttributeNames":["(All|AWSTraceHeader)"]} => {"Messages":[{"Attributes":{"AWSTraceHeader":"Root=1-5759e988-bd862e3fe1be46a994272793;Sampled=1"}}]}
+SendMessage q {"MessageBody":"a","MessageSystemAttributes":{"AWSTraceHeader":{"DataType":"String","StringValue":"own"}}}
+ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"AWSTraceHeader":"own"}}]}"#,
+        )
+        .await;
+        for unusable in ["x-amzn-trace-id:\r\n", &too_long] {
+            sqs.headers = unusable;
+            sqs.run(
+                r#"
+SendMessage q {"MessageBody":"a"}
+ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"AWSTraceHeader":null}}]}"#,
+            )
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn content_type_chooses_the_protocol() {
+    let broker = &Broker::start().await;
+    let [json, mut query] = Sqs::both(broker);
+    query.headers = "x-amz-target: AmazonSQS.ListQueues\r\n";
+    query
+        .run(r#"CreateQueue q {} => {"QueueUrl":"http://test/000000000000/q"}"#)
+        .await;
+    // curl labels any body as a form unless told otherwise.
+    for body in [" {}", ""] {
+        let response = query.send("ListQueues", body).await.answer("POST").await;
+        assert_eq!(
+            json.decode("ListQueues", &response),
+            json!({"QueueUrls": ["http://test/000000000000/q"]})
+        );
+    }
+}
