@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use laneway_core::ids::LaneId;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::lanes::triage as lanes;
@@ -14,6 +15,15 @@ use crate::triage::{Action, ErrorGroup, Filter, Letter, LetterId, Matches, Searc
 
 /// Reads or writes that one request has in flight.
 const CONCURRENCY: usize = 8;
+
+/// A cursor that every dead letter follows.
+const BEFORE_ALL: SortKey = (
+    WallTime(0),
+    LetterId {
+        lane: LaneId(0),
+        number: 0,
+    },
+);
 
 #[derive(Debug)]
 pub struct GroupedLetters {
@@ -96,7 +106,7 @@ impl Inspector {
         limit: usize,
     ) -> BoxFuture<'a, Result<LetterPage, Error>> {
         Box::pin(async move {
-            let (queue, ids, next) = self
+            let (queue, ids, next, _) = self
                 .page(
                     scope,
                     Search {
@@ -132,7 +142,7 @@ impl Inspector {
         action: Action,
     ) -> BoxFuture<'a, Result<Resolved, Error>> {
         Box::pin(async move {
-            let (queue, mut ids, next) = self
+            let (queue, mut ids, mut next, truncated) = self
                 .page(
                     scope,
                     Search {
@@ -153,6 +163,15 @@ impl Inspector {
                     .iter()
                     .sum::<u64>();
             }
+            if truncated && done > 0 {
+                // The unread dead letters may be older than those just resolved, so the next call searches from the same place.
+                next = Some(cursor.unwrap_or(BEFORE_ALL));
+            } else if truncated && next.is_none() {
+                return Err(Error::new(
+                    ErrorCode::InvalidRequest,
+                    "the search reached its read limit, so matching dead letters may remain: resolve others first, or start a redrive",
+                ));
+            }
             Ok(Resolved {
                 done,
                 skipped: (ids.len() as u64).saturating_sub(done),
@@ -162,11 +181,12 @@ impl Inspector {
     }
 
     /// Ids from a client act only through this search, so they cannot reach another queue's messages.
+    /// The flag tells whether the search stopped at its read limit.
     async fn page(
         &self,
         scope: Scope<'_>,
         search: Search,
-    ) -> Result<(Member, Vec<LetterId>, Option<SortKey>), Error> {
+    ) -> Result<(Member, Vec<LetterId>, Option<SortKey>, bool), Error> {
         let queue = self
             .members(scope)
             .await?
@@ -179,11 +199,9 @@ impl Inspector {
             )
         })?;
         let search = Arc::new(search);
-        let (ids, next) = self
-            .search(std::slice::from_ref(&queue), &search)
-            .await?
-            .page(&search);
-        Ok((queue, ids, next))
+        let matches = self.search(std::slice::from_ref(&queue), &search).await?;
+        let (ids, next) = matches.page(&search);
+        Ok((queue, ids, next, matches.truncated))
     }
 
     async fn search(&self, members: &[Member], search: &Arc<Search>) -> Result<Matches, Error> {

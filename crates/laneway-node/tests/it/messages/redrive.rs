@@ -1,3 +1,7 @@
+use laneway_node::access::Principal;
+use laneway_node::inspect::{Kind, Scope};
+use laneway_node::triage::{Action, Filter};
+
 use super::*;
 
 #[tokio::test]
@@ -122,5 +126,46 @@ async fn cancelled_redrive_leaves_the_rest_in_place() {
     );
     assert!(sent.iter().all(|sent| sent.id != moved[0].id));
     assert_eq!(sorted(&[moved, left].concat()), Vec::from_iter(0..100));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn bulk_discard_goes_on_past_the_read_limit_of_a_search() {
+    let (node, _dir) = one_node().await;
+    let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
+    let patch = QueuePatch {
+        message_bytes_max: Some(4 << 20),
+        ..QueuePatch::default()
+    };
+    q.api.update_queue(&q.queue, patch).await.unwrap();
+    for number in 0..34 {
+        let message = NewMessage {
+            group_id: Some("g".into()),
+            ..padded(number, (4 << 20) - 4)
+        };
+        q.send([message]).await;
+        q.settle(&q.receive(1).await, nack).await;
+        eventually(async || (q.counts().await.dead_lettered > u64::from(number)).then_some(())).await;
+    }
+    let caller = Principal::anonymous();
+    let scope = Scope {
+        caller: &caller,
+        kind: Some(Kind::Message),
+        name: Some("dlq"),
+    };
+    let inspector = node.inspector();
+    let discard = |filter, cursor| inspector.resolve(scope, filter, cursor, 1_000, Action::Discard);
+    let unseen = Filter {
+        search: Some("another error".into()),
+        ..Filter::default()
+    };
+    assert_eq!(code(discard(unseen, None).await), Some(ErrorCode::InvalidRequest));
+    let first = discard(Filter::default(), None).await.unwrap();
+    assert!(first.next.is_some(), "{first:?}");
+    let second = discard(Filter::default(), first.next).await.unwrap();
+    assert_eq!(
+        (first.done + second.done, second.next, dlq.counts().await.visible),
+        (34, None, 0)
+    );
     node.shutdown().await;
 }
