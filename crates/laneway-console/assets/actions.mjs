@@ -134,7 +134,8 @@ function bodyOf(action, form) {
   // A JSON payload is inserted as typed, because parsing would round its large numbers.
   const placeholder = `json-${Math.random()}`;
   let json = '';
-  for (const field of [...form.querySelectorAll('input'), ...form.querySelectorAll('textarea')]) {
+  const fields = /** @type {const} */ (['input', 'textarea', 'select']).flatMap((tag) => [...form.querySelectorAll(tag)]);
+  for (const field of fields) {
     if (!field.value) continue;
     /** @type {string | number} */
     let value = field.value;

@@ -20,6 +20,8 @@ pub mod controls;
 mod digest;
 pub mod dump;
 pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 pub mod messages;
 pub mod mutant;

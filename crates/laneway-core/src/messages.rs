@@ -5,6 +5,7 @@
 
 mod catalog;
 mod command;
+pub(crate) mod on_expired;
 mod queue;
 mod redrive;
 mod reply;

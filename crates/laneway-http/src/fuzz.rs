@@ -95,7 +95,7 @@ fn fuzz_queues_body(route: u8, body: &[u8]) {
         3 => drop(call::parse::<v1::ReceiptsRequest>(body)),
         4 => drop(call::parse::<v1::NackRequest>(body)),
         5 => drop(call::parse::<v1::VisibilityRequest>(body)),
-        6 => drop(call::parse::<v1::RedriveRequest>(body)),
+        6 => drop(call::parse::<v1::RedriveOptions>(body)),
         _ => drop(call::parse::<v1::SubscriptionRequest>(body)),
     }
 }

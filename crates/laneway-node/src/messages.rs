@@ -17,8 +17,10 @@ mod queues;
 mod receive;
 pub(crate) mod redrive;
 mod redrive_coordinator;
+pub(crate) mod redrive_dry_run;
 pub(crate) mod redrive_step;
 mod send;
+mod send_order;
 mod settle;
 mod spans;
 mod subscriptions;
@@ -82,6 +84,12 @@ impl Messages {
         let mut tasks = vec![self.replicas.spawn_per_partition(upkeep)];
         tasks.push(tokio::spawn(self.clone().coordinate_redrives()));
         tasks
+    }
+
+    /// Begins the names of the attributes that a dead letter gains.
+    #[doc(hidden)]
+    pub fn attribute_prefix(&self) -> &str {
+        &self.replicas.settings.attribute_prefix
     }
 
     /// Reads this node's replica of the catalog, which may lag.

@@ -28,6 +28,9 @@ pub struct NodeSettings {
     pub replicas: Option<u16>,
     /// This node's failure domain. The replicas of a partition are spread over zones.
     pub zone: Option<String>,
+    /// Begins the names of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
+    #[doc(hidden)]
+    pub attribute_prefix: String,
 }
 
 impl Default for NodeSettings {
@@ -42,6 +45,7 @@ impl Default for NodeSettings {
             messages_in_flight_max: 1_000_000,
             replicas: None,
             zone: None,
+            attribute_prefix: "laneway.".to_owned(),
         }
     }
 }

@@ -14,7 +14,12 @@ const ESCAPED_IN_VALUES: &AsciiSet = &CONTROLS.add(b'%');
 const ESCAPED_IN_PADDED_VALUES: &AsciiSet = &ESCAPED_IN_VALUES.add(b' ');
 const ESCAPED_IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-pub(crate) fn for_message(queue: &str, message: &Message, key: Option<&hmac::Key>) -> HeaderMap {
+pub(crate) fn for_message(
+    queue: &str,
+    message: &Message,
+    key: Option<&hmac::Key>,
+    prefix: &str,
+) -> HeaderMap {
     let mut map = HeaderMap::new();
     append(&mut map, "content-type", content_type(&message.body));
     // The client would omit it for an empty body, which some servers reject.
@@ -49,13 +54,10 @@ pub(crate) fn for_message(queue: &str, message: &Message, key: Option<&hmac::Key
         );
     }
     if let Some(info) = &message.dead_letter {
-        append(
-            &mut map,
-            "laneway-attr-laneway.sourceQueue",
-            info.source.to_string(),
-        );
-        append(&mut map, "laneway-attr-laneway.deadLetteredAt", rfc3339(info.at));
-        append(&mut map, "laneway-attr-laneway.deadLetterReason", &info.reason);
+        let name = |name| format!("laneway-attr-{prefix}{name}");
+        append(&mut map, &name("sourceQueue"), info.source.to_string());
+        append(&mut map, &name("deadLetteredAt"), rfc3339(info.at));
+        append(&mut map, &name("deadLetterReason"), &info.reason);
     }
     map
 }

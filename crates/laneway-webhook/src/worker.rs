@@ -136,7 +136,8 @@ impl Worker {
             return SettleAction::Release;
         };
         let config = &self.subscription.config;
-        let headers = headers::for_message(&self.queue.name, &message, key);
+        let prefix = self.node.message_queues().attribute_prefix();
+        let headers = headers::for_message(&self.queue.name, &message, key, prefix);
         let limit = Duration::from_secs(config.timeout_seconds.into());
         let started = Instant::now();
         let result = self

@@ -57,7 +57,7 @@ pub use queue::{
     Backoff, DedupScope, PurgeResponse, Queue, QueueCounts, QueuePage, QueueRequest, QueueType,
     RedrivePolicy, RetryPolicy,
 };
-pub use redrive::{Redrive, RedrivePage, RedriveRequest, RedriveStatus};
+pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
 pub use settle::{
     Nack, NackRequest, ReceiptsRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
 };

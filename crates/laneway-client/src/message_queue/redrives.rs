@@ -1,14 +1,19 @@
 //! Moving messages out of a dead-letter queue.
 
-use laneway_wire::queues::{Redrive, RedrivePage, RedriveRequest};
+use laneway_wire::queues::{Redrive, RedriveOptions, RedrivePage, RedriveRequest};
 
 use super::MessageQueue;
 use crate::ClientError;
 
 impl MessageQueue {
-    /// Starts moving this dead-letter queue's messages in the background.
+    /// Starts moving this dead-letter queue's messages in the background. Drops those older than their destination's retention.
     pub async fn start_redrive(&self, request: &RedriveRequest) -> Result<Redrive, ClientError> {
         self.client.post(&self.path(&["redrives"]), request).await
+    }
+
+    /// Like [`Self::start_redrive`], with a choice of what happens to expired messages.
+    pub async fn start_redrive_with(&self, options: &RedriveOptions) -> Result<Redrive, ClientError> {
+        self.client.post(&self.path(&["redrives"]), options).await
     }
 
     /// Reads a redrive's progress.

@@ -75,7 +75,10 @@ impl CatalogMachine {
         match action {
             QueueAction::Update(patch) => self.update_message_queue(queue, &patch),
             QueueAction::Delete { force } => self.delete_message_queue(&queue, force),
-            QueueAction::StartRedrive(new, estimate) => self.start_redrive(queue, &new, estimate),
+            QueueAction::StartRedrive(new, estimate) => self.start_redrive(queue, &new, estimate, None),
+            QueueAction::StartDeadLetterRedrive(new, estimate, on_expired) => {
+                self.start_redrive(queue, &new, estimate, Some(on_expired))
+            }
             QueueAction::CancelRedrive(redrive) => self.stop_redrive(queue, redrive, None),
             QueueAction::FinishRedrive(redrive, counts) => self.finish_redrive(queue, redrive, counts),
             QueueAction::Subscribe(config) => self.add_webhook(queue, config),

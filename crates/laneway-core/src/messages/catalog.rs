@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::on_expired::OnExpired;
 use super::{NewRedrive, Queue, QueuePatch, QueueType, Redrive, RedriveCounts, RedriveEstimate, ResourceId};
 use crate::ids::{OFFSET_MAX, Offset, QueueId};
 use crate::time::WallTime;
@@ -89,6 +90,9 @@ pub enum QueueAction {
     Subscribe(NewSubscription),
     PauseSubscription(ResourceId, bool),
     Unsubscribe(ResourceId),
+    /// Like `StartRedrive`, but moves only dead letters. Needs feature level 3.
+    #[doc(hidden)]
+    StartDeadLetterRedrive(NewRedrive, RedriveEstimate, OnExpired),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -151,6 +155,9 @@ pub enum AdminKey {
     Subscription(QueueId, ResourceId),
     /// The reply to an idempotency key.
     Reply(u128),
+    /// Present while the queue has an unfinished redrive that `StartDeadLetterRedrive` started.
+    #[doc(hidden)]
+    OnExpired(QueueId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -163,4 +170,6 @@ pub enum AdminRow {
         expires: WallTime,
         reply: AdminReply,
     },
+    #[doc(hidden)]
+    OnExpired(OnExpired),
 }

@@ -47,7 +47,9 @@ impl MessageCommand {
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
-            Operation::Import(import) => import.messages.iter_mut().map(|moved| &mut moved.block).collect(),
+            Operation::Import(import) | Operation::ImportUnexpired(import) => {
+                import.messages.iter_mut().map(|moved| &mut moved.block).collect()
+            }
             Operation::Transfer(transfers) => transfers
                 .iter_mut()
                 .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
@@ -57,6 +59,7 @@ impl MessageCommand {
             | Operation::Purge
             | Operation::Expire(_)
             | Operation::Hold { .. }
+            | Operation::HoldDeadLetters { .. }
             | Operation::FinishBatch(_) => Vec::new(),
         }
     }
@@ -85,6 +88,15 @@ pub enum Operation {
     /// Redrive, step 3.
     FinishBatch(FinishBatch),
     Transfer(Vec<Transfer>),
+    /// Like `Hold`, but skips messages that were sent straight to the queue. Needs feature level 3.
+    #[doc(hidden)]
+    HoldDeadLetters {
+        redrive: ResourceId,
+        through: Position,
+    },
+    /// Like `Import`, but rejects expired messages, so that their source keeps them. Needs feature level 3.
+    #[doc(hidden)]
+    ImportUnexpired(Import),
 }
 
 /// Deletes a message, unless it was received again since the receipt was issued.
@@ -216,7 +228,7 @@ pub struct RedriveCopy {
 pub struct Imported {
     pub moved: u64,
     pub expired: u64,
-    /// Messages whose destination no longer exists.
+    /// Messages whose destination no longer exists, and those too old for `ImportUnexpired`.
     pub rejected: Vec<Position>,
 }
 

@@ -61,7 +61,9 @@ impl PartitionMachine {
 fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
     match operation {
         Operation::Send(send) => send.lanes.iter().all(|lane| owns(lane.slot)),
-        Operation::Import(import) => import.messages.iter().all(|copy| owns(copy.slot)),
+        Operation::Import(import) | Operation::ImportUnexpired(import) => {
+            import.messages.iter().all(|copy| owns(copy.slot))
+        }
         Operation::Settle(settle) => settle
             .receipts
             .iter()
@@ -74,6 +76,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Expire(_)
         | Operation::DeadLetter { .. }
         | Operation::Hold { .. }
+        | Operation::HoldDeadLetters { .. }
         | Operation::FinishBatch(_) => true,
     }
 }

@@ -66,7 +66,11 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         .messages()
         .receive_until(&queue, request, key, shutdown)
         .await?;
-    let messages: Vec<_> = received.into_iter().map(received_message).collect();
+    let prefix = call.messages().attribute_prefix();
+    let messages: Vec<_> = received
+        .into_iter()
+        .map(|received| received_message(received, prefix))
+        .collect();
     let bytes = messages
         .iter()
         .map(|message| message.body.len() + MESSAGE_OVERHEAD_BYTES)
@@ -90,8 +94,13 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
     let (page, queue) = (call.page()?, call.queue().await?);
     let _memory = budget::reserve_for_payloads().await?;
     let page = call.messages().peek(&queue, state, &page).await?;
+    let prefix = call.messages().attribute_prefix();
     let page = wire::PeekPage {
-        messages: page.items.into_iter().map(peeked_message).collect(),
+        messages: page
+            .items
+            .into_iter()
+            .map(|peeked| peeked_message(peeked, prefix))
+            .collect(),
         next_cursor: page.next_cursor,
     };
     Ok(json::response(StatusCode::OK, &page))
@@ -111,12 +120,12 @@ fn new_message(message: wire::SendMessage) -> NewMessage {
     }
 }
 
-fn received_message(received: ReceivedMessage) -> wire::ReceivedMessage {
+fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMessage {
     let message = received.message;
     wire::ReceivedMessage {
         message_id: message.id.to_string(),
         body: text(&message.body),
-        attributes: attributes(&message),
+        attributes: attributes(&message, prefix),
         sent_at: stamp::millis(message.sent),
         receive_count: message.receive_count,
         group_id: message.group_id,
@@ -127,12 +136,12 @@ fn received_message(received: ReceivedMessage) -> wire::ReceivedMessage {
     }
 }
 
-fn peeked_message(peeked: PeekedMessage) -> wire::PeekedMessage {
+fn peeked_message(peeked: PeekedMessage, prefix: &str) -> wire::PeekedMessage {
     let message = peeked.message;
     wire::PeekedMessage {
         message_id: message.id.to_string(),
         body: text(&message.body),
-        attributes: attributes(&message),
+        attributes: attributes(&message, prefix),
         sent_at: stamp::millis(message.sent),
         receive_count: message.receive_count,
         group_id: message.group_id,
@@ -146,7 +155,7 @@ fn peeked_message(peeked: PeekedMessage) -> wire::PeekedMessage {
     }
 }
 
-fn attributes(message: &Message) -> wire::Attributes {
+fn attributes(message: &Message, prefix: &str) -> wire::Attributes {
     let sent = message.attributes.iter().map(|attribute| {
         // Other protocols can store binary values, which JSON cannot hold.
         let is_binary = attribute
@@ -162,9 +171,9 @@ fn attributes(message: &Message) -> wire::Attributes {
     });
     let reserved = message.dead_letter.iter().flat_map(|info| {
         [
-            ("laneway.sourceQueue".to_owned(), info.source.to_string()),
-            ("laneway.deadLetteredAt".to_owned(), stamp::millis(info.at)),
-            ("laneway.deadLetterReason".to_owned(), info.reason.clone()),
+            (format!("{prefix}sourceQueue"), info.source.to_string()),
+            (format!("{prefix}deadLetteredAt"), stamp::millis(info.at)),
+            (format!("{prefix}deadLetterReason"), info.reason.clone()),
         ]
     });
     sent.chain(reserved).collect()

@@ -3,6 +3,8 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_core::internal::OnExpired;
+use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, NewRedrive, REDRIVE_RATE_DEFAULT, Redrive, RedriveStatus};
 use laneway_wire::queues as wire;
 
@@ -13,12 +15,30 @@ use crate::{json, stamp};
 
 pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::RedriveRequest = call.body()?;
+    let body: wire::RedriveOptions = call.body()?;
     let queue = call.queue().await?;
     let destination = match &body.destination_queue_id {
         Some(text) => Some(call.authorize(text, ErrorCode::QueueNotFound).await?.key),
         None => None,
     };
+    let on_expired = match body.on_expired {
+        None | Some(wire::OnExpired::Drop) => OnExpired::Drop,
+        Some(wire::OnExpired::Skip) => OnExpired::Skip,
+        Some(wire::OnExpired::Renew) => OnExpired::Renew,
+        Some(other) => {
+            return Err(ApiError::bad_request(format!(
+                "onExpired cannot be {}",
+                other.as_str()
+            )));
+        }
+    };
+    if on_expired != OnExpired::Drop {
+        let action = "a redrive that keeps expired messages";
+        call.gateway
+            .node
+            .require_level(FeatureLevel::RELEASE_0_3, action)
+            .await?;
+    }
     let new = NewRedrive {
         destination,
         rate: body.max_messages_per_second,
@@ -27,7 +47,7 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
     };
     let redrive = call
         .messages()
-        .start_redrive(&queue, new, call.idempotency_key()?)
+        .start_redrive_with(&queue, new, on_expired, call.idempotency_key()?)
         .await?;
     Ok(json::response(StatusCode::CREATED, &to_wire(redrive)))
 }

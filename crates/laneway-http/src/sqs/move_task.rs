@@ -67,7 +67,8 @@ pub(super) async fn list(call: &Call, params: Params) -> Result<Value> {
             "TaskHandle": (redrive.status == RedriveStatus::Running).then(|| handle(source, redrive.id)),
             "ApproximateNumberOfMessagesMoved": redrive.counts.moved,
             "ApproximateNumberOfMessagesToMove": redrive.counts.total,
-            "FailureReason": redrive.failure,
+            // A redrive fails only when its destination is deleted.
+            "FailureReason": redrive.failure.map(|_| Code::QueueDoesNotExist.as_str()),
             "StartedTimestamp": redrive.started.0 / 1000,
         }));
     }

@@ -4,12 +4,25 @@ mod access;
 mod delivery;
 mod errors;
 mod inspect;
+mod order;
 mod redrive;
 
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::{Node, NodeSettings};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, node_options};
 use crate::client::Answer;
+
+/// Returns once the node has settled on its feature level.
+async fn start_with(dir: TempDir, settings: NodeSettings) -> (Broker, Node) {
+    let level = settings.feature_level_max;
+    let (node, _) = Node::start_with(node_options(&dir), settings).await.unwrap();
+    assert_eq!(node.finalize_upgrade().await, Ok(level));
+    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
+    (broker, node)
+}
 
 /// Sends `line`, such as `POST /q/ack`, below `/v1/queues`.
 async fn call_with(broker: &Broker, headers: &str, line: &str, body: Value) -> Answer {

@@ -13,6 +13,7 @@ use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
 
 use super::leader::Leader;
+use super::send_order::sort_age;
 use super::{Message, MessageId, WallTime};
 use crate::api::RequestError;
 use crate::routing::unreadable;
@@ -24,6 +25,7 @@ pub(super) const MOVE_BYTES_MAX: u64 = 2 << 20;
 pub(super) struct Stored {
     offset: Offset,
     appended: WallTime,
+    sort_age: Age,
     pub(super) envelope: Envelope,
     body: Bytes,
 }
@@ -45,13 +47,9 @@ impl Stored {
 
     /// Records the message's times in its envelope, so that a copy keeps them, and returns its age.
     pub(super) fn keep_times(&mut self, age: Option<Age>) -> Age {
-        let since = self.retained_since();
         self.envelope.sent = Some(self.sent());
-        self.envelope.retained_since = Some(since);
-        age.unwrap_or(Age {
-            since,
-            rank: self.offset,
-        })
+        self.envelope.retained_since = Some(self.retained_since());
+        age.unwrap_or(self.sort_age)
     }
 
     /// `None` unless the message is part of a trace.
@@ -133,6 +131,7 @@ impl Leader<'_> {
             Ok(Stored {
                 offset: stored.offset,
                 appended: stored.wall,
+                sort_age: sort_age(&stored.transaction_id, stored.wall, stored.offset),
                 envelope,
                 body,
             })
@@ -200,6 +199,14 @@ pub(super) fn first_in(
         since: header.wall,
         rank: header.offset,
     }))
+}
+
+/// Where a message sorts in sent order, unless it was deleted. Blocking.
+pub(super) fn sort_age_at(store: &PayloadStore, at: Position) -> Result<Option<Age>, PayloadError> {
+    let headers = store.headers(at.lane, at.offset, at.offset.plus(1), 1)?;
+    Ok(headers
+        .first()
+        .map(|header| sort_age(&header.transaction_id, header.wall, header.offset)))
 }
 
 /// The offset after the last message in a range that was appended before `age`. Blocking.

@@ -1,7 +1,7 @@
 //! The leader's side of a peek: merging a partition's lanes in sent order.
 //!
 //! The machine knows the age of moved messages. All others are in sent order within their lane, and the payload store
-//! has their times.
+//! has their times and the labels of [`super::send_order`].
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,16 +10,21 @@ use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
 use laneway_core::partition::{MessageTables, MessageView};
 use laneway_replica::Replicas;
+use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
 use super::leader::Leader;
-use super::payloads::{first_in, skip_older};
+use super::payloads::{skip_older, sort_age_at};
+use super::send_order::{DELAY_US_MAX, SKEW_US_MAX};
 use super::{MessageState, PeekedMessage, Receipt, WallTime};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
 
 /// Lanes visited in one turn of the partition's actor.
 const LANES_PER_QUERY: usize = 256;
+
+/// Messages taken from a lane at a time, at least, once its first ones did not complete the page.
+const FOLLOW_UP_MESSAGES_MIN: usize = 128;
 
 pub(super) type SortKey = (Age, Position);
 
@@ -43,6 +48,14 @@ pub(crate) struct Scanned {
     pub(super) messages: Vec<(SortKey, (Receipt, PeekedMessage))>,
     /// The partition has more messages after this key.
     pub(super) stopped_at: Option<SortKey>,
+}
+
+/// How far a lane has been read.
+#[derive(Clone, Copy)]
+struct LaneProgress {
+    next: Position,
+    /// No message sorts before an earlier one of its lane, even if concurrent sends were labelled the other way round.
+    floor: Age,
 }
 
 struct Candidate {
@@ -163,17 +176,17 @@ impl Scan {
     ) -> (Vec<(LaneId, Range<Offset>)>, LaneCursor) {
         let (mut lanes, mut last) = (Vec::new(), None);
         for (id, lane) in tables.lanes_by_age(self.queue, cursor).take(LANES_PER_QUERY) {
-            if horizon.is_some_and(|horizon| lane.oldest > horizon) {
+            if horizon.is_some_and(|horizon| lane.oldest.0.saturating_sub(DELAY_US_MAX) > horizon.0) {
                 break;
             }
             last = Some((lane.oldest, id));
-            if lane.newest >= self.after.0.since
+            if lane.newest >= self.appended_from()
                 && let Some(first) = tables.messages_from(Position::start_of(id)).next()
             {
                 let first = first.position.offset;
                 lanes.push((
                     id,
-                    first..if lane.oldest > self.after.0.since {
+                    first..if lane.oldest > self.appended_from() {
                         first
                     } else {
                         lane.tail
@@ -184,52 +197,82 @@ impl Scan {
         (lanes, last)
     }
 
+    /// Every message that was appended before this time sorts before the cursor.
+    fn appended_from(self) -> WallTime {
+        WallTime(self.after.0.since.0.saturating_sub(SKEW_US_MAX))
+    }
+
     async fn merge(
         self,
         leader: &Leader<'_>,
         lanes: Vec<(LaneId, Range<Offset>)>,
         mut oldest: Oldest,
     ) -> Result<Oldest, RequestError> {
+        let from = Age {
+            since: self.appended_from(),
+            rank: Offset(0),
+        };
         let starts = leader.on_disk(move |store| {
             let start = |(lane, offsets)| {
-                Ok(Position {
-                    lane,
-                    offset: skip_older(store, lane, offsets, self.after.0)?,
+                let offset = skip_older(store, lane, offsets, from)?;
+                Ok(LaneProgress {
+                    next: Position { lane, offset },
+                    floor: Age::default(),
                 })
             };
             lanes.into_iter().map(start).collect()
         });
-        let starts: Vec<Position> = starts.await?;
-        let candidates = leader.query(move |tables, _| {
-            // The first of them may be the cursor's own message.
-            let of_lane = |start| {
-                tables
-                    .peek_lane(start, self.state, self.limit + 2)
-                    .into_iter()
-                    .map(Candidate::of)
-                    .collect()
-            };
-            starts.into_iter().map(of_lane).collect()
-        });
-        let candidates: Vec<Vec<Candidate>> = candidates.await?;
-        let merged = leader.on_disk(move |store| {
-            for lane in candidates {
-                for candidate in lane {
-                    let at = candidate.receipt.position;
-                    let age = first_in(store, at.lane, at.offset..at.offset.plus(1))?;
-                    let Some(key) = age.map(|age| (age, at)).filter(|key| *key > self.after) else {
-                        continue;
-                    };
-                    oldest.insert(key, candidate);
-                    if oldest.len() > self.limit + 1
-                        && oldest.pop_last().is_some_and(|(newest, _)| newest == key)
-                    {
-                        break;
-                    }
+        let mut open: Vec<LaneProgress> = starts.await?;
+        let mut count = self.limit + 2;
+        while !open.is_empty() {
+            let candidates = leader.query(move |tables, _| {
+                let of_lane = |lane: LaneProgress| {
+                    let messages = tables.peek_lane(lane.next, self.state, count);
+                    (lane.floor, messages.into_iter().map(Candidate::of).collect())
+                };
+                open.into_iter().map(of_lane).collect()
+            });
+            let candidates: Vec<(Age, Vec<Candidate>)> = candidates.await?;
+            let merged = leader.on_disk(move |store| {
+                let mut open = Vec::new();
+                for (floor, candidates) in candidates {
+                    let may_have_more = candidates.len() == count;
+                    let progress = self.merge_lane(store, floor, candidates, &mut oldest)?;
+                    open.extend(progress.filter(|_| may_have_more));
                 }
+                Ok((oldest, open))
+            });
+            (oldest, open) = merged.await?;
+            count = count.max(FOLLOW_UP_MESSAGES_MIN);
+        }
+        Ok(oldest)
+    }
+
+    /// Blocking. Returns where to go on, unless the rest of the lane sorts after the page.
+    fn merge_lane(
+        self,
+        store: &PayloadStore,
+        mut floor: Age,
+        candidates: Vec<Candidate>,
+        oldest: &mut Oldest,
+    ) -> Result<Option<LaneProgress>, PayloadError> {
+        let mut next = None;
+        for candidate in candidates {
+            let at = candidate.receipt.position;
+            next = Some(at.successor());
+            let Some(age) = sort_age_at(store, at)? else {
+                continue;
+            };
+            floor = floor.max(age);
+            let key = (floor, at);
+            if key <= self.after {
+                continue;
             }
-            Ok(oldest)
-        });
-        merged.await
+            oldest.insert(key, candidate);
+            if oldest.len() > self.limit + 1 && oldest.pop_last().is_some_and(|(newest, _)| newest == key) {
+                return Ok(None);
+            }
+        }
+        Ok(next.map(|next| LaneProgress { next, floor }))
     }
 }

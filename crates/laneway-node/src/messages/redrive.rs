@@ -1,34 +1,62 @@
 //! Starting, watching and cancelling redrives.
 
+use std::time::Duration;
+
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::internal::OnExpired;
 use laneway_core::messages::{AdminAction, AdminReply, QueueAction, RedriveEstimate};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::idempotency::idempotency;
 use super::leader::Leader;
 use super::{
-    Error, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts, ResourceId,
-    validate,
+    Error, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts, RedriveStatus,
+    ResourceId, validate,
 };
-use crate::api::RequestError;
+use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, unexpected};
 
+const FINISH_POLL: Duration = Duration::from_millis(20);
+
 impl Messages {
-    /// Starts moving the messages that are now in a dead-letter queue. A dry run only counts them and is done at once.
+    /// Starts moving the dead letters that are now in a queue. A dry run only counts them and is done at once.
+    ///
+    /// Drops those that are older than their destination's retention. With `as_new_messages` none is, and messages
+    /// that were sent straight to the queue move too.
     pub async fn start_redrive(
         &self,
         queue: &QueueRef,
         new: NewRedrive,
         key: Option<&str>,
     ) -> Result<Redrive, Error> {
+        self.start_redrive_with(queue, new, OnExpired::Drop, key).await
+    }
+
+    /// Like [`Self::start_redrive`]. Every policy but `Drop` needs feature level 3.
+    #[doc(hidden)]
+    pub async fn start_redrive_with(
+        &self,
+        queue: &QueueRef,
+        new: NewRedrive,
+        on_expired: OnExpired,
+        key: Option<&str>,
+    ) -> Result<Redrive, Error> {
         validate::range("maxMessagesPerSecond", new.rate, 1..=10_000)?;
         validate::queue_key("destinationQueueId", new.destination.as_ref())?;
-        let queue = self.queue(queue).await?.queue_id();
-        let idempotency = idempotency(key, ("redrive", queue), &new)?;
+        let queue = self.queue(queue).await?;
+        let id = queue.queue_id();
+        // A request without a policy hashes as it did in 0.2, so its retry can span an upgrade.
+        let idempotency = match on_expired {
+            OnExpired::Drop => idempotency(key, ("redrive", id), &new)?,
+            other => idempotency(key, ("redrive", id), &(&new, other))?,
+        };
+        self.await_failed_redrive(id).await;
         let mut estimate = RedriveEstimate::default();
         for share in Box::pin(self.router.ask_all(Estimate {
-            queue,
+            queue: id,
             has_destination: new.destination.is_some(),
         }))
         .await?
@@ -36,8 +64,38 @@ impl Messages {
             estimate.counts += share.counts;
             estimate.has_dead_letters |= share.has_dead_letters;
         }
-        let start = AdminAction::Change(queue, QueueAction::StartRedrive(new, estimate));
-        redrive_of(self.administer(idempotency, start).await?)
+        let start = if new.as_new_messages || !self.supports(on_expired).await? {
+            QueueAction::StartRedrive(new, estimate)
+        } else {
+            if new.dry_run {
+                estimate.counts =
+                    Box::pin(self.dry_run(&queue, new.destination.as_ref(), on_expired)).await?;
+            }
+            QueueAction::StartDeadLetterRedrive(new, estimate, on_expired)
+        };
+        redrive_of(
+            self.administer(idempotency, AdminAction::Change(id, start))
+                .await?,
+        )
+    }
+
+    /// Whether the cluster can store the policy. One that cannot still drops, so only the other policies are errors.
+    async fn supports(&self, on_expired: OnExpired) -> Result<bool, Error> {
+        match Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, "onExpired")).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.class != ErrorClass::Conflict => Err(error.into()),
+            Err(_) if on_expired == OnExpired::Drop => Ok(false),
+            Err(error) => Err(Error::invalid(error.message)),
+        }
+    }
+
+    /// A redrive is reported as failed while it still finishes its last batch. That must not reject the next one.
+    async fn await_failed_redrive(&self, queue: QueueId) {
+        let deadline = self.router.leader_deadline();
+        let is_finishing = |redrive: &Redrive| redrive.failure.is_some() && redrive.finished.is_none();
+        while self.catalog(|catalog| catalog.redrives(queue).any(is_finishing)) && Instant::now() < deadline {
+            sleep(FINISH_POLL).await;
+        }
     }
 
     pub async fn redrive(&self, queue: &QueueRef, id: ResourceId) -> Result<Redrive, Error> {
@@ -74,6 +132,10 @@ impl Messages {
     async fn add_progress(&self, queue: &Queue, redrive: &mut Redrive) -> Result<(), Error> {
         if redrive.finished.is_some() {
             return Ok(());
+        }
+        if redrive.failure.is_some() {
+            // The catalog has it as cancelling until its last batch is finished.
+            redrive.status = RedriveStatus::Failed;
         }
         let task = Task {
             queue: queue.queue_id(),

@@ -9,11 +9,12 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::internal::OnExpired;
 use laneway_core::messages::{AdminAction, QueueAction};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::redrive::Task;
-use super::redrive_step::{Step, Stepped};
+use super::redrive_step::{DeadLetterStep, Step, Stepped};
 use super::{Error, Messages, REDRIVE_RATE_DEFAULT, RedriveCounts, ResourceId};
 
 const BATCHES_PER_SECOND: u32 = 10;
@@ -59,7 +60,7 @@ impl Messages {
         let mut partitions: VecDeque<_> = table.ids().collect();
         let mut counts = RedriveCounts::default();
         let mut due = Instant::now();
-        while let Some(rate) = self.coordinated_rate(queue, id) {
+        while let Some((rate, on_expired)) = self.coordinated(queue, id) {
             if table.count() < self.replicas.partition_count() {
                 table = self.router.slots();
                 (partitions, counts) = (table.ids().collect(), RedriveCounts::default());
@@ -80,7 +81,16 @@ impl Messages {
                 task,
                 messages_max: rate.div_ceil(BATCHES_PER_SECOND),
             };
-            let stepped = self.router.at_leader_with(self, Instant::now(), partition, step);
+            let stepped = async {
+                let (router, now) = (&self.router, Instant::now());
+                match on_expired {
+                    Some(on_expired) => {
+                        let step = DeadLetterStep { step, on_expired };
+                        router.at_leader_with(self, now, partition, step).await
+                    }
+                    None => router.at_leader_with(self, now, partition, step).await,
+                }
+            };
             let (stepped, _) = self.router.with_table(Arc::clone(&table), stepped).await;
             match stepped.unwrap_or_else(|error| Err(error.into())) {
                 Ok(Stepped::Finished(share)) => {
@@ -97,16 +107,19 @@ impl Messages {
         }
     }
 
-    /// The redrive's rate, while it is unfinished and this node coordinates it.
-    fn coordinated_rate(&self, queue: QueueId, id: ResourceId) -> Option<u32> {
-        let rate = self.catalog(|catalog| {
+    /// The redrive's rate and expiry policy, while it is unfinished and this node coordinates it.
+    fn coordinated(&self, queue: QueueId, id: ResourceId) -> Option<(u32, Option<OnExpired>)> {
+        let options = self.catalog(|catalog| {
             let redrive = catalog
                 .redrive(queue, id)
                 .ok()
                 .filter(|redrive| redrive.finished.is_none())?;
-            Some(redrive.rate.unwrap_or(REDRIVE_RATE_DEFAULT))
+            Some((
+                redrive.rate.unwrap_or(REDRIVE_RATE_DEFAULT),
+                catalog.on_expired(queue),
+            ))
         });
-        rate.filter(|_| self.replicas.leads(PartitionId::CATALOG))
+        options.filter(|_| self.replicas.leads(PartitionId::CATALOG))
     }
 }
 

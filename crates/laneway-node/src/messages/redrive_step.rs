@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::internal::OnExpired;
 use laneway_core::messages::{
     ActiveRedrive, Age, DeliveryState, FinishBatch, Import, Imported, MessageReply, Operation, Position,
     RedriveCopy, Rejection,
@@ -16,15 +17,25 @@ use serde::{Deserialize, Serialize};
 use super::leader::{Apply, Leader};
 use super::payloads::{MOVE_BYTES_MAX, Stored};
 use super::redrive::Task;
-use super::{Error, Messages, Queue, RedriveCounts};
+use super::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::api::RequestError;
 use crate::routing::{AtLeader, unreadable};
+
+/// A message this close to its expiry is renewed too, because it might expire on the way.
+const RENEW_AHEAD_SECONDS: u64 = 10;
 
 /// Completes the held batch, or else holds and completes the next one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Step {
     pub(super) task: Task,
     pub(super) messages_max: u32,
+}
+
+/// A [`Step`] of a redrive that moves only dead letters and has an expiry policy.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct DeadLetterStep {
+    pub(super) step: Step,
+    pub(super) on_expired: OnExpired,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +65,8 @@ struct Held {
     destination: QueueId,
     group: String,
     age: Option<Age>,
+    /// The destination's, unless it is deleted.
+    retention_cutoff: Option<WallTime>,
 }
 
 impl AtLeader<Messages> for Step {
@@ -62,36 +75,55 @@ impl AtLeader<Messages> for Step {
 
     async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let leader = Leader::at_version(&owner.replicas, group, self.task.version).await?;
-        Ok(Box::pin(self.step(owner, &leader)).await)
+        Ok(Box::pin(self.step(owner, &leader, None)).await)
+    }
+}
+
+impl AtLeader<Messages> for DeadLetterStep {
+    const WRITES: bool = true;
+    type Answer = Result<Stepped, Error>;
+
+    async fn run(self, owner: &Messages, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::at_version(&owner.replicas, group, self.step.task.version).await?;
+        Ok(Box::pin(self.step.step(owner, &leader, Some(self.on_expired))).await)
     }
 }
 
 impl Step {
-    async fn step(self, owner: &Messages, leader: &Leader<'_>) -> Result<Stepped, Error> {
-        let mut next = leader.query(move |tables, _| self.next(tables)).await??;
+    async fn step(
+        self,
+        owner: &Messages,
+        leader: &Leader<'_>,
+        on_expired: Option<OnExpired>,
+    ) -> Result<Stepped, Error> {
+        let mut next = leader
+            .query(move |tables, now| self.next(tables, now.wall))
+            .await??;
         if let Next::Hold(candidates) = next {
             owner.replicas.check_disk()?;
             let fitting = leader.read(candidates.clone(), MOVE_BYTES_MAX).await?.len();
-            leader
-                .run(
-                    self.task.queue,
-                    Operation::Hold {
-                        redrive: self.task.id,
-                        through: candidates[fitting - 1],
-                    },
-                )
-                .await?;
-            next = leader.query(move |tables, _| self.next(tables)).await??;
+            let (redrive, through) = (self.task.id, candidates[fitting - 1]);
+            let hold = match on_expired {
+                Some(_) => Operation::HoldDeadLetters { redrive, through },
+                None => Operation::Hold { redrive, through },
+            };
+            leader.run(self.task.queue, hold).await?;
+            next = leader
+                .query(move |tables, now| self.next(tables, now.wall))
+                .await??;
         }
         match next {
             Next::Hold(_) => Ok(Stepped::Moved(0)),
-            Next::Complete(batch) => self.complete(owner, leader, &batch).await.map(Stepped::Moved),
+            Next::Complete(batch) => self
+                .complete(owner, leader, &batch, on_expired.unwrap_or(OnExpired::Drop))
+                .await
+                .map(Stepped::Moved),
             Next::Finished(counts) => Ok(Stepped::Finished(counts)),
         }
     }
 
     /// Needs no read index: `Finished` is final, and the commands check everything else.
-    fn next(self, tables: &MessageTables) -> Result<Next, Rejection> {
+    fn next(self, tables: &MessageTables, now: WallTime) -> Result<Next, Rejection> {
         let Task { queue, id, .. } = self.task;
         let (redrive, progress) = tables.redrive(queue, id).ok_or(Rejection::Outdated)?;
         if progress.held.is_empty() {
@@ -114,9 +146,13 @@ impl Step {
                 .messages_from(position)
                 .next()
                 .filter(|message| message.position == position)?;
+            let destination = redrive.destination.or(name.source)?;
             Some(Held {
                 position,
-                destination: redrive.destination.or(name.source)?,
+                destination,
+                retention_cutoff: tables
+                    .queue(destination)
+                    .map(|queue| queue.settings.retention_cutoff(now)),
                 group: name.group.clone(),
                 age: message.age(),
             })
@@ -131,7 +167,13 @@ impl Step {
         }))
     }
 
-    async fn complete(self, owner: &Messages, leader: &Leader<'_>, batch: &HeldBatch) -> Result<u64, Error> {
+    async fn complete(
+        self,
+        owner: &Messages,
+        leader: &Leader<'_>,
+        batch: &HeldBatch,
+        on_expired: OnExpired,
+    ) -> Result<u64, Error> {
         let Task {
             queue,
             id: redrive,
@@ -147,7 +189,7 @@ impl Step {
             let position = held.position;
             if let Some(stored) = stored {
                 let (copies, blob) = parts.entry(table.owner(batch.slot_of(held))).or_default();
-                copies.push(batch.copy(held, stored, blob));
+                copies.push(batch.copy(held, stored, on_expired, blob));
             } else if leader
                 .query(move |tables, _| tables.state_at(queue, position))
                 .await?
@@ -157,12 +199,17 @@ impl Step {
             }
         }
         let imports = parts.into_iter().map(|(partition, (messages, blob))| {
-            let import = Operation::Import(Import {
+            let import = Import {
                 redrive,
                 from: leader.partition.id,
                 batch: batch.number,
                 messages,
-            });
+            };
+            // The destination decides what has expired and records it, so a repeated batch gets the same result.
+            let import = match on_expired {
+                OnExpired::Drop => Operation::Import(import),
+                OnExpired::Skip | OnExpired::Renew => Operation::ImportUnexpired(import),
+            };
             let mut apply = Apply::new(&batch.queue, None, import).with_blob(blob);
             apply.version = version;
             owner.apply(partition, apply)
@@ -227,7 +274,13 @@ impl HeldBatch {
         }
     }
 
-    fn copy(&self, held: &Held, mut stored: Stored, blob: &mut Vec<u8>) -> RedriveCopy {
+    fn copy(
+        &self,
+        held: &Held,
+        mut stored: Stored,
+        on_expired: OnExpired,
+        blob: &mut Vec<u8>,
+    ) -> RedriveCopy {
         stored.envelope.dead_letter = None;
         let age = if self.redrive.as_new_messages {
             stored.envelope.id_seed = rand::random();
@@ -235,7 +288,14 @@ impl HeldBatch {
             stored.envelope.retained_since = None;
             None
         } else {
-            Some(stored.keep_times(held.age))
+            let age = stored.keep_times(held.age);
+            let is_expiring = |cutoff: WallTime| age.since < cutoff.plus_seconds(RENEW_AHEAD_SECONDS);
+            if on_expired == OnExpired::Renew && held.retention_cutoff.is_some_and(is_expiring) {
+                stored.envelope.retained_since = None;
+                None
+            } else {
+                Some(age)
+            }
         };
         RedriveCopy {
             from: held.position,

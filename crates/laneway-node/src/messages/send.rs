@@ -9,6 +9,8 @@ use laneway_core::messages::{
     Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
 };
 use laneway_core::slots::SlotTable;
+use laneway_raft::FeatureLevel;
+use laneway_replica::clock::Clock;
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
@@ -17,9 +19,11 @@ use tokio::time::Instant;
 use super::idempotency::{hash64, hash128, idempotency, slot_of_key};
 use super::leader::Apply;
 use super::payloads::write_block;
-use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage};
+use super::{
+    DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime,
+    send_order, spans,
+};
 
 /// Lanes of a standard queue that each tenant has to itself. Receives take turns among lanes.
 const TENANT_LANES: u64 = 4;
@@ -89,25 +93,26 @@ impl Messages {
         // No partition sees a rejected message, so nothing else would notice that the settings are stale.
         if messages
             .iter()
-            .any(|message| validate::message(&queue, message).is_err())
+            .any(|message| validate::message(&queue, message, self.attribute_prefix()).is_err())
         {
             queue = self.queue(&QueueRef::from(&*queue)).await?;
         }
         let mut results = vec![None; messages.len()];
         let mut failures = Vec::new();
         let mut table = self.router.slots();
-        let mut parts = Self::route(&table, &queue, messages, idempotency, &mut results);
+        let mut parts = self.route(&table, &queue, messages, idempotency, &mut results);
         // The usual send goes to the key's own partition alone, and binds the key in the same command.
         let bind_inline =
             idempotency.filter(|given| parts.keys().eq([&table.owner(slot_of_key(&queue, *given))]));
         if bind_inline.is_none() && !parts.is_empty() {
             self.bind_key(&queue, idempotency).await?;
         }
+        let label_time = self.label_time(&parts);
         for attempts_left in (0..=REVALIDATIONS_MAX).rev() {
             let calls: Vec<_> = parts
                 .iter()
                 .map(|(partition, part)| {
-                    self.apply_by(&table, *partition, command(&queue, part, bind_inline))
+                    self.apply_by(&table, *partition, command(&queue, part, bind_inline, label_time))
                 })
                 .collect();
             let replies = join_all(calls).await;
@@ -136,7 +141,7 @@ impl Messages {
                 }
             }
             table = self.router.slots();
-            parts = Self::route(&table, &queue, messages, idempotency, &mut results);
+            parts = self.route(&table, &queue, messages, idempotency, &mut results);
         }
         let results: Vec<_> = results.into_iter().flatten().collect();
         match Error::worst(failures) {
@@ -145,8 +150,17 @@ impl Messages {
         }
     }
 
+    /// The time for the labels of [`send_order`]. A send to one lane needs none.
+    fn label_time(&self, parts: &BTreeMap<PartitionId, Vec<Routed<'_>>>) -> Option<WallTime> {
+        let mut lanes = parts.values().flatten().map(|routed| routed.lane);
+        let first = lanes.next()?;
+        (lanes.any(|lane| lane != first) && self.router.feature_level() >= FeatureLevel::RELEASE_0_3)
+            .then(|| WallTime(self.replicas.clock.wall_us()))
+    }
+
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
     fn route<'a>(
+        &self,
         table: &SlotTable,
         queue: &Queue,
         messages: &'a [NewMessage],
@@ -157,7 +171,9 @@ impl Messages {
         let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
         for (index, (message, result)) in messages.iter().zip(results).enumerate() {
             if result.is_none() {
-                *result = validate::message(queue, message).err().map(Err);
+                *result = validate::message(queue, message, self.attribute_prefix())
+                    .err()
+                    .map(Err);
             }
             if result.is_some() {
                 continue;
@@ -246,7 +262,12 @@ impl<'a> Routed<'a> {
     }
 }
 
-fn command(queue: &Queue, part: &[Routed<'_>], idempotency: Option<Idempotency>) -> Apply {
+fn command(
+    queue: &Queue,
+    part: &[Routed<'_>],
+    idempotency: Option<Idempotency>,
+    label_time: Option<WallTime>,
+) -> Apply {
     const FRAME_OVERHEAD_GUESS: usize = 64;
     let mut blob = Vec::with_capacity(
         part.iter()
@@ -259,7 +280,8 @@ fn command(queue: &Queue, part: &[Routed<'_>], idempotency: Option<Idempotency>)
         items: messages.iter().map(|routed| routed.item).collect(),
         block: write_block(&mut blob, |blob| {
             for routed in messages {
-                routed.envelope.push_frame(blob, routed.body);
+                let label = label_time.map_or_else(String::new, |time| send_order::label(time, routed.index));
+                routed.envelope.push_frame_with_id(blob, &label, routed.body);
             }
         }),
     });

@@ -1,5 +1,8 @@
 //! Retention and dedup windows, on a node whose clock the test advances.
 
+mod expired;
+mod order;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -67,6 +70,10 @@ impl Fixture {
             clock,
             _dir: dir,
         }
+    }
+
+    fn api(&self) -> &Messages {
+        self.node.message_queues()
     }
 
     fn skip(&self, seconds: u64) {

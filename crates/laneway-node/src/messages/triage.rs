@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Transfer};
-use laneway_core::partition::MessageTables;
+use laneway_core::partition::{MessageTables, MessageView};
 use laneway_replica::Replicas;
 use laneway_storage::codec::Envelope;
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ impl AtLeader for SearchLetters {
 }
 
 /// Takes the next messages. `starts` holds the first unvisited position of each lane.
-fn next_positions(tables: &MessageTables, starts: &mut BTreeSet<Position>) -> Vec<Position> {
+pub(super) fn next_positions(tables: &MessageTables, starts: &mut BTreeSet<Position>) -> Vec<Position> {
     let mut positions = Vec::new();
     for _ in 0..ITEMS_PER_STEP {
         let Some(start) = starts.pop_first() else { break };
@@ -150,7 +150,7 @@ fn next_positions(tables: &MessageTables, starts: &mut BTreeSet<Position>) -> Ve
 }
 
 impl Leader<'_> {
-    async fn lane_starts(&self, queue: QueueId) -> Result<BTreeSet<Position>, RequestError> {
+    pub(super) async fn lane_starts(&self, queue: QueueId) -> Result<BTreeSet<Position>, RequestError> {
         let (mut starts, mut cursor) = (BTreeSet::new(), None);
         loop {
             let lanes = self.query(move |tables, _| {
@@ -218,7 +218,7 @@ impl AtLeader<Messages> for ResolveLetters {
         let leader = Leader::new(&owner.replicas, owner.replicas.own_partition(group)?)?;
         let idle = leader.query(move |tables, _| {
             ids.into_iter()
-                .filter_map(|id| idle_receipt(tables, position(id)))
+                .filter_map(|id| Some(idle_message(tables, position(id))?.receipt()))
                 .collect()
         });
         let (mut receipts, mut resolved): (Vec<Receipt>, u64) = (idle.await?, 0);
@@ -252,13 +252,14 @@ impl AtLeader<Messages> for ResolveLetters {
     }
 }
 
-fn idle_receipt(tables: &MessageTables, position: Position) -> Option<Receipt> {
+/// The message at a position, unless it is in flight or being moved.
+pub(super) fn idle_message(tables: &MessageTables, position: Position) -> Option<MessageView<'_>> {
     let message = tables.messages_from(position).next()?;
     let is_idle = matches!(
         message.state(),
         DeliveryState::Visible | DeliveryState::Delayed(_)
     );
-    (message.position == position && is_idle).then(|| message.receipt())
+    (message.position == position && is_idle).then_some(message)
 }
 
 /// Writes the copy that returns to the source queue. Its retention starts again.

@@ -18,7 +18,6 @@ const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
 const ID_CHARS_MAX: usize = 128;
 pub(super) const ATTRIBUTES_MAX: usize = 10;
-const RESERVED_PREFIX: &str = "laneway.";
 
 pub(super) fn range(
     field: &str,
@@ -134,7 +133,7 @@ pub(super) fn message_bytes(body: &[u8], attributes: &[Attribute]) -> usize {
     body.len() + attributes.iter().map(bytes).sum::<usize>()
 }
 
-pub(super) fn message(queue: &Queue, message: &NewMessage) -> Result<(), Error> {
+pub(super) fn message(queue: &Queue, message: &NewMessage, reserved_prefix: &str) -> Result<(), Error> {
     let (bytes, bytes_max) = (
         message_bytes(&message.body, &message.attributes),
         queue.settings.message_bytes_max,
@@ -159,10 +158,10 @@ pub(super) fn message(queue: &Queue, message: &NewMessage) -> Result<(), Error> 
     text("tenant", message.tenant.as_deref(), ID_CHARS_MAX)?;
     text("sender", message.sender.as_deref(), 1_024)?;
     text("trace header", message.trace_header.as_deref(), 1_024)?;
-    attributes(&message.attributes)
+    attributes(&message.attributes, reserved_prefix)
 }
 
-fn attributes(attributes: &[Attribute]) -> Result<(), Error> {
+fn attributes(attributes: &[Attribute], reserved_prefix: &str) -> Result<(), Error> {
     if attributes.len() > ATTRIBUTES_MAX {
         return Err(Error::invalid(format!(
             "a message can have at most {ATTRIBUTES_MAX} attributes"
@@ -176,11 +175,11 @@ fn attributes(attributes: &[Attribute]) -> Result<(), Error> {
         }
         if attribute
             .name
-            .get(..RESERVED_PREFIX.len())
-            .is_some_and(|prefix| prefix.eq_ignore_ascii_case(RESERVED_PREFIX))
+            .get(..reserved_prefix.len())
+            .is_some_and(|prefix| prefix.eq_ignore_ascii_case(reserved_prefix))
         {
             return Err(Error::invalid(format!(
-                "attribute names that begin with {RESERVED_PREFIX:?} are reserved"
+                "attribute names that begin with {reserved_prefix:?} are reserved"
             )));
         }
         if attributes[..at]

@@ -33,7 +33,7 @@ impl Running {
             }
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Hold { .. },
+                    operation: Operation::Hold { .. } | Operation::HoldDeadLetters { .. },
                     ..
                 }),
                 _,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use laneway_node::{PeerNetOptions, is_peer_address};
+use laneway_node::{NodeSettings, PeerNetOptions, is_peer_address};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::{Checker, quoted};
@@ -91,6 +91,14 @@ fn addresses(raw: &RawCluster, checker: &Checker<'_>) -> Result<BTreeMap<u16, St
 /// node to node while a cluster grows or shrinks.
 fn fingerprint(raw: &RawCluster) -> u64 {
     xxh3_64(canonical(raw).as_bytes())
+}
+
+/// Adds the prefix to a fingerprint. The default adds nothing, so that nodes of release 0.2 still match.
+pub(super) fn with_attribute_prefix(fingerprint: u64, prefix: &str) -> u64 {
+    if prefix == NodeSettings::default().attribute_prefix {
+        return fingerprint;
+    }
+    xxh3_64(format!("{fingerprint}\nattribute_prefix = {prefix}\n").as_bytes())
 }
 
 /// One line for each value, in this order. The patterns name every field, so that a new one cannot be forgotten.

@@ -8,14 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use super::values::one_or_many;
 
-/// Top-level keys of the cluster file that nodes do not compare.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+/// Further top-level keys of the cluster file.
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawClusterSettings {
     /// Replicas of each partition, unless the cluster has a replication factor already. 0 puts every partition on every node.
     ///
     /// Unit: replicas, from 0 to 9. Default: `0`.
     pub replicas: u16,
+    /// Begins the names of the attributes that a dead letter gains in a message queue. Senders cannot use it.
+    ///
+    /// Unit: text, 1 to 64 of `A-Z a-z 0-9 . _ -`. Default: `"laneway."`.
+    pub attribute_prefix: String,
+}
+
+impl Default for RawClusterSettings {
+    fn default() -> Self {
+        Self {
+            replicas: 0,
+            attribute_prefix: NodeSettings::default().attribute_prefix,
+        }
+    }
 }
 
 /// Top-level keys.

@@ -68,6 +68,12 @@ impl Setup {
         let replicas = cluster_settings.replicas;
         Checker { path: &cluster_file }.within("replicas", replicas.into(), 0, 9)?;
         node.replicas = (replicas > 0).then_some(replicas);
+        let prefix = cluster_settings.attribute_prefix;
+        check::name("attribute_prefix", &prefix, &Checker { path: &cluster_file })?;
+        if let Some(peers) = &mut config.node.peers {
+            peers.fingerprint = super::peers::with_attribute_prefix(peers.fingerprint, &prefix);
+        }
+        node.attribute_prefix = prefix;
         let setup = Self {
             node,
             config,

@@ -531,3 +531,37 @@ fn documented(name: &str) -> Vec<(String, String, String)> {
     }
     found
 }
+
+#[test]
+fn attribute_prefix_is_compared_between_nodes_unless_it_is_the_default() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, list) = (dir.path().join("node.toml"), nodes(&[(1, "a:1")]));
+    fs::write(&file, "").unwrap();
+    let load = |prefix: &str| {
+        fs::write(
+            dir.path().join("cluster.toml"),
+            format!("attribute_prefix = {prefix:?}\n{list}"),
+        )
+        .unwrap();
+        Setup::load(&file).map(|setup| {
+            (
+                setup.node.attribute_prefix,
+                setup.config.node.peers.unwrap().fingerprint,
+            )
+        })
+    };
+    let without = Config::check(
+        &parse_cluster(&file, &list).unwrap(),
+        &file,
+        &RawNode::default(),
+        &file,
+    );
+    let without = without.unwrap().node.peers.unwrap().fingerprint;
+    assert_eq!(load("laneway.").unwrap().1, without);
+    let (prefix, fingerprint) = load("acme.").unwrap();
+    assert_eq!(prefix, "acme.");
+    assert!(![without, load("other.").unwrap().1].contains(&fingerprint));
+    for bad in ["", "a b"] {
+        assert!(load(bad).unwrap_err().to_string().contains("attribute_prefix"));
+    }
+}

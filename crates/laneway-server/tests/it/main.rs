@@ -11,6 +11,7 @@ mod ctl;
 mod ctl_input;
 mod ctl_lanes;
 mod ctl_queues;
+mod ctl_redrive;
 mod demo;
 mod deployed;
 mod dev_nodes;

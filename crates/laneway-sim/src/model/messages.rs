@@ -107,11 +107,17 @@ impl MessageModel {
             Operation::Receive(receive) => return self.receive(queue, receive).map(MessageReply::Received),
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.remove(queue.queue_id(), |_| true))),
-            Operation::Import(import) => return self.import(queue, import).map(MessageReply::Imported),
+            Operation::Import(import) => {
+                return self.import(queue, import, false).map(MessageReply::Imported);
+            }
+            Operation::ImportUnexpired(import) => {
+                return self.import(queue, import, true).map(MessageReply::Imported);
+            }
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
-            Operation::Hold { redrive, through } => self.hold(queue, redrive, through)?,
+            Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false)?,
+            Operation::HoldDeadLetters { redrive, through } => self.hold(queue, redrive, through, true)?,
             Operation::FinishBatch(finish) => self.finish_batch(queue, &finish)?,
         }
         Ok(MessageReply::Done)

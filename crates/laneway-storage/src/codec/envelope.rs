@@ -64,9 +64,15 @@ pub struct DeadLetterInfo {
 impl Envelope {
     /// Appends a frame that holds this envelope and `body`.
     pub fn push_frame(&self, out: &mut Vec<u8>, body: &[u8]) {
+        self.push_frame_with_id(out, "", body);
+    }
+
+    /// Like [`Self::push_frame`], with a transaction id, which the payload store returns in the message's header.
+    #[doc(hidden)]
+    pub fn push_frame_with_id(&self, out: &mut Vec<u8>, transaction_id: &str, body: &[u8]) {
         // Both lengths are patched afterwards, which saves a copy of the body.
         let frame_at = out.len();
-        push_frame(out, "", None, None, &[ENVELOPE_VERSION, 0, 0, 0, 0]);
+        push_frame(out, transaction_id, None, None, &[ENVELOPE_VERSION, 0, 0, 0, 0]);
         let header_at = out.len();
         encode_into(out, self);
         patch_length(out, header_at - size_of::<u32>());

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogRow, CatalogRowKey};
 use laneway_core::command::{Block, Command, Entry};
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId, Slot};
+use laneway_core::internal::OnExpired;
 use laneway_core::messages::*;
 use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
@@ -443,4 +444,34 @@ fn envelope_is_golden_and_survives_corruption() {
             assert_ne!(Envelope::decode(corrupt.into()), intact);
         }
     }
+}
+
+#[test]
+fn dead_letter_redrives_are_golden() {
+    let import = Import {
+        redrive: ID,
+        from: PartitionId(2),
+        batch: 3,
+        messages: Vec::new(),
+    };
+    let operations = [
+        Operation::HoldDeadLetters {
+            redrive: ID,
+            through: AT,
+        },
+        Operation::ImportUnexpired(import),
+    ];
+    let policies = [OnExpired::Drop, OnExpired::Skip, OnExpired::Renew];
+    let estimate = RedriveEstimate {
+        counts: COUNTS,
+        has_dead_letters: true,
+    };
+    let starts =
+        policies.map(|policy| QueueAction::StartDeadLetterRedrive(NewRedrive::default(), estimate, policy));
+    let rows = policies.map(|policy| (AdminKey::OnExpired(QUEUE), AdminRow::OnExpired(policy)));
+    let forms = (operations, starts, rows);
+    assert_eq!(
+        codec::decode(&golden("dead-letter-redrive-v1.bin", &codec::encode(&forms))),
+        Ok(forms)
+    );
 }

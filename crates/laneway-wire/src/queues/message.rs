@@ -33,7 +33,7 @@ pub struct SendRequest {
 pub struct SendMessage {
     /// Any text.
     pub body: String,
-    /// At most 10. Names that start with `laneway.` are reserved.
+    /// At most 10. Names that start with the cluster's `attribute_prefix`, by default `laneway.`, are reserved.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     #[serde(deserialize_with = "attributes")]
     pub attributes: Attributes,
@@ -110,7 +110,7 @@ pub struct ReceivedMessage {
     pub message_id: String,
     /// As sent.
     pub body: String,
-    /// As sent, plus the `laneway.` attributes of a dead letter.
+    /// As sent, plus the reserved attributes of a dead letter.
     pub attributes: Attributes,
     /// RFC 3339.
     pub sent_at: String,
@@ -146,7 +146,7 @@ pub struct PeekedMessage {
     pub message_id: String,
     /// As sent.
     pub body: String,
-    /// As sent, plus the `laneway.` attributes of a dead letter.
+    /// As sent, plus the reserved attributes of a dead letter.
     pub attributes: Attributes,
     /// RFC 3339.
     pub sent_at: String,

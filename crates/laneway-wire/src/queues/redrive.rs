@@ -12,7 +12,35 @@ words! {
     }
 }
 
+words! {
+    /// What a redrive does with a message that is older than its destination's retention: delete it, leave it in the
+    /// dead-letter queue, or move it and restart its retention.
+    #[non_exhaustive]
+    OnExpired { Drop = "drop", Skip = "skip", Renew = "renew" }
+}
+
 /// Starts a redrive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "RedriveRequest")]
+#[non_exhaustive]
+pub struct RedriveOptions {
+    /// Id or `name:<name>` of a queue of the same type. Default: each message's source queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination_queue_id: Option<String>,
+    /// 1 to 10000. Default 500.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_messages_per_second: Option<u32>,
+    /// Move nothing, and predict the counts: `remaining` is what would move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub dry_run: Option<bool>,
+    /// For messages older than their destination's retention. Default `drop`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_expired: Option<OnExpired>,
+}
+
+/// Starts a redrive that drops expired messages. [`RedriveOptions`] offers the other choices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RedriveRequest {
@@ -46,9 +74,9 @@ pub struct Redrive {
     pub max_messages_per_second: u32,
     /// Messages moved.
     pub moved: u64,
-    /// Messages left behind because they were in flight or their source queue is gone.
+    /// Messages left behind: in flight, not dead letters, without a queue to go to, or expired under `onExpired: skip`.
     pub skipped: u64,
-    /// Messages that were older than the destination's retention.
+    /// Messages dropped because they were older than the destination's retention.
     pub expired: u64,
     /// Messages not processed yet.
     pub remaining: u64,

@@ -4,7 +4,7 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::queues::{
     NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
-    ReceiveResponse, Redrive, RedrivePage, RedriveRequest, SendRequest, SendResponse, SettleResponse,
+    ReceiveResponse, Redrive, RedriveOptions, RedrivePage, SendRequest, SendResponse, SettleResponse,
     Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest, VisibilityRequest,
 };
 
@@ -46,7 +46,7 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Change visibility timeouts").body::<VisibilityRequest>().json::<SettleResponse>();
 
     post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
-        doc("Start moving messages out of a dead-letter queue").body::<RedriveRequest>().created::<Redrive>();
+        doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<Redrive>();
     get "/v1/queues/{id}/redrives" => queues::redrive::list, RedrivesList, "redrive",
         doc("List redrives, newest first").query(&[LIMIT, CURSOR]).json::<RedrivePage>();
     get "/v1/queues/{id}/redrives/{redrive}" => queues::redrive::get, RedrivesList, "redrive",

@@ -109,6 +109,7 @@ impl CatalogMachine {
         for key in keys {
             self.remove_admin_row(key);
         }
+        self.remove_on_expired(id);
         self.changes.remove(&queue.version);
         let version = self.next_version();
         self.touch(CatalogRowKey::Tombstone(id));

@@ -3,6 +3,8 @@
 use super::AdminResult;
 use super::queues::check_move;
 use crate::catalog::CatalogMachine;
+use crate::ids::QueueId;
+use crate::messages::on_expired::OnExpired;
 use crate::messages::{
     ActiveRedrive, AdminError, AdminKey, AdminReply, AdminRow, NewRedrive, Queue, REDRIVE_HISTORY_MAX,
     Redrive, RedriveCounts, RedriveEstimate, RedriveStatus, ResourceId,
@@ -14,6 +16,7 @@ impl CatalogMachine {
         mut queue: Queue,
         new: &NewRedrive,
         estimate: RedriveEstimate,
+        on_expired: Option<OnExpired>,
     ) -> AdminResult {
         let catalog = self.messages();
         if !estimate.has_dead_letters && catalog.sources(&queue).next().is_none() {
@@ -67,6 +70,15 @@ impl CatalogMachine {
         if let Some(oldest) = oldest {
             self.remove_admin_row(AdminKey::Redrive(queue.queue_id(), oldest.id));
         }
+        if let Some(on_expired) = on_expired.filter(|_| !new.dry_run) {
+            let id = queue.queue_id();
+            assert_eq!(
+                self.messages().on_expired(id),
+                None,
+                "{id:?} kept the policy of a finished redrive"
+            );
+            self.put_admin_row(AdminKey::OnExpired(id), AdminRow::OnExpired(on_expired));
+        }
         Ok(self.put_redrive(queue, redrive))
     }
 
@@ -108,7 +120,15 @@ impl CatalogMachine {
         };
         redrive.counts = counts;
         redrive.finished = Some(self.stamps().wall);
+        self.remove_on_expired(queue.queue_id());
         Ok(self.put_redrive(queue, redrive))
+    }
+
+    pub(super) fn remove_on_expired(&mut self, queue: QueueId) {
+        // The key must not reach a checkpoint below feature level 3, even as a removal.
+        if self.messages().on_expired(queue).is_some() {
+            self.remove_admin_row(AdminKey::OnExpired(queue));
+        }
     }
 
     fn put_redrive(&mut self, queue: Queue, redrive: Redrive) -> AdminReply {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::catalog::CatalogRowKey;
 use crate::ids::QueueId;
+use crate::messages::on_expired::OnExpired;
 use crate::messages::{AdminError, AdminKey, AdminRow, Queue, QueueKey, Redrive, ResourceId, Subscription};
 use crate::time::WallTime;
 
@@ -107,6 +108,15 @@ impl MessageCatalog {
             .ok_or(AdminError::RedriveNotFound)
     }
 
+    /// The policy of the queue's unfinished redrive. SQS move tasks and redrives begun below feature level 3 have none.
+    #[doc(hidden)]
+    pub fn on_expired(&self, queue: QueueId) -> Option<OnExpired> {
+        let AdminRow::OnExpired(on_expired) = self.row(AdminKey::OnExpired(queue))? else {
+            return None;
+        };
+        Some(*on_expired)
+    }
+
     /// A queue's subscriptions, oldest first.
     pub fn subscriptions(&self, queue: QueueId) -> impl Iterator<Item = &Subscription> {
         self.subscriptions_between(queue, queue)
@@ -173,6 +183,7 @@ impl MessageCatalog {
             (AdminKey::Redrive(_, id), AdminRow::Redrive(redrive)) if id == redrive.id => {}
             (AdminKey::Subscription(_, id), AdminRow::Subscription(subscription))
                 if id == subscription.id => {}
+            (AdminKey::OnExpired(_), AdminRow::OnExpired(_)) => {}
             (_, _) => return false,
         }
         self.rows.insert(key, row);

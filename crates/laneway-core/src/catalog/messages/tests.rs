@@ -1,6 +1,7 @@
 use super::AdminResult;
 use crate::catalog::{CatalogLimits, CatalogMachine};
 use crate::ids::{CatalogVersion, QueueId};
+use crate::messages::on_expired::OnExpired;
 use crate::messages::*;
 
 struct Driver(CatalogMachine);
@@ -178,4 +179,33 @@ fn redrive_is_exclusive_and_fails_without_its_destination() {
     );
     assert!(matches!(finished, Ok(AdminReply::Redrive(redrive)) if redrive.status == RedriveStatus::Failed));
     assert_eq!(driver.0.messages().redriving().count(), 0);
+}
+
+#[test]
+fn expiry_policy_lasts_as_long_as_its_redrive() {
+    let mut driver = Driver::new();
+    let queue = driver.id("c");
+    let start = |driver: &mut Driver, dry_run| {
+        let new = NewRedrive {
+            dry_run,
+            ..NewRedrive::default()
+        };
+        let start = QueueAction::StartDeadLetterRedrive(new, RedriveEstimate::default(), OnExpired::Skip);
+        let Ok(AdminReply::Redrive(redrive)) = driver.change("c", start) else {
+            panic!("not started")
+        };
+        redrive.id
+    };
+    start(&mut driver, true);
+    assert_eq!(driver.0.messages().on_expired(queue), None);
+    let id = start(&mut driver, false);
+    driver.change("c", QueueAction::CancelRedrive(id)).unwrap();
+    assert_eq!(driver.0.messages().on_expired(queue), Some(OnExpired::Skip));
+    driver
+        .change("c", QueueAction::FinishRedrive(id, RedriveCounts::default()))
+        .unwrap();
+    assert_eq!(driver.0.messages().on_expired(queue), None);
+    start(&mut driver, false);
+    driver.change("c", QueueAction::Delete { force: true }).unwrap();
+    assert_eq!(driver.0.messages().on_expired(queue), None);
 }

@@ -73,6 +73,7 @@ impl Engine<'_> {
         queue: QueueId,
         id: ResourceId,
         through: Position,
+        dead_letters_only: bool,
     ) -> Result<(), Rejection> {
         let tables = &*self.tables;
         let (redrive, progress) = tables.redrive(queue, id).ok_or(Rejection::Outdated)?;
@@ -84,9 +85,11 @@ impl Engine<'_> {
             .redrive_backlog(queue, id)
             .take_while(|message| message.position <= through)
         {
+            let source = tables.lanes[&message.position.lane].name.source;
             let destination = redrive
                 .destination
-                .or_else(|| tables.lanes[&message.position.lane].name.source);
+                .or(source)
+                .filter(|_| source.is_some() || !dead_letters_only);
             let is_idle = matches!(
                 message.state(),
                 DeliveryState::Visible | DeliveryState::Delayed(_)
@@ -112,7 +115,12 @@ impl Engine<'_> {
         Ok(())
     }
 
-    pub(super) fn import(&mut self, queue: QueueId, import: Import) -> Result<Imported, Rejection> {
+    pub(super) fn import(
+        &mut self,
+        queue: QueueId,
+        import: Import,
+        reject_expired: bool,
+    ) -> Result<Imported, Rejection> {
         let (_, progress) = self
             .tables
             .redrive(queue, import.redrive)
@@ -130,7 +138,11 @@ impl Engine<'_> {
             };
             let cutoff = destination.settings.retention_cutoff(self.now.wall);
             if copy.age.is_some_and(|age| age.since < cutoff) {
-                result.expired += 1;
+                if reject_expired {
+                    result.rejected.push(copy.from);
+                } else {
+                    result.expired += 1;
+                }
                 continue;
             }
             let name = LaneName {

@@ -29,6 +29,7 @@ const INVALID: &[(&str, &str, &str)] = &[
     ("POST /q/ack", "{}", "receipts"),
     ("POST /q/visibility", r#"{"receipts":["r"]}"#, "visibilityTimeout"),
     ("POST /dlq/redrives", r#"{"maxMessagesPerSecond":0}"#, "maxMessagesPerSecond"),
+    ("POST /dlq/redrives", r#"{"onExpired":"keep"}"#, "drop, skip, renew"),
     ("GET ?limit=101", "{}", "limit"),
     ("GET ?cursor=x", "{}", "cursor"),
     ("GET /q/messages?cursor=x", "{}", "cursor"),

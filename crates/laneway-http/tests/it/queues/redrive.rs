@@ -1,5 +1,8 @@
 //! Dead-letter queues and redrives.
 
+use laneway_node::FeatureLevel;
+use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
+
 use super::*;
 
 /// Moves messages from the queue "q" to "dlq", and returns "q".
@@ -94,4 +97,133 @@ async fn running_redrive_excludes_another_until_it_is_cancelled() {
         .until(&path, |redrive| redrive["status"] == "cancelled")
         .await;
     start("").await.expect(201);
+}
+
+/// Runs a redrive of "dlq" to its end, and returns what it moved or would move, skipped and dropped.
+async fn redrive(broker: &Broker, body: Value) -> Value {
+    let started = call(broker, "POST /dlq/redrives", body).await.expect(201).json();
+    let done = finished(broker, &started).await;
+    let moved = if done["dryRun"] == true {
+        "remaining"
+    } else {
+        "moved"
+    };
+    json!([done[moved], done["skipped"], done["expired"]])
+}
+
+async fn finished(broker: &Broker, started: &Value) -> Value {
+    let path = format!("/v1/queues/dlq/redrives/{}", started["id"].as_str().unwrap());
+    broker.until(&path, |redrive| redrive["status"] == "done").await;
+    broker.get(&path).await.json()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_to_a_destination_leaves_messages_that_are_not_dead_letters() {
+    let broker = &Broker::start().await;
+    dead_letter(broker, 2).await;
+    create(broker, json!({"name": "other"})).await;
+    send(
+        broker,
+        "dlq",
+        json!([{"body": "direct"}, {"body": "delayed", "delay": 900}]),
+    )
+    .await;
+    for dry_run in [true, false] {
+        let body = json!({"destinationQueueId": "other", "dryRun": dry_run});
+        assert_eq!(redrive(broker, body).await, json!([2, 2, 0]));
+    }
+    let left = &get(broker, "/dlq/messages").await["messages"];
+    assert_eq!(column(left, "/body"), json!(["direct", "delayed"]));
+    assert_eq!(column(left, "/state"), json!(["visible", "delayed"]));
+    assert_eq!(
+        column(&get(broker, "/other/messages").await["messages"], "/body"),
+        json!(["a", "a"])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_expired_chooses_what_happens_to_old_dead_letters() {
+    let (broker, node) = &start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    dead_letter(broker, 2).await;
+    // Clients cannot set a retention this short.
+    let new = NewQueue {
+        project: DEFAULT_PROJECT.into(),
+        name: "brief".into(),
+        settings: QueuePatch {
+            retention_seconds: Some(0),
+            ..QueuePatch::default()
+        },
+        ..NewQueue::default()
+    };
+    node.message_queues()
+        .create_internal_queue(new, None)
+        .await
+        .unwrap();
+    let view = broker
+        .get("/console/views/dead-letters?kind=message&queue=dlq")
+        .await;
+    assert!(
+        view.body.contains(r#"<option value="renew" selected>"#),
+        "{view:?}"
+    );
+    for (policy, dry_run, counts) in [
+        (None, true, [0, 0, 2]),
+        (Some("Renew"), true, [2, 0, 0]),
+        (Some("skip"), true, [0, 2, 0]),
+        (Some("skip"), false, [0, 2, 0]),
+        (None, false, [0, 0, 2]),
+    ] {
+        let body = json!({"destinationQueueId": "brief", "onExpired": policy, "dryRun": dry_run});
+        assert_eq!(redrive(broker, body).await, json!(counts), "{policy:?} {dry_run}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_from_before_an_upgrade_finishes_by_its_old_rules() {
+    let mut settings = NodeSettings::default();
+    settings.feature_level_max = FeatureLevel::SCALE_OUT;
+    let (broker, _) = start_with(tempfile::tempdir().unwrap(), settings).await;
+    dead_letter(&broker, 9).await;
+    create(&broker, json!({"name": "other"})).await;
+    send(&broker, "dlq", json!([{"body": "direct"}])).await;
+    assert_error(
+        &call(&broker, "POST /dlq/redrives", json!({"onExpired": "skip"})).await,
+        409,
+        "conflict",
+    );
+    let body = json!({"destinationQueueId": "other", "maxMessagesPerSecond": 2});
+    let started = call(&broker, "POST /dlq/redrives", body).await.expect(201).json();
+    let (served, node, dir) = broker.stop_serving();
+    served.await.unwrap().unwrap();
+    node.shutdown().await;
+    let (broker, _node) = &start_with(dir, NodeSettings::default()).await;
+    assert_eq!(finished(broker, &started).await["moved"], 10);
+    assert_eq!(get(broker, "/other").await["approximate"]["visible"], 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn attribute_prefix_names_and_reserves_the_attributes() {
+    let mut settings = NodeSettings::default();
+    settings.attribute_prefix = "acme.".to_owned();
+    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+    dead_letter(broker, 1).await;
+    for messages in [
+        get(broker, "/dlq/messages").await["messages"].take(),
+        receive(broker, "dlq").await,
+    ] {
+        let mut names: Vec<_> = messages[0]["attributes"].as_object().unwrap().keys().collect();
+        names.sort();
+        assert_eq!(
+            names,
+            [
+                "acme.deadLetterReason",
+                "acme.deadLetteredAt",
+                "acme.sourceQueue",
+                "k"
+            ]
+        );
+    }
+    let messages = ["ACME.x", "laneway.x"].map(|name| json!({"body": "a", "attributes": {name: "v"}}));
+    let results = send(broker, "q", json!(messages)).await;
+    assert_eq!(column(&results, "/error/code"), json!(["invalid_request", null]));
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::queues::{
-    MessageState, Nack, PeekPage, ReceiveRequest, ReceiveResponse, SettleResponse,
+    Attributes, MessageState, Nack, PeekPage, ReceiveRequest, ReceiveResponse, SettleResponse,
 };
 
 use crate::ctl::table::{Table, masked};
@@ -176,10 +176,20 @@ fn received(response: &ReceiveResponse) -> String {
     }
 }
 
+/// The attributes' prefix is a cluster setting, so it is recognized by the names that share it.
+fn dead_letter_reason(attributes: &Attributes) -> Option<&String> {
+    attributes.iter().find_map(|(name, reason)| {
+        let prefix = name.strip_suffix("deadLetterReason")?;
+        attributes
+            .contains_key(&format!("{prefix}deadLetteredAt"))
+            .then_some(reason)
+    })
+}
+
 fn peeked(page: &PeekPage) -> String {
     let mut table = Table::new(["ID", "SENT AT", "STATE", "RECEIVES", "GROUP", "ERROR", "BODY"]);
     for message in &page.messages {
-        let reason = message.attributes.get("laneway.deadLetterReason");
+        let reason = dead_letter_reason(&message.attributes);
         table.row([
             message.message_id.clone(),
             message.sent_at.clone(),

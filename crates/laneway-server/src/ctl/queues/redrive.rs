@@ -1,13 +1,13 @@
 //! Starting, following and cancelling redrives.
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
-use laneway_client::wire::queues::{Redrive, RedriveRequest, RedriveStatus};
-use laneway_client::{Client, MessageQueue};
+use laneway_client::wire::queues::{OnExpired, Redrive, RedriveOptions, RedriveStatus};
+use laneway_client::{Client, ClientError, MessageQueue};
 
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
 use crate::ctl::table::Table;
-use crate::ctl::terminal::progress;
+use crate::ctl::terminal::{Exit, note, progress};
 use crate::ctl::{fail_after_printing, shown};
 
 #[derive(Debug, Subcommand)]
@@ -23,6 +23,9 @@ pub(crate) enum RedriveCommand {
         /// Messages per second; 500 by default.
         #[arg(long)]
         rate: Option<u32>,
+        /// For messages older than their destination's retention: renew, skip or drop. Required if there are any.
+        #[arg(long, value_name = "POLICY")]
+        on_expired: Option<OnExpired>,
         /// Only count the messages.
         #[arg(long)]
         dry_run: bool,
@@ -82,18 +85,16 @@ impl RedriveCommand {
                 queue,
                 to,
                 rate,
+                on_expired,
                 dry_run,
                 no_wait,
             } => {
-                let request = RedriveRequest {
-                    destination_queue_id: to.clone(),
-                    max_messages_per_second: *rate,
-                    dry_run: Some(*dry_run),
-                };
-                (
-                    client.message_queue(queue).start_redrive(&request).await?,
-                    !no_wait,
-                )
+                let mut options = RedriveOptions::default();
+                options.destination_queue_id = to.clone();
+                options.max_messages_per_second = *rate;
+                options.dry_run = Some(*dry_run);
+                options.on_expired = *on_expired;
+                (start(&client.message_queue(queue), options).await?, !no_wait)
             }
             Self::Get { which, wait } => (which.find(client).await?, *wait),
             Self::Cancel(which) => {
@@ -112,6 +113,38 @@ impl RedriveCommand {
             Some(reason) => fail_after_printing(&report, &format!("the redrive failed: {reason}")),
             None => Ok(report),
         }
+    }
+}
+
+/// Starts a redrive that drops nothing unless the user chose that.
+async fn start(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
+    if options.on_expired.is_some() || options.dry_run == Some(true) {
+        // Release 0.2 always drops, and rejects the field.
+        options.on_expired.take_if(|policy| *policy == OnExpired::Drop);
+        return Ok(queue.start_redrive_with(&options).await?);
+    }
+    let mut dry_run = options.clone();
+    dry_run.dry_run = Some(true);
+    let expired = queue.start_redrive_with(&dry_run).await?.expired;
+    if expired > 0 {
+        note(&format!(
+            "{expired} message(s) are older than their destination's retention."
+        ));
+        bail!(Exit::Usage(
+            "nothing was moved: pass --on-expired renew to move them too, skip to leave them, or drop to delete them"
+        ));
+    }
+    // More may expire while it runs.
+    options.on_expired = Some(OnExpired::Skip);
+    match queue.start_redrive_with(&options).await {
+        // The dry run was accepted, so it is the policy that these reject.
+        Err(ClientError::Refused(refusal)) if refusal.status == 400 || refusal.code == "conflict" => {
+            note(&refusal.to_string());
+            bail!(Exit::Usage(
+                "this cluster drops messages older than their destination's retention: finish its upgrade, or pass --on-expired drop"
+            ))
+        }
+        started => Ok(started?),
     }
 }
 
@@ -141,7 +174,9 @@ fn summary(redrive: &Redrive) -> String {
         ..
     } = redrive;
     if redrive.dry_run {
-        return format!("dry run: would move {remaining} message(s) and skip {skipped}\n");
+        return format!(
+            "dry run: would move {remaining} message(s) and skip {skipped}; {expired} would expire\n"
+        );
     }
     let status = redrive.status.as_str();
     format!(

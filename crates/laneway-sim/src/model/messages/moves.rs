@@ -135,7 +135,13 @@ impl MessageModel {
         self.redrives.insert(queue.queue_id(), redrive);
     }
 
-    pub(super) fn hold(&mut self, queue: &Queue, id: ResourceId, through: Position) -> Result<(), Rejection> {
+    pub(super) fn hold(
+        &mut self,
+        queue: &Queue,
+        id: ResourceId,
+        through: Position,
+        dead_letters_only: bool,
+    ) -> Result<(), Rejection> {
         let redrive = running(&mut self.redrives, queue, id)?;
         if redrive.task.stopping || !redrive.held.is_empty() || redrive.batches.last() >= Some(&through) {
             return Ok(());
@@ -152,6 +158,7 @@ impl MessageModel {
         {
             let destination = redrive.task.destination.or(message.group.source);
             if matches!(message.state, Visible | Delayed(_))
+                && (message.group.source.is_some() || !dead_letters_only)
                 && destination.is_some_and(|id| self.queues.contains_key(&id))
             {
                 message.state = Held;
@@ -163,7 +170,12 @@ impl MessageModel {
         Ok(())
     }
 
-    pub(super) fn import(&mut self, queue: &Queue, import: Import) -> Result<Imported, Rejection> {
+    pub(super) fn import(
+        &mut self,
+        queue: &Queue,
+        import: Import,
+        reject_expired: bool,
+    ) -> Result<Imported, Rejection> {
         let imports = &running(&mut self.redrives, queue, import.redrive)?.imports;
         if imports
             .keys()
@@ -179,7 +191,13 @@ impl MessageModel {
         for copy in import.messages {
             match self.queues.get(&copy.queue).map(|to| self.retention_cutoff(to)) {
                 None => result.rejected.push(copy.from),
-                Some(cutoff) if copy.age.is_some_and(|age| age.since < cutoff) => result.expired += 1,
+                Some(cutoff) if copy.age.is_some_and(|age| age.since < cutoff) => {
+                    if reject_expired {
+                        result.rejected.push(copy.from);
+                    } else {
+                        result.expired += 1;
+                    }
+                }
                 Some(_) => {
                     let group = LaneName {
                         slot: copy.slot,

@@ -69,7 +69,10 @@ impl Generator {
                     };
                     return self.late.extend(self.rng.random_ratio(1, 10).then_some(again));
                 }
-                (Operation::Import(import), MessageReply::Imported(result)) => {
+                (
+                    Operation::Import(import) | Operation::ImportUnexpired(import),
+                    MessageReply::Imported(result),
+                ) => {
                     let finish = FinishBatch {
                         redrive: import.redrive,
                         batch: import.batch,
@@ -321,13 +324,7 @@ impl Generator {
         let (_, progress) = tables.redrive(queue, redrive)?;
         if progress.held.is_empty() {
             return Some(match tables.redrive_backlog(queue, redrive).take(count).last() {
-                Some(last) if !task.stopping => MessageCommand::on(
-                    queue,
-                    Operation::Hold {
-                        redrive,
-                        through: last.position,
-                    },
-                ),
+                Some(last) if !task.stopping => MessageCommand::on(queue, hold(redrive, last.position)),
                 _ => self.put(Queue {
                     redrive: None,
                     ..row.clone()
@@ -360,6 +357,20 @@ impl Generator {
                 version: self.next_version(),
             });
         }
-        Some(MessageCommand::on(queue, Operation::Import(import)))
+        let import = if import.batch.is_multiple_of(2) {
+            Operation::ImportUnexpired(import)
+        } else {
+            Operation::Import(import)
+        };
+        Some(MessageCommand::on(queue, import))
+    }
+}
+
+/// Redrives take turns at the two kinds of hold.
+fn hold(redrive: ResourceId, through: Position) -> Operation {
+    if redrive.0.is_multiple_of(2) {
+        Operation::Hold { redrive, through }
+    } else {
+        Operation::HoldDeadLetters { redrive, through }
     }
 }

@@ -1,0 +1,100 @@
+//! `laneway ctl queues redrive` never drops a message unasked.
+
+use laneway_http::HttpOptions;
+use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
+use laneway_node::{FeatureLevel, Node, NodeOptions, NodeSettings};
+use serde_json::Value;
+use tokio::net::TcpListener;
+
+use crate::broker::{eventually, output};
+
+/// The exit code, and all output.
+fn ctl(url: &str, line: &str) -> (i32, String) {
+    let output = output(
+        &format!("ctl --url {url} queues {line}")
+            .split(' ')
+            .collect::<Vec<_>>(),
+    );
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+/// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.
+async fn check(level: FeatureLevel, lines: &[(&str, i32, &str)]) {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut options, mut settings) = (NodeOptions::new(dir.path().to_owned()), NodeSettings::default());
+    options.partitions = 1;
+    options.storage.wal_segment_bytes = 1 << 20;
+    options.limits.disk_free_bytes_min = 0;
+    settings.feature_level_max = level;
+    settings.attribute_prefix = "acme-".to_owned();
+    // Only a node in this process can have a retention below a minute.
+    let (node, _) = Node::start_with(options, settings).await.unwrap();
+    let brief = NewQueue {
+        project: DEFAULT_PROJECT.into(),
+        name: "brief".into(),
+        settings: QueuePatch {
+            retention_seconds: Some(0),
+            ..QueuePatch::default()
+        },
+        ..NewQueue::default()
+    };
+    node.message_queues()
+        .create_internal_queue(brief, None)
+        .await
+        .unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = &format!("http://{}", listener.local_addr().unwrap());
+    let served = tokio::spawn(laneway_http::serve(
+        listener,
+        node.clone(),
+        HttpOptions::default(),
+        std::future::pending(),
+    ));
+    for line in [
+        "create dead",
+        "create jobs --dlq dead --max-receives 1",
+        "send jobs a",
+    ] {
+        assert_eq!(ctl(url, line).0, 0, "{line}");
+    }
+    let received: Value = serde_json::from_str(&ctl(url, "receive jobs --json").1).unwrap();
+    let receipt = received["messages"][0]["receipt"].as_str().unwrap();
+    ctl(url, &format!("nack jobs {receipt} --error boom"));
+    eventually(|| ctl(url, "peek dead").1.contains("boom").then_some(()));
+    for (flags, code, expected) in lines {
+        let (found, text) = ctl(url, format!("redrive start dead --to brief {flags}").trim_end());
+        assert!(
+            found == *code && text.contains(expected),
+            "{flags}: {found} {text}"
+        );
+    }
+    served.abort();
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_dead_letters_need_a_choice() {
+    let lines = [
+        (
+            "--dry-run",
+            0,
+            "would move 0 message(s) and skip 0; 1 would expire",
+        ),
+        ("", 2, "1 message(s) are older"),
+        ("--yes", 2, "pass --on-expired"),
+        ("--on-expired skip", 0, "0 moved, 1 skipped, 0 expired"),
+        ("--on-expired renew --dry-run", 0, "would move 1 "),
+        ("--on-expired DROP", 0, "0 moved, 0 skipped, 1 expired"),
+    ];
+    check(FeatureLevel::LATEST, &lines).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_that_can_only_drop_needs_consent() {
+    let lines = [
+        ("", 2, "pass --on-expired drop"),
+        ("--on-expired drop", 0, "0 moved, 0 skipped, 1 expired"),
+    ];
+    check(FeatureLevel::SCALE_OUT, &lines).await;
+}
