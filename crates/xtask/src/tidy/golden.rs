@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 42] = [
+const FILES: [&str; 43] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -43,6 +43,7 @@ const FILES: [&str; 42] = [
     "catalog-entry-messages-v1.bin",
     "catalog-rows-group-records-v1.bin",
     "catalog-rows-messages-v1.bin",
+    "dead-letter-redrive-v1.bin",
     "dedup-v2.bin",
     "entry-messages-v1.bin",
     "entry-nack-reclaim-v1.bin",
