@@ -20,7 +20,7 @@ fn ctl(url: &str, line: &str) -> (i32, String) {
 }
 
 /// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.
-async fn check(level: FeatureLevel, lines: &[(&str, i32, &str)]) {
+async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
     let dir = tempfile::tempdir().unwrap();
     let (mut options, mut settings) = (NodeOptions::new(dir.path().to_owned()), NodeSettings::default());
     options.partitions = 1;
@@ -63,7 +63,7 @@ async fn check(level: FeatureLevel, lines: &[(&str, i32, &str)]) {
     ctl(url, &format!("nack jobs {receipt} --error boom"));
     eventually(|| ctl(url, "peek dead").1.contains("boom").then_some(()));
     for (flags, code, expected) in lines {
-        let (found, text) = ctl(url, format!("redrive start dead --to brief {flags}").trim_end());
+        let (found, text) = ctl(url, format!("redrive start dead --to {to} {flags}").trim_end());
         assert!(
             found == *code && text.contains(expected),
             "{flags}: {found} {text}"
@@ -87,7 +87,7 @@ async fn expired_dead_letters_need_a_choice() {
         ("--on-expired renew --dry-run", 0, "would move 1 "),
         ("--on-expired DROP", 0, "0 moved, 0 skipped, 1 expired"),
     ];
-    check(FeatureLevel::LATEST, &lines).await;
+    check(FeatureLevel::LATEST, "brief", &lines).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,5 +96,15 @@ async fn cluster_that_can_only_drop_needs_consent() {
         ("", 2, "pass --on-expired drop"),
         ("--on-expired drop", 0, "0 moved, 0 skipped, 1 expired"),
     ];
-    check(FeatureLevel::SCALE_OUT, &lines).await;
+    check(FeatureLevel::SCALE_OUT, "brief", &lines).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_that_can_only_drop_moves_young_messages_unasked() {
+    check(
+        FeatureLevel::SCALE_OUT,
+        "jobs",
+        &[("", 0, "1 moved, 0 skipped, 0 expired")],
+    )
+    .await;
 }

@@ -4,11 +4,15 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use laneway_client::wire::queues::{OnExpired, Redrive, RedriveOptions, RedriveStatus};
 use laneway_client::{Client, ClientError, MessageQueue};
+use laneway_node::messages::REDRIVE_RATE_DEFAULT;
 
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
 use crate::ctl::table::Table;
 use crate::ctl::terminal::{Exit, note, progress};
 use crate::ctl::{fail_after_printing, shown};
+
+/// Allows for a slow redrive and for this machine's clock.
+const EXPIRY_MARGIN_SECONDS: u64 = 600;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RedriveCommand {
@@ -94,7 +98,10 @@ impl RedriveCommand {
                 options.max_messages_per_second = *rate;
                 options.dry_run = Some(*dry_run);
                 options.on_expired = *on_expired;
-                (start(&client.message_queue(queue), options).await?, !no_wait)
+                (
+                    start(client, &client.message_queue(queue), options).await?,
+                    !no_wait,
+                )
             }
             Self::Get { which, wait } => (which.find(client).await?, *wait),
             Self::Cancel(which) => {
@@ -117,7 +124,7 @@ impl RedriveCommand {
 }
 
 /// Starts a redrive that drops nothing unless the user chose that.
-async fn start(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
+async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
     if options.on_expired.is_some() || options.dry_run == Some(true) {
         // Release 0.2 always drops, and rejects the field.
         options.on_expired.take_if(|policy| *policy == OnExpired::Drop);
@@ -125,7 +132,9 @@ async fn start(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redr
     }
     let mut dry_run = options.clone();
     dry_run.dry_run = Some(true);
-    let expired = queue.start_redrive_with(&dry_run).await?.expired;
+    let Redrive {
+        expired, remaining, ..
+    } = queue.start_redrive_with(&dry_run).await?;
     if expired > 0 {
         note(&format!(
             "{expired} message(s) are older than their destination's retention."
@@ -139,13 +148,45 @@ async fn start(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redr
     match queue.start_redrive_with(&options).await {
         // The dry run was accepted, so it is the policy that these reject.
         Err(ClientError::Refused(refusal)) if refusal.status == 400 || refusal.code == "conflict" => {
-            note(&refusal.to_string());
-            bail!(Exit::Usage(
-                "this cluster drops messages older than their destination's retention: finish its upgrade, or pass --on-expired drop"
-            ))
+            if may_expire(client, queue, &options, remaining).await? {
+                note(&refusal.to_string());
+                bail!(Exit::Usage(
+                    "this cluster drops messages older than their destination's retention: finish its upgrade, or pass --on-expired drop"
+                ));
+            }
+            options.on_expired = None;
+            Ok(queue.start_redrive_with(&options).await?)
         }
         started => Ok(started?),
     }
+}
+
+/// For a cluster whose dry run does not predict expiry: whether the oldest message could outlive a destination's retention
+/// before `count` messages have moved.
+async fn may_expire(
+    client: &Client,
+    queue: &MessageQueue,
+    options: &RedriveOptions,
+    count: u64,
+) -> Result<bool> {
+    let Some(oldest) = queue.peek(None, 1, None).await?.messages.pop() else {
+        return Ok(false);
+    };
+    let destinations = match &options.destination_queue_id {
+        Some(destination) => vec![client.message_queue(destination).get().await?],
+        // A source may no longer name this queue as its dead-letter queue.
+        None => client.message_queues().await?,
+    };
+    let retention = destinations
+        .iter()
+        .map(|queue| queue.retention)
+        .min()
+        .unwrap_or(0);
+    let age = humantime::parse_rfc3339(&oldest.sent_at)?
+        .elapsed()
+        .unwrap_or_default();
+    let rate = options.max_messages_per_second.unwrap_or(REDRIVE_RATE_DEFAULT);
+    Ok(age.as_secs() + count / u64::from(rate) + EXPIRY_MARGIN_SECONDS >= retention.into())
 }
 
 /// Polls until the redrive ends. The bar is drawn only if standard error is a terminal.
