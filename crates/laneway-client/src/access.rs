@@ -1,6 +1,8 @@
 //! API keys and the audit trail.
 
-use laneway_wire::access::{ApiKey, AuditList, CreateKey, CreatedKey, KeyList};
+use laneway_wire::access::{
+    ApiKey, AuditList, AuditPage, CreateKey, CreatedKey, IssuedKey, KeyDetails, KeyList, KeyPage, NewKey,
+};
 
 use crate::path::{push_query, push_segment};
 use crate::{Client, ClientError};
@@ -32,6 +34,17 @@ impl Client {
             .await
     }
 
+    /// Like [`Client::create_key`], for a key that may also hold single permissions.
+    pub async fn issue_key(&self, key: &NewKey) -> Result<IssuedKey, ClientError> {
+        self.post("/v1/keys", key).await
+    }
+
+    /// Like [`Client::keys`], with each key's single permissions.
+    pub async fn key_details(&self) -> Result<Vec<KeyDetails>, ClientError> {
+        self.all_pages("/v1/keys", |page: KeyPage| (page.keys, page.next_cursor))
+            .await
+    }
+
     /// Revokes an API key. After `Ok`, no node accepts a new request with it.
     pub async fn revoke_key(&self, id: &str) -> Result<(), ClientError> {
         let mut path = "/v1/keys".to_owned();
@@ -41,19 +54,33 @@ impl Client {
 
     /// Lists audit events, newest first.
     pub async fn audit(&self, query: &AuditQuery) -> Result<AuditList, ClientError> {
-        let mut path = "/v1/audit".to_owned();
-        let limit = query.limit.map(|limit| limit.to_string());
-        for (name, value) in [
-            ("action", &query.action),
-            ("target", &query.target),
-            ("since", &query.since),
-            ("limit", &limit),
-            ("cursor", &query.cursor),
-        ] {
-            if let Some(value) = value {
-                push_query(&mut path, name, value);
-            }
-        }
-        self.get(&path).await
+        self.get(&audit_path(query, None)).await
     }
+
+    /// Like [`Client::audit`], with each event's category. `category` selects `data` or `management` events.
+    pub async fn audit_page(
+        &self,
+        query: &AuditQuery,
+        category: Option<&str>,
+    ) -> Result<AuditPage, ClientError> {
+        self.get(&audit_path(query, category)).await
+    }
+}
+
+fn audit_path(query: &AuditQuery, category: Option<&str>) -> String {
+    let mut path = "/v1/audit".to_owned();
+    let limit = query.limit.map(|limit| limit.to_string());
+    for (name, value) in [
+        ("action", &query.action),
+        ("category", &category.map(str::to_owned)),
+        ("target", &query.target),
+        ("since", &query.since),
+        ("limit", &limit),
+        ("cursor", &query.cursor),
+    ] {
+        if let Some(value) = value {
+            push_query(&mut path, name, value);
+        }
+    }
+    path
 }

@@ -25,6 +25,7 @@ mod placement;
 mod pop;
 mod push;
 mod queue;
+mod quotas;
 mod redrive;
 mod status;
 mod transport;

@@ -9,8 +9,11 @@ use crate::time::WallTime;
 /// API keys in a cluster.
 pub const API_KEYS_MAX: usize = 10_000;
 
-/// Audit events kept of each [`AuditClass`].
+/// Audit events kept of each action in each project. Before [`AccessCommand::LimitPerProject`], of each [`AuditClass`].
 pub const AUDIT_EVENTS_MAX: u64 = 10_000;
+
+/// Audit events kept of all projects together.
+pub(crate) const AUDIT_EVENTS_TOTAL_MAX: u64 = 200_000;
 
 /// The public, random id of an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,7 +61,7 @@ pub struct ApiKey {
 }
 
 /// What an audit event records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AuditAction {
     Peek,
@@ -69,6 +72,10 @@ pub enum AuditAction {
     Subscribe,
     CreateKey,
     RevokeKey,
+    /// Since feature level 3, like the following ones.
+    Fetch,
+    Receive,
+    SetQuotas,
 }
 
 impl AuditAction {
@@ -81,6 +88,9 @@ impl AuditAction {
         Self::Subscribe,
         Self::CreateKey,
         Self::RevokeKey,
+        Self::Fetch,
+        Self::Receive,
+        Self::SetQuotas,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -93,20 +103,29 @@ impl AuditAction {
             Self::Subscribe => "subscribe",
             Self::CreateKey => "key.create",
             Self::RevokeKey => "key.revoke",
+            Self::Fetch => "fetch",
+            Self::Receive => "receive",
+            Self::SetQuotas => "quota.set",
         }
+    }
+
+    /// Whether it reads payloads, which makes its record a data event instead of a management event.
+    #[doc(hidden)]
+    pub fn reads_data(self) -> bool {
+        self.class() == AuditClass::Reads
     }
 
     pub(crate) fn class(self) -> AuditClass {
         match self {
-            Self::Peek => AuditClass::Reads,
+            Self::Peek | Self::Fetch | Self::Receive => AuditClass::Reads,
             Self::Redrive | Self::CancelRedrive => AuditClass::Redrives,
-            Self::Purge | Self::Delete | Self::Subscribe => AuditClass::Changes,
+            Self::Purge | Self::Delete | Self::Subscribe | Self::SetQuotas => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }
 }
 
-/// Each class has its own limit, so that frequent peeks cannot evict the record of a deletion.
+/// Each class numbers its events separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AuditClass {
     Reads,
@@ -174,6 +193,8 @@ pub enum AccessCommand {
         actor: String,
     },
     Record(AuditRecord),
+    /// From here on, an event evicts only events of its own project and action. Since feature level 3.
+    LimitPerProject,
 }
 
 /// The reply to an [`AccessCommand`].
@@ -193,6 +214,7 @@ pub enum AccessRowKey {
     Key(ApiKeyId),
     /// The nth event of a class, from 1.
     Audit(AuditClass, u64),
+    LimitPerProject,
 }
 
 /// A catalog row.
@@ -200,12 +222,15 @@ pub enum AccessRowKey {
 pub enum AccessRow {
     Key(ApiKey),
     Audit(AuditEvent),
+    /// Present once [`AccessCommand::LimitPerProject`] was applied.
+    LimitPerProject,
 }
 
 impl AccessRow {
     pub(crate) fn fits(&self, key: AccessRowKey) -> bool {
         match self {
             Self::Key(row) => key == AccessRowKey::Key(row.id),
+            Self::LimitPerProject => key == AccessRowKey::LimitPerProject,
             Self::Audit(event) => {
                 matches!(key, AccessRowKey::Audit(class, _) if class == event.record.action.class())
             }

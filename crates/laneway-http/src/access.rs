@@ -1,5 +1,6 @@
 //! The HTTP side of [`laneway_node::access`]: the caller, its queue patterns, and errors.
 
+pub(crate) mod reads;
 pub(crate) mod scope;
 
 use axum::http::Extensions;

@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use laneway_node::Node;
+use laneway_node::access::Principal;
 use laneway_node::budget::ResponseBudget;
 use laneway_node::spans::{TRACEPARENT, TraceParent};
 use tokio::sync::watch;
@@ -32,9 +33,9 @@ pub(crate) struct FromOwnAddress;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverTls;
 
-/// State of the gateway. Cheap to clone.
+/// State of the gateway, and in a handler the authenticated caller. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Gateway(Arc<Shared>);
+pub(crate) struct Gateway(Arc<Shared>, Option<Principal>);
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -66,17 +67,37 @@ impl Gateway {
         labels: impl Iterator<Item = &'static str>,
         closing: watch::Receiver<bool>,
     ) -> Self {
-        Self(Arc::new(Shared {
-            node,
-            bodies: BodyReader::new(&options),
-            sends: Shedder::new(Instant::now()),
-            responses: ResponseBudget::new(settings.responses_bytes_max as u64),
-            options,
-            settings,
-            counts: Counts::new(labels),
-            failures: FailureLog::default(),
-            closing,
-        }))
+        Self(
+            Arc::new(Shared {
+                node,
+                bodies: BodyReader::new(&options),
+                sends: Shedder::new(Instant::now()),
+                responses: ResponseBudget::new(settings.responses_bytes_max as u64),
+                options,
+                settings,
+                counts: Counts::new(labels),
+                failures: FailureLog::default(),
+                closing,
+            }),
+            None,
+        )
+    }
+
+    /// The gateway for the handler of one request.
+    pub(crate) fn for_caller(&self, caller: &Principal) -> Self {
+        Self(
+            Arc::clone(&self.0),
+            self.requires_credentials().then(|| caller.clone()),
+        )
+    }
+
+    /// `None` if authentication is off.
+    pub(crate) fn caller(&self) -> Option<&Principal> {
+        self.1.as_ref()
+    }
+
+    pub(crate) fn requires_credentials(&self) -> bool {
+        self.settings.api_keys || self.options.auth.is_some()
     }
 
     /// Whether the server shuts down.
@@ -84,11 +105,21 @@ impl Gateway {
         *self.closing.borrow()
     }
 
-    /// Resolves when the server shuts down. Cancel safe.
+    /// Resolves when a long poll must stop waiting: the server shuts down, or the caller's key is revoked. Cancel safe.
     pub(crate) async fn closing(&self) {
         let mut closing = self.closing.clone();
-        // An error means that the server is gone already.
-        let _ = closing.wait_for(|closing| *closing).await;
+        let revoked = async {
+            match self.caller() {
+                Some(caller) => Box::pin(self.node.access().revocation(caller)).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            // An error means that the server is gone already.
+            _ = closing.wait_for(|closing| *closing) => {}
+            () = revoked => {}
+        }
     }
 
     /// A request's trace context, if this node traces.
@@ -101,6 +132,12 @@ impl Gateway {
     pub(crate) async fn receive(&self, request: Request) -> Result<(Parts, Received), ApiError> {
         let (parts, body) = request.into_parts();
         let received = self.bodies.read(&parts.headers, body).await?;
+        // The client chooses how long its body takes.
+        if let Some(caller) = self.caller()
+            && self.node.access().is_revoked(caller).await?
+        {
+            return Err(ApiError::unauthenticated("the API key is invalid or revoked"));
+        }
         Ok((parts, received))
     }
 }

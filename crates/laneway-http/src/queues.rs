@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod call;
 pub(crate) mod message;
 pub(crate) mod queue;
+pub(crate) mod quotas;
 pub(crate) mod redrive;
 pub(crate) mod settle;
 pub(crate) mod subscription;

@@ -58,8 +58,8 @@ pub(crate) async fn respond(
     let mut label = LABEL;
     let served = async {
         let (parts, body) = request.into_parts();
-        let (caller, proof) = match identify(gateway, requires_signature, &parts).await {
-            Ok(identity) => identity,
+        let proof = match identify(gateway, requires_signature, &parts).await {
+            Ok(proof) => proof,
             Err(error) => {
                 discard(&parts.headers, body).await;
                 return Err(error);
@@ -72,14 +72,21 @@ pub(crate) async fn respond(
             )));
         }
         protocol = protocol.for_body(&parts, &body.bytes);
-        if let Some((signature, secret)) = proof {
-            signature.verify(&secret, &parts, &body.bytes)?;
-        }
+        let caller = match proof {
+            Some((signature, secret)) => {
+                signature.verify(&secret, &parts, &body.bytes)?;
+                let holder = Box::pin(gateway.node.access().authenticate(&secret)).await;
+                holder
+                    .map_err(laneway_node::messages::Error::from)?
+                    .ok_or_else(unknown_key)?
+            }
+            None => Principal::anonymous(),
+        };
         let (name, params) = protocol.decode(&parts, &body.bytes)?;
         let action = Action::find(&name)?;
         label = action.label();
         let call = Call {
-            gateway: gateway.clone(),
+            gateway: gateway.for_caller(&caller),
             caller,
             protocol,
             parts,
@@ -90,27 +97,31 @@ pub(crate) async fn respond(
     (label, response)
 }
 
-/// The caller that a request claims to be, with the signature and secret that must prove it once the body is read.
+/// The signature and the secret that must match once the body is read. `None` if authentication is off.
 async fn identify(
     gateway: &Gateway,
     requires_signature: bool,
     parts: &Parts,
-) -> Result<(Principal, Option<(Signature, String)>)> {
+) -> Result<Option<(Signature, String)>> {
     if !requires_signature {
         // The Query protocol can change state with a GET.
         browser::check(&parts.headers, true, &gateway.settings.allowed_origins)?;
-        return Ok((Principal::anonymous(), None));
+        return Ok(None);
     }
     if !gateway.settings.api_keys {
         return Err(Code::InvalidClientTokenId.with("SQS clients sign with API keys: turn on http.api_keys"));
     }
     let signature = Signature::parse(parts)?;
-    let key = Box::pin(gateway.node.access().signing_key(&signature.key_id)).await;
-    let (caller, secret) = key
+    let key = Box::pin(gateway.node.access().signing_secret(&signature.key_id)).await;
+    let secret = key
         .map_err(laneway_node::messages::Error::from)?
-        .ok_or_else(|| Code::InvalidClientTokenId.with("the access key id is not the id of an API key"))?;
+        .ok_or_else(unknown_key)?;
     signature.check_time(SystemTime::now())?;
-    Ok((caller, Some((signature, secret))))
+    Ok(Some((signature, secret)))
+}
+
+fn unknown_key() -> error::Error {
+    Code::InvalidClientTokenId.with("the access key id is not the id of an API key")
 }
 
 /// Runs every parser of this module on arbitrary bytes. Only panics matter.

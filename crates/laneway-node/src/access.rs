@@ -1,11 +1,14 @@
-//! Who may do what: principals, API keys and the audit trail. Every protocol authorizes through this module.
+//! Who may do what: principals, API keys, quotas and the audit trail. Every protocol authorizes through this module.
 
 pub(crate) mod audit;
 mod credentials;
 mod initial;
 pub(crate) mod keys;
 pub(crate) mod owner;
+mod permission;
 mod principal;
+mod quotas;
+mod revocation;
 
 use std::sync::Arc;
 
@@ -14,17 +17,22 @@ pub use initial::initial_admin_token;
 pub use laneway_core::access::{ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
 pub use laneway_replica::options::MasterKey;
 pub use owner::LaneObject;
-pub use principal::{Denied, Permission, Principal};
+pub use permission::Permission;
+pub use principal::{Denied, Principal};
 
 use crate::api::RequestError;
+use crate::quotas::Quotas;
 use crate::routing::Router;
 
-/// A node's API keys and audit trail. See [`crate::Node::access`].
-#[derive(Debug)]
+/// A node's API keys and audit trail. See [`crate::Node::access`]. Cheap to clone.
+#[derive(Clone, Debug)]
 pub struct Access {
     router: Arc<Router>,
     master_key: Option<MasterKey>,
-    cache: keys::KeyCache,
+    cache: Arc<keys::KeyCache>,
+    watched: Arc<revocation::Watched>,
+    recent_reads: Arc<audit::RecentReads>,
+    pub(crate) quotas: Arc<Quotas>,
 }
 
 /// Why a request about keys or the audit trail failed.
@@ -45,11 +53,14 @@ pub enum AccessError {
 }
 
 impl Access {
-    pub(crate) fn new(router: Arc<Router>, master_key: Option<MasterKey>) -> Self {
+    pub(crate) fn new(router: Arc<Router>, master_key: Option<MasterKey>, quotas: Arc<Quotas>) -> Self {
         Self {
             router,
             master_key,
-            cache: keys::KeyCache::default(),
+            cache: Arc::default(),
+            watched: Arc::default(),
+            recent_reads: Arc::default(),
+            quotas,
         }
     }
 

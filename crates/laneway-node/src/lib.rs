@@ -5,6 +5,7 @@
 //! - [`inspect`]: the operator's view across all kinds of queue.
 //! - `lanes`: the verbs of lane queues.
 //! - [`messages`]: message queues.
+//! - `quotas`: limits per project.
 //! - [`growth`]: splitting partitions.
 //! - [`registry`] and [`relay`]: replicated metadata and node-to-node calls for protocol adapters.
 //! - `cluster`: bootstrap, membership and leadership balance.
@@ -27,12 +28,15 @@ pub mod growth;
 mod hash;
 mod identity;
 pub mod inspect;
+#[doc(hidden)]
+pub mod internal;
 mod lanes;
 mod level_file;
 pub mod messages;
 mod node;
 mod options;
 mod process;
+mod quotas;
 pub mod registry;
 pub mod relay;
 mod routing;

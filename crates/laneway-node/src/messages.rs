@@ -52,6 +52,7 @@ use laneway_core::catalog::MessageCatalog;
 use laneway_replica::Replicas;
 use tokio::task::JoinHandle;
 
+use crate::quotas::Quotas;
 use crate::routing::Router;
 use crate::waiting::Waiters;
 
@@ -61,17 +62,19 @@ pub struct Messages {
     router: Arc<Router>,
     replicas: Arc<Replicas>,
     waiters: Arc<Waiters>,
+    quotas: Arc<Quotas>,
     peeks: Arc<peek::RateLimiter>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
 
 impl Messages {
-    pub(crate) fn new(router: Arc<Router>, waiters: Arc<Waiters>) -> Self {
+    pub(crate) fn new(router: Arc<Router>, waiters: Arc<Waiters>, quotas: Arc<Quotas>) -> Self {
         Self {
             replicas: Arc::clone(&router.replicas),
             router,
             waiters,
+            quotas,
             peeks: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),

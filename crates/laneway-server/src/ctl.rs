@@ -27,6 +27,7 @@ mod input;
 mod pop;
 mod push;
 mod queues;
+mod quotas;
 mod retry;
 mod status;
 mod table;
@@ -97,7 +98,10 @@ enum CtlCommand {
     /// Manage API keys.
     #[command(subcommand, alias = "key")]
     Keys(access::KeysCommand),
-    /// List peeks, redrives, purges, deletions and key changes, newest first.
+    /// Show and set the quotas of projects.
+    #[command(subcommand, alias = "quota")]
+    Quotas(quotas::QuotasCommand),
+    /// List reads of payloads, redrives, deletions and changes of keys and quotas, newest first.
     Audit(access::AuditArgs),
     /// Inspect tyo-mq realms and manage their dead letters.
     Tyo(tyo::TyoArgs),
@@ -135,6 +139,7 @@ impl CtlCommand {
             ),
             Self::Dlq(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
+            Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
             Self::Audit(_) | Self::Backup(_) => false,
             Self::Tyo(command) => command.changes(),
             Self::Cluster(command) => !matches!(command, ClusterCommand::Status | ClusterCommand::Features),
@@ -234,6 +239,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
         CtlCommand::Backup(command) => command.run(&client, json).await,
         CtlCommand::Keys(command) => access::keys(&client, command, json).await,
+        CtlCommand::Quotas(command) => command.run(&client, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,

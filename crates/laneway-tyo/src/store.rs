@@ -92,6 +92,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T>>>(request: impl Fn() -
 pub(crate) struct Store {
     pub(crate) messages: Messages,
     pub(crate) registry: Registry,
+    pub(crate) access: laneway_node::access::Access,
 }
 
 impl Store {
@@ -99,6 +100,7 @@ impl Store {
         Self {
             messages: node.message_queues().clone(),
             registry: node.registry(),
+            access: node.access().clone(),
         }
     }
 

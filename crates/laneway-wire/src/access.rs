@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Body of `POST /v1/keys`.
+/// A [`NewKey`] with roles only.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
@@ -30,7 +30,7 @@ pub struct ApiKey {
     pub created_at: String,
 }
 
-/// Response of `POST /v1/keys`.
+/// An [`IssuedKey`] without its single permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedKey {
     #[serde(flatten)]
@@ -39,7 +39,7 @@ pub struct CreatedKey {
     pub token: String,
 }
 
-/// Response of `GET /v1/keys`.
+/// A [`KeyPage`] without single permissions.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyList {
@@ -54,23 +54,114 @@ pub struct AuditEvent {
     /// Counts all events of the cluster, from 1.
     pub seq: u64,
     pub at: String,
-    /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key` or `anonymous`.
+    /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key`, `tyo-admin` or `anonymous`.
     pub actor: String,
     pub project: String,
-    /// peek, redrive, redrive.cancel, purge, delete, subscribe, key.create or key.revoke.
+    /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke or quota.set.
     pub action: String,
-    /// A queue name or a key id. Empty if the action spans queues.
+    /// A queue name, a key id or a project. Empty if the action spans queues.
     pub target: String,
-    /// The response status and the request line, or the key's name and roles.
+    /// The response status and the request line, the key's name and roles, or the new limits.
     pub detail: String,
 }
 
-/// Response of `GET /v1/audit`.
+/// An [`AuditPage`] without categories.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AuditList {
     /// Newest first.
     pub events: Vec<AuditEvent>,
+    /// Null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// Body of `POST /v1/keys`. It needs at least one role or permission.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NewKey {
+    /// A label of 1 to 80 bytes.
+    pub name: String,
+    /// Any of admin, operator, producer, consumer, queues-read-only (QueuesReadOnlyAccess), read-only (ReadOnlyAccess),
+    /// read-write and write-only.
+    #[serde(default)]
+    pub roles: Vec<String>,
+    /// Single permissions, such as `queues.messages.send`, or prefixes such as `queues.redrives.*`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permissions: Vec<String>,
+    /// Default: the caller's project.
+    pub project: Option<String>,
+    /// 1 to 32 queue name patterns, in which `*` matches any text. Default: all queues of the project.
+    pub queues: Option<Vec<String>>,
+}
+
+/// An API key with its single permissions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct KeyDetails {
+    #[serde(flatten)]
+    pub key: ApiKey,
+    /// What it may do in addition to its roles.
+    #[serde(default)]
+    pub permissions: Vec<String>,
+}
+
+impl KeyDetails {
+    pub fn new(key: ApiKey, permissions: Vec<String>) -> Self {
+        Self { key, permissions }
+    }
+}
+
+/// Response of `POST /v1/keys`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct IssuedKey {
+    #[serde(flatten)]
+    pub details: KeyDetails,
+    /// The bearer token. No other route returns it.
+    pub token: String,
+}
+
+impl IssuedKey {
+    pub fn new(details: KeyDetails, token: String) -> Self {
+        Self { details, token }
+    }
+}
+
+/// Response of `GET /v1/keys`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct KeyPage {
+    pub keys: Vec<KeyDetails>,
+    /// Null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// An audit event with its category.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct EventDetails {
+    #[serde(flatten)]
+    pub event: AuditEvent,
+    /// `data` for a read of payloads, otherwise `management`. Empty from nodes before 0.3.
+    #[serde(default)]
+    pub category: String,
+}
+
+impl EventDetails {
+    pub fn new(event: AuditEvent, category: String) -> Self {
+        Self { event, category }
+    }
+}
+
+/// Response of `GET /v1/audit`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct AuditPage {
+    /// Newest first.
+    pub events: Vec<EventDetails>,
     /// Null on the last page.
     pub next_cursor: Option<String>,
 }

@@ -31,6 +31,7 @@ mod pop;
 mod push;
 mod queue;
 pub mod queues;
+pub mod quotas;
 mod redrive;
 mod resources;
 mod routes;

@@ -1,11 +1,15 @@
 //! API keys and the audit trail. Partitions do not need them, so they take no catalog version.
 
+mod table;
+
 use std::cmp::Reverse;
+
+pub(super) use table::AccessTable;
 
 use super::{CatalogMachine, CatalogRowKey};
 use crate::access::{
-    API_KEYS_MAX, AUDIT_EVENTS_MAX, AccessCommand, AccessReply, AccessRow, AccessRowKey, ApiKey, ApiKeyId,
-    AuditAction, AuditClass, AuditEvent, AuditFilter, AuditRecord, KeySpec,
+    API_KEYS_MAX, AUDIT_EVENTS_MAX, AUDIT_EVENTS_TOTAL_MAX, AccessCommand, AccessReply, AccessRow,
+    AccessRowKey, ApiKey, ApiKeyId, AuditAction, AuditClass, AuditEvent, AuditFilter, AuditRecord, KeySpec,
 };
 
 /// How long a retry with the same idempotency key gets the same API key.
@@ -31,7 +35,7 @@ impl CatalogMachine {
             .range(AccessRowKey::Key(first)..)
             .map_while(|(_, row)| match row {
                 AccessRow::Key(key) => Some(key),
-                AccessRow::Audit(_) => None,
+                AccessRow::Audit(_) | AccessRow::LimitPerProject => None,
             })
     }
 
@@ -39,11 +43,20 @@ impl CatalogMachine {
     pub fn audit_events(&self, filter: &AuditFilter, limit: usize) -> Vec<AuditEvent> {
         let mut events = Vec::new();
         for class in CLASSES {
+            if filter.action.is_some_and(|action| action.class() != class) {
+                continue;
+            }
             let newest = self.newest_events(class).map(|(_, event)| event);
             events.extend(newest.filter(|event| filter.matches(event)).take(limit));
         }
         events.sort_by_key(|event| Reverse(event.seq));
         events.into_iter().take(limit).cloned().collect()
+    }
+
+    /// Whether [`AccessCommand::LimitPerProject`] was applied.
+    #[doc(hidden)]
+    pub fn limits_audit_per_project(&self) -> bool {
+        self.tables.access.contains_key(&AccessRowKey::LimitPerProject)
     }
 
     pub(super) fn apply_access(&mut self, command: AccessCommand) -> AccessReply {
@@ -65,6 +78,10 @@ impl CatalogMachine {
             }
             AccessCommand::Record(record) => {
                 self.append_event(record);
+                AccessReply::Done
+            }
+            AccessCommand::LimitPerProject => {
+                self.put_access_row(AccessRowKey::LimitPerProject, AccessRow::LimitPerProject);
                 AccessReply::Done
             }
         }
@@ -109,14 +126,18 @@ impl CatalogMachine {
         let event = AuditEvent {
             seq: CLASSES.map(count).iter().sum::<u64>() + 1,
             at: self.stamps().wall,
-            record,
+            record: record.clone(),
         };
         self.put_access_row(AccessRowKey::Audit(class, number), AccessRow::Audit(event));
-        if number > AUDIT_EVENTS_MAX {
-            self.remove_row(CatalogRowKey::Access(AccessRowKey::Audit(
-                class,
-                number - AUDIT_EVENTS_MAX,
-            )));
+        let evicted = if self.limits_audit_per_project() {
+            self.tables
+                .access
+                .event_to_evict(&record, AUDIT_EVENTS_MAX, AUDIT_EVENTS_TOTAL_MAX)
+        } else {
+            (number > AUDIT_EVENTS_MAX).then(|| AccessRowKey::Audit(class, number - AUDIT_EVENTS_MAX))
+        };
+        if let Some(key) = evicted {
+            self.remove_row(CatalogRowKey::Access(key));
         }
     }
 

@@ -134,7 +134,7 @@ pub(super) struct CatalogTables {
     pub(super) controls: BTreeMap<QueueId, ControlsRow>,
     pub(super) messages: MessageCatalog,
     pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
-    pub(super) access: BTreeMap<AccessRowKey, AccessRow>,
+    pub(super) access: super::access::AccessTable,
     pub(super) registry: BTreeMap<RegistryKey, RegistryRow>,
     has_meta: bool,
 }
@@ -306,7 +306,7 @@ impl CatalogTables {
             .chain(conflating.map(CatalogRowKey::Conflating))
             .chain(self.messages.keys_after(after))
             .chain(self.group_records.keys().copied().map(CatalogRowKey::GroupRecord))
-            .chain(self.access.keys().copied().map(CatalogRowKey::Access))
+            .chain(self.access.keys_after(after))
             .chain(self.registry.keys().copied().map(CatalogRowKey::Registry))
             .chain(self.controls.keys().copied().map(CatalogRowKey::Controls))
             .filter(beyond)

@@ -22,6 +22,7 @@ mod split;
 mod tests;
 mod transfer;
 mod trim;
+mod usage;
 
 pub use index::MessageCounts;
 pub use query::MessageView;

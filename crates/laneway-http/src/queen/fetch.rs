@@ -33,6 +33,12 @@ pub(crate) async fn fetch(gateway: Gateway, request: Request) -> Result<Response
     }
     let reads = request.reads.clone();
     let fetched = gateway.node.fetch(request, gateway.closing()).await?;
+    let found = reads
+        .iter()
+        .zip(&fetched)
+        .filter(|(_, found)| !found.messages.is_empty());
+    let queues: Vec<&str> = found.map(|(read, _)| &*read.queue).collect();
+    crate::access::reads::record_fetch(&gateway, &queues).await?;
     let messages = fetched.iter().flat_map(|found| &found.messages);
     let bytes = messages.map(|message| message.payload.len() + message.transaction_id.len() + RECORD_BYTES);
     let bytes = bytes.sum();

@@ -1,8 +1,11 @@
 //! `/v1/keys` and `/v1/audit`.
 
+use std::cmp::Reverse;
+
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::try_join_all;
 use laneway_node::access::{AccessError, ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
 use laneway_wire::access as wire;
 use laneway_wire::queues::{PAGE_DEFAULT, PAGE_MAX};
@@ -23,18 +26,12 @@ pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Res
         return Err(AccessError::KeysDisabled.into());
     }
     let caller = call.caller();
-    let wire::CreateKey {
-        name,
-        roles,
-        project,
-        queues,
-    } = call.body()?;
-    let project = project.unwrap_or_else(|| caller.project().to_owned());
+    let new: wire::NewKey = call.body()?;
     let spec = KeySpec {
-        name,
-        project,
-        roles,
-        queues,
+        name: new.name,
+        project: new.project.unwrap_or_else(|| caller.project().to_owned()),
+        roles: [new.roles, new.permissions].concat(),
+        queues: new.queues,
     };
     let (key, token) = call
         .gateway
@@ -44,10 +41,7 @@ pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Res
         .await?;
     Ok(json::response(
         StatusCode::CREATED,
-        &wire::CreatedKey {
-            key: key_body(key),
-            token,
-        },
+        &wire::IssuedKey::new(key_body(key), token),
     ))
 }
 
@@ -61,10 +55,9 @@ pub(crate) async fn list_keys(gateway: Gateway, request: Request) -> Result<Resp
         .access()
         .keys(call.caller(), first, limit + 1)
         .await?;
-    let list = wire::KeyList {
-        next_cursor: keys.get(limit).map(|key| key.id.to_string()),
-        keys: keys.into_iter().take(limit).map(key_body).collect(),
-    };
+    let mut list = wire::KeyPage::default();
+    list.next_cursor = keys.get(limit).map(|key| key.id.to_string());
+    list.keys = keys.into_iter().take(limit).map(key_body).collect();
     Ok(json::response(StatusCode::OK, &list))
 }
 
@@ -79,7 +72,7 @@ pub(crate) async fn list_events(gateway: Gateway, request: Request) -> Result<Re
     let call = Call::read(
         gateway,
         request,
-        &["limit", "cursor", "action", "target", "since"],
+        &["limit", "cursor", "action", "category", "target", "since"],
     )
     .await?;
     let limit = call.query.size("limit", 1..=PAGE_MAX)?.unwrap_or(PAGE_DEFAULT);
@@ -102,16 +95,35 @@ pub(crate) async fn list_events(gateway: Gateway, request: Request) -> Result<Re
         )?,
         before_seq: parameter(&call.query, "cursor", CURSOR_EXPECTED, |text| text.parse().ok())?,
     };
-    let events = call
-        .gateway
-        .node
-        .access()
-        .audit_events(call.caller(), filter, limit + 1)
-        .await?;
-    let list = wire::AuditList {
-        next_cursor: (events.len() > limit).then(|| events[limit - 1].seq.to_string()),
-        events: events.into_iter().take(limit).map(event_body).collect(),
+    let is_data = parameter(&call.query, "category", "data or management", |text| {
+        [true, false]
+            .into_iter()
+            .find(|is_data| category(*is_data).eq_ignore_ascii_case(text))
+    })?;
+    // The catalog filters by one action, so a category takes a query for each of its actions.
+    let in_category = |action: &AuditAction| {
+        Some(action.reads_data()) == is_data && filter.action.is_none_or(|wanted| wanted == *action)
     };
+    let queries = match is_data {
+        Some(_) => actions().filter(in_category).map(Some).collect(),
+        None => vec![filter.action],
+    };
+    let access = call.gateway.node.access();
+    let query = |action| {
+        access.audit_events(
+            call.caller(),
+            AuditFilter {
+                action,
+                ..filter.clone()
+            },
+            limit + 1,
+        )
+    };
+    let mut events = try_join_all(queries.into_iter().map(query)).await?.concat();
+    events.sort_by_key(|event| Reverse(event.seq));
+    let mut list = wire::AuditPage::default();
+    list.next_cursor = (events.len() > limit).then(|| events[limit - 1].seq.to_string());
+    list.events = events.into_iter().take(limit).map(event_body).collect();
     Ok(json::response(StatusCode::OK, &list))
 }
 
@@ -132,19 +144,22 @@ fn key_body(
     ApiKey {
         id, spec, created, ..
     }: ApiKey,
-) -> wire::ApiKey {
-    wire::ApiKey {
+) -> wire::KeyDetails {
+    // They are stored in one list. Only the names of permissions contain a dot.
+    let (permissions, roles) = spec.roles.into_iter().partition(|name| name.contains('.'));
+    let key = wire::ApiKey {
         id: id.to_string(),
         name: spec.name,
         project: spec.project,
-        roles: spec.roles,
+        roles,
         queues: spec.queues,
         created_at: stamp::millis(created),
-    }
+    };
+    wire::KeyDetails::new(key, permissions)
 }
 
-fn event_body(AuditEvent { seq, at, record }: AuditEvent) -> wire::AuditEvent {
-    wire::AuditEvent {
+fn event_body(AuditEvent { seq, at, record }: AuditEvent) -> wire::EventDetails {
+    let event = wire::AuditEvent {
         seq,
         at: stamp::millis(at),
         actor: record.actor,
@@ -152,5 +167,10 @@ fn event_body(AuditEvent { seq, at, record }: AuditEvent) -> wire::AuditEvent {
         action: record.action.as_str().to_owned(),
         target: record.target,
         detail: record.detail,
-    }
+    };
+    wire::EventDetails::new(event, category(record.action.reads_data()).to_owned())
+}
+
+fn category(is_data: bool) -> &'static str {
+    if is_data { "data" } else { "management" }
 }

@@ -1,30 +1,32 @@
 //! Records the requests that belong in the audit trail. The route's permission decides, so no handler can forget it.
 
-use axum::http::Uri;
+use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use laneway_node::access::{AuditAction, Permission, Principal};
 use laneway_node::messages::QueueRef;
 
-use super::guard::requires_credentials;
 use super::router::Route;
 use super::scope::Target;
+use crate::access::reads::record_receive;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::names::Segments;
+use crate::query::Query;
 
 /// The action under which a route is audited, if it is.
 pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
     let (method, path) = (route.operation.method, route.operation.path);
     match route.permission {
-        // Fetch is a way to consume, and far too frequent.
+        // Its queues are in the body, so its handler records it.
         Permission::Peek if path == "/api/v1/fetch" => None,
         // Without a caller to name, reads of lane queues stay free of writes.
         Permission::Peek => {
-            (path.starts_with("/v1/") || requires_credentials(gateway)).then_some(AuditAction::Peek)
+            (path.starts_with("/v1/") || gateway.requires_credentials()).then_some(AuditAction::Peek)
         }
+        Permission::Receive => gateway.requires_credentials().then_some(AuditAction::Receive),
         // A backup reveals every message.
         Permission::Cluster if path == "/admin/v1/backup" => {
-            requires_credentials(gateway).then_some(AuditAction::Peek)
+            gateway.requires_credentials().then_some(AuditAction::Peek)
         }
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
@@ -58,12 +60,7 @@ impl Audited {
             if !may_have_taken_effect(&response) {
                 return Ok(response);
             }
-            let detail = format!(
-                "{} {} {}",
-                response.status().as_u16(),
-                self.route.operation.method.to_uppercase(),
-                self.uri
-            );
+            let detail = self.detail(response.status());
             match self
                 .gateway
                 .node
@@ -78,6 +75,36 @@ impl Audited {
         });
         task.await
             .map_err(|_| ApiError::internal("the request handler failed"))?
+    }
+
+    /// Records a receive or pop that has ended with `response`.
+    pub(super) fn received(self, response: &Response) {
+        let status = response.status();
+        if status != StatusCode::OK {
+            return;
+        }
+        let (gateway, source) = (self.gateway.clone(), self.source().unwrap_or_default());
+        record_receive(&gateway, &source, move || async move {
+            (self.queue_name().await.unwrap_or_default(), self.detail(status))
+        });
+    }
+
+    /// The part of the URI that says where a receive or pop reads.
+    fn source(&self) -> Option<String> {
+        if self.route.operation.path.starts_with("/v1/") {
+            return Some(self.uri.path().to_owned());
+        }
+        if let Some(Target::Queue(name)) = Target::of(self.route, &self.uri).ok()? {
+            return Some(name);
+        }
+        let query = Query::parse(self.uri.query()?).ok()?;
+        // No queue name contains a control character.
+        Some(format!("\0{:?}", (query.text("namespace"), query.text("task"))))
+    }
+
+    fn detail(&self, status: StatusCode) -> String {
+        let method = self.route.operation.method.to_uppercase();
+        format!("{} {method} {}", status.as_u16(), self.uri)
     }
 
     async fn queue_name(&self) -> Option<String> {

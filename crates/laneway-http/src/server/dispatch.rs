@@ -87,12 +87,18 @@ async fn handle_audited(
     request: Request,
 ) -> Response {
     let audited = Audited {
-        gateway: gateway.clone(),
+        gateway: gateway.for_caller(caller(request.extensions())),
         route,
         caller: caller(request.extensions()).clone(),
         action,
         uri: request.uri().clone(),
     };
+    if action == AuditAction::Receive {
+        // The handler stays in this task: if the client disconnects, it is dropped and returns its messages.
+        let response = handle(gateway, route, request).await;
+        audited.received(&response);
+        return response;
+    }
     let gateway = gateway.clone();
     let handler = Box::pin(async move { handle(&gateway, route, request).await });
     audited
@@ -107,7 +113,7 @@ async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -
     let mut handler = Box::pin(sqs::respond(
         gateway,
         protocol,
-        guard::requires_credentials(gateway),
+        gateway.requires_credentials(),
         request,
     ));
     let ((label, response), charge) = gateway
@@ -124,7 +130,8 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     };
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
-    let mut handler = (route.handler)(gateway.clone(), request);
+    let gateway_of_caller = gateway.for_caller(caller(request.extensions()));
+    let mut handler = (route.handler)(gateway_of_caller, request);
     let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {

@@ -24,7 +24,7 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
     };
     let caller = if permission == Permission::Public {
         ANONYMOUS.clone()
-    } else if requires_credentials(gateway) {
+    } else if gateway.requires_credentials() {
         // A browser never adds a bearer token by itself, so the origin needs no check.
         let token = bearer_token(request.headers())?;
         let caller = authenticate(gateway, token).await?;
@@ -43,10 +43,6 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
     };
     request.extensions_mut().insert(caller);
     Ok(())
-}
-
-pub(crate) fn requires_credentials(gateway: &Gateway) -> bool {
-    gateway.settings.api_keys || gateway.options.auth.is_some()
 }
 
 async fn authenticate(gateway: &Gateway, token: &str) -> Result<Principal, ApiError> {

@@ -9,6 +9,7 @@ use super::call::Call;
 use super::error::{Code, Result};
 use super::params::Params;
 use super::{LABEL, attributes, move_task, policy, queue, receive, send, settle, tags};
+use crate::access::reads::record_receive;
 use crate::names::quoted;
 
 /// Returns `Value::Null` if the action has no output.
@@ -45,7 +46,7 @@ pub(super) static ACTIONS: [Action; 23] = actions! {
     ListDeadLetterSourceQueues => queue::list_sources, QueuesList;
     DeleteQueue => queue::delete, QueuesDelete;
     PurgeQueue => queue::purge, Purge;
-    GetQueueAttributes => attributes::get, QueuesList;
+    GetQueueAttributes => attributes::get, QueuesList | Send | Receive;
     SetQueueAttributes => attributes::set, QueuesUpdate;
     TagQueue => tags::add, QueuesUpdate;
     UntagQueue => tags::remove, QueuesUpdate;
@@ -73,10 +74,11 @@ impl Action {
     }
 
     pub(super) async fn run(&'static self, call: Call, params: Params) -> Result<Value> {
-        if !self.permissions[1..]
-            .iter()
-            .any(|other| call.caller.check(*other).is_ok())
-        {
+        let may = |permission: &Permission| call.caller.check(*permission).is_ok();
+        // Celery finds its queues by listing them. A key that sends and receives can already use every queue that it would see.
+        let is_worker_listing =
+            self.name == "ListQueues" && [Permission::Send, Permission::Receive].iter().all(may);
+        if !is_worker_listing && !self.permissions[1..].iter().any(may) {
             call.caller.check(self.permissions[0])?;
         }
         let (audited_as, target) = match self.permissions[0] {
@@ -84,6 +86,14 @@ impl Action {
             Permission::Purge => (AuditAction::Purge, call.queue_name(&params)?),
             Permission::RedrivesStart => (AuditAction::Redrive, move_task::source_name(&params)?),
             Permission::RedrivesCancel => (AuditAction::CancelRedrive, move_task::parse_handle(&params)?.0),
+            Permission::Receive if call.gateway.caller().is_some() => {
+                let queue = call.queue_name(&params)?.to_owned();
+                let output = (self.handler)(&call, params).await?;
+                record_receive(&call.gateway, &queue, || {
+                    std::future::ready((queue.clone(), format!("200 SQS {}", self.name)))
+                });
+                return Ok(output);
+            }
             _ => return (self.handler)(&call, params).await,
         };
         let target = target.to_owned();

@@ -1,9 +1,16 @@
 //! Writing and reading the audit trail.
 
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
 use laneway_core::access::{AccessCommand, AuditAction, AuditEvent, AuditFilter, AuditRecord};
 use laneway_core::ids::PartitionId;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{Access, AccessError, Permission, Principal};
 use crate::api::RequestError;
@@ -12,7 +19,55 @@ use crate::routing::AtLeader;
 /// Longer texts in an event are truncated.
 const TEXT_BYTES_MAX: usize = 512;
 
+/// Receives and fetches are too frequent to commit an event for each. A node records one per caller and queue in this time.
+const READ_WINDOW: Duration = Duration::from_secs(600);
+
+/// Pairs of caller and queue that a node remembers. More end the window early.
+const RECENT_READS_MAX: usize = 100_000;
+
+/// The reads that were recorded in the current window, as keyed hashes.
+#[derive(Debug, Default)]
+pub(super) struct RecentReads {
+    hasher: RandomState,
+    window: Mutex<Window>,
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    end: Option<Instant>,
+    reads: BTreeSet<u64>,
+}
+
+impl RecentReads {
+    fn lock(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn key(&self, caller: &Principal, action: AuditAction, queue: &str) -> u64 {
+        self.hasher.hash_one((caller.actor(), action, queue))
+    }
+}
+
 impl Access {
+    /// Whether a receive or fetch is the first of this caller from this queue in the current window, and so must be recorded.
+    #[doc(hidden)]
+    pub fn is_first_read(&self, caller: &Principal, action: AuditAction, queue: &str) -> bool {
+        let (key, now) = (self.recent_reads.key(caller, action, queue), Instant::now());
+        let mut window = self.recent_reads.lock();
+        if window.end.is_none_or(|end| end <= now) || window.reads.len() >= RECENT_READS_MAX {
+            window.end = Some(now + READ_WINDOW);
+            window.reads.clear();
+        }
+        window.reads.insert(key)
+    }
+
+    /// Makes the next read a first one again, after its event could not be committed.
+    #[doc(hidden)]
+    pub fn forget_read(&self, caller: &Principal, action: AuditAction, queue: &str) {
+        let key = self.recent_reads.key(caller, action, queue);
+        self.recent_reads.lock().reads.remove(&key);
+    }
+
     /// Commits an audit event. If that fails, the event goes to the log instead.
     pub async fn record(
         &self,
@@ -21,10 +76,40 @@ impl Access {
         target: &str,
         detail: &str,
     ) -> Result<(), RequestError> {
+        self.record_in(caller.project(), caller, action, target, detail)
+            .await
+    }
+
+    /// Records a peek by the admin of a protocol that has credentials of its own.
+    #[doc(hidden)]
+    pub async fn record_adapter_peek(
+        &self,
+        actor: &str,
+        target: &str,
+        detail: &str,
+    ) -> Result<(), RequestError> {
+        self.record(&Principal::admin(actor), AuditAction::Peek, target, detail)
+            .await
+    }
+
+    /// Like [`Self::record`], in the trail of the given project.
+    pub(super) async fn record_in(
+        &self,
+        project: &str,
+        caller: &Principal,
+        action: AuditAction,
+        target: &str,
+        detail: &str,
+    ) -> Result<(), RequestError> {
+        let action = if self.is_known_everywhere(action) {
+            action
+        } else {
+            AuditAction::Peek
+        };
         let truncated = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let record = AuditRecord {
             actor: truncated(caller.actor()),
-            project: caller.project().to_owned(),
+            project: project.to_owned(),
             action,
             target: truncated(target),
             detail: truncated(detail),
@@ -43,14 +128,22 @@ impl Access {
         limit: usize,
     ) -> Result<Vec<AuditEvent>, AccessError> {
         caller.check(Permission::Audit)?;
-        // Events name queues, so only those who could create a key for another project see its events.
-        if caller.check(Permission::Keys).is_err() || !caller.in_default_project() {
-            filter.project = Some(caller.project().to_owned());
+        filter.project = caller.visible_project().or(filter.project);
+        if filter
+            .action
+            .is_some_and(|action| !self.is_known_everywhere(action))
+        {
+            return Ok(Vec::new());
         }
         Ok(self
             .router
             .at_leader(PartitionId::CATALOG, ListEvents { filter, limit })
             .await?)
+    }
+
+    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks.
+    fn is_known_everywhere(&self, action: AuditAction) -> bool {
+        action <= AuditAction::RevokeKey || self.router.feature_level() >= FeatureLevel::RELEASE_0_3
     }
 }
 

@@ -8,18 +8,23 @@ use laneway_core::access::{API_KEYS_MAX, AccessCommand, AccessReply, ApiKey, Api
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::credentials::{self, Credential};
-use super::principal::ROLES;
+use super::permission::{ROLES, normalize};
 use super::{Access, AccessError, Denied, Permission, Principal};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::quotas::{PROJECT_BYTES_MAX, is_project_name};
 use crate::routing::{AtLeader, unexpected};
 
 /// How long a node trusts the catalog leader's response about a key. Its own replica could lag without limit.
-const CACHE_TTL: Duration = Duration::from_secs(1);
+pub(super) const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// A project's own admins stop here, so that they cannot use up the cluster's keys.
+const PROJECT_KEYS_MAX: usize = API_KEYS_MAX / 10;
 
 const NAME_BYTES_MAX: usize = 80;
 const PATTERNS_MAX: usize = 32;
@@ -38,17 +43,21 @@ impl Access {
             Some(Credential::Bootstrap) => return Ok(Some(Principal::admin("master-key"))),
             None => return Ok(None),
         };
-        if let Some(cached) = self.cache.get(id) {
-            return Ok(cached.principal);
+        self.holder(id).await
+    }
+
+    /// The holder of a key, or `None` if the key is revoked.
+    pub(super) async fn holder(&self, id: ApiKeyId) -> Result<Option<Principal>, RequestError> {
+        match self.cache.get(id) {
+            Some(cached) => Ok(cached.principal),
+            None => Box::pin(self.confirm(id)).await,
         }
+    }
+
+    /// Asks the catalog's leader for a key, and caches the response.
+    pub(super) async fn confirm(&self, id: ApiKeyId) -> Result<Option<Principal>, RequestError> {
         let expires = Instant::now() + CACHE_TTL;
-        let request = ListKeys {
-            project: None,
-            first: id,
-            limit: 1,
-        };
-        let key = self.router.at_leader(PartitionId::CATALOG, request).await?.pop();
-        let key = match key.filter(|key| key.id == id) {
+        let key = match self.read_key(id).await? {
             None if id == ApiKeyId::INITIAL => Box::pin(self.create_initial_key()).await?,
             key => key,
         };
@@ -67,32 +76,46 @@ impl Access {
     ///
     /// This authenticates nobody: the caller must verify the request's signature with the token.
     pub async fn signing_key(&self, id: &str) -> Result<Option<(Principal, String)>, RequestError> {
-        let (Some(master), Some(id)) = (&self.master_key, ApiKeyId::parse(id)) else {
+        let Some(token) = self.signing_secret(id).await? else {
             return Ok(None);
         };
-        let exists = || {
-            self.router
-                .replicas
-                .catalog
-                .machine()
-                .api_keys_from(id)
-                .next()
-                .is_some_and(|key| key.id == id)
-        };
-        if !exists() {
-            self.router.catalog_up_to_date().await?;
-            if !exists() {
-                return Ok(None);
-            }
+        // Authenticating would register the initial key for a caller who has proved nothing.
+        if ApiKeyId::parse(id) == Some(ApiKeyId::INITIAL) && self.read_key(ApiKeyId::INITIAL).await?.is_none()
+        {
+            return Ok(None);
         }
-        let token = credentials::token(master, &id.to_string());
         Ok(self
             .authenticate(&token)
             .await?
             .map(|principal| (principal, token)))
     }
 
-    /// Creates a key and returns it with its bearer token.
+    /// The token to verify a signature with. If the signature matches, pass the token to [`Self::authenticate`].
+    #[doc(hidden)]
+    pub async fn signing_secret(&self, id: &str) -> Result<Option<String>, RequestError> {
+        let (Some(master), Some(id)) = (&self.master_key, ApiKeyId::parse(id)) else {
+            return Ok(None);
+        };
+        // The initial key is not in the catalog until its first use, and this node's replica may lack a new key.
+        let may_exist = id == ApiKeyId::INITIAL || self.knows_key(id) || self.read_key(id).await?.is_some();
+        Ok(may_exist.then(|| credentials::token(master, &id.to_string())))
+    }
+
+    async fn read_key(&self, id: ApiKeyId) -> Result<Option<ApiKey>, RequestError> {
+        let request = ListKeys {
+            project: None,
+            first: id,
+            limit: 1,
+        };
+        let key = self.router.at_leader(PartitionId::CATALOG, request).await?.pop();
+        Ok(key.filter(|key| key.id == id))
+    }
+
+    fn knows_key(&self, id: ApiKeyId) -> bool {
+        self.router.replicas.catalog.machine().api_key(id).is_some()
+    }
+
+    /// Creates a key and returns it with its bearer token. `spec.roles` may also name single permissions.
     pub async fn create_key(
         &self,
         caller: &Principal,
@@ -107,6 +130,20 @@ impl Access {
             .is_some_and(|project| project != spec.project)
         {
             return Err(Denied::Project.into());
+        }
+        if !spec.roles.iter().all(|role| ROLES.contains(&role.as_str())) {
+            let action = "a key with single permissions";
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_3, action)
+                .await?;
+        }
+        if !caller.in_default_project()
+            && self.keys(caller, ApiKeyId(0), PROJECT_KEYS_MAX).await?.len() == PROJECT_KEYS_MAX
+        {
+            let message = format!(
+                "the project has {PROJECT_KEYS_MAX} API keys: revoke unused ones, or ask an admin of the default project"
+            );
+            return Err(RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message).into());
         }
         let actor = caller.actor().to_owned();
         let request = idempotency_key.map(|key| {
@@ -152,7 +189,8 @@ impl Access {
         Ok(self.router.at_leader(PartitionId::CATALOG, request).await?)
     }
 
-    /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request with it.
+    /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request with it,
+    /// and its long polls have stopped waiting.
     pub async fn revoke_key(&self, caller: &Principal, id: ApiKeyId) -> Result<(), AccessError> {
         caller.check(Permission::Keys)?;
         let command = AccessCommand::RevokeKey {
@@ -168,6 +206,14 @@ impl Access {
     }
 
     pub(super) async fn propose(&self, command: AccessCommand) -> Result<AccessReply, RequestError> {
+        let is_switched = self.router.replicas.catalog.machine().limits_audit_per_project();
+        if !is_switched && self.router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+            Box::pin(self.commit(AccessCommand::LimitPerProject)).await?;
+        }
+        self.commit(command).await
+    }
+
+    async fn commit(&self, command: AccessCommand) -> Result<AccessReply, RequestError> {
         match self
             .router
             .propose_to_catalog(CatalogCommand::Access(command))
@@ -191,21 +237,35 @@ fn validate(mut spec: KeySpec) -> Result<KeySpec, AccessError> {
             format!("1 to {NAME_BYTES_MAX} bytes without control characters"),
         );
     }
-    if !is_text(&spec.project, NAME_BYTES_MAX)
-        || !spec
-            .project
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c))
-    {
-        return invalid("project", format!("1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 _ - ."));
-    }
+    check_project(&spec.project)?;
     for role in &mut spec.roles {
-        *role = role.trim().to_ascii_lowercase().replace('_', "-");
+        *role = normalize(role);
     }
     spec.roles.sort();
     spec.roles.dedup();
-    if spec.roles.is_empty() || !spec.roles.iter().all(|role| ROLES.contains(&role.as_str())) {
-        return invalid("roles", format!("one or more of {}", ROLES.join(", ")));
+    let is_unknown = |grant: &&String| {
+        !Permission::SINGLE
+            .iter()
+            .any(|single| single.is_granted_by(grant))
+    };
+    match spec.roles.iter().find(is_unknown) {
+        Some(unknown) if unknown.contains(['.', '*']) => {
+            let names = Permission::SINGLE.map(Permission::name).join(", ");
+            return invalid(
+                "permissions",
+                format!("among {names}, or a prefix such as queues.redrives.*"),
+            );
+        }
+        None if !spec.roles.is_empty() => {}
+        _ => {
+            return invalid(
+                "roles",
+                format!(
+                    "one or more of {}, unless permissions are given",
+                    ROLES.join(", ")
+                ),
+            );
+        }
     }
     // An empty list could mean all queues or none.
     if let Some(patterns) = &spec.queues
@@ -220,6 +280,16 @@ fn validate(mut spec: KeySpec) -> Result<KeySpec, AccessError> {
         );
     }
     Ok(spec)
+}
+
+pub(super) fn check_project(project: &str) -> Result<(), AccessError> {
+    if is_project_name(project) {
+        return Ok(());
+    }
+    Err(AccessError::Invalid {
+        field: "project",
+        expected: format!("1 to {PROJECT_BYTES_MAX} of A-Z a-z 0-9 _ - ."),
+    })
 }
 
 /// Holds only ids that were issued, so guessed tokens cannot fill it.
@@ -240,6 +310,13 @@ impl KeyCache {
             .get(&id)
             .filter(|cached| Instant::now() < cached.expires)
             .cloned()
+    }
+
+    /// When the confirmation of a live key expires.
+    pub(super) fn valid_until(&self, id: ApiKeyId) -> Option<Instant> {
+        self.get(id)
+            .filter(|cached| cached.principal.is_some())
+            .map(|cached| cached.expires)
     }
 
     fn insert(&self, id: ApiKeyId, cached: Cached) {

@@ -1,84 +1,17 @@
-//! An authenticated caller, its roles and their permissions.
+//! An authenticated caller, and what it may do.
 
 use std::sync::Arc;
 
-use laneway_core::access::ApiKey;
+use laneway_core::access::{ApiKey, ApiKeyId};
 
+use super::Permission;
 use crate::messages::DEFAULT_PROJECT;
-
-/// The built-in roles. The last two come from Queen.
-pub(super) const ROLES: [&str; 8] = [
-    "admin",
-    "operator",
-    "producer",
-    "consumer",
-    "queues-read-only",
-    "read-only",
-    "read-write",
-    "write-only",
-];
-
-/// What an operation requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Permission {
-    /// Requires no credentials.
-    Public,
-    QueuesCreate,
-    QueuesUpdate,
-    QueuesDelete,
-    QueuesList,
-    Send,
-    Receive,
-    Settle,
-    Peek,
-    Purge,
-    /// Delete the dead letters of one message in a lane queue.
-    DeadLettersDelete,
-    RedrivesStart,
-    RedrivesList,
-    RedrivesCancel,
-    SubscriptionsList,
-    SubscriptionsManage,
-    /// Read statistics of the whole cluster.
-    Monitor,
-    Audit,
-    Keys,
-    Cluster,
-}
-
-impl Permission {
-    fn is_granted_to(self, role: &str) -> bool {
-        use Permission::*;
-        match role {
-            "admin" => true,
-            "operator" => !matches!(self, Keys | Cluster),
-            "read-write" => !matches!(self, Keys | Cluster | QueuesDelete | Purge | SubscriptionsManage),
-            "producer" | "write-only" => self == Send,
-            "consumer" => matches!(self, Receive | Settle),
-            "queues-read-only" => matches!(self, QueuesList | Peek),
-            "read-only" => matches!(
-                self,
-                QueuesList | Peek | RedrivesList | SubscriptionsList | Monitor | Audit
-            ),
-            _ => false,
-        }
-    }
-
-    fn roles(self) -> String {
-        let roles: Vec<_> = ROLES
-            .into_iter()
-            .filter(|role| self.is_granted_to(role))
-            .collect();
-        roles.join(", ")
-    }
-}
 
 /// Why a principal may not do something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Denied {
-    #[error("this needs one of the roles {}", .0.roles())]
+    #[error("this needs the permission {}, which these roles have: {}", .0.name(), .0.roles())]
     Role(Permission),
     /// Does not name the queue, which the caller may know only by an id.
     #[error("the request names a queue or an id outside this key's queue patterns")]
@@ -98,7 +31,9 @@ struct Identity {
     actor: String,
     subject: Option<Arc<str>>,
     project: String,
+    /// Roles and single permissions.
     roles: Vec<String>,
+    key: Option<ApiKeyId>,
     queues: Option<Vec<String>>,
 }
 
@@ -127,6 +62,7 @@ impl Principal {
             subject,
             project: DEFAULT_PROJECT.to_owned(),
             roles,
+            key: None,
             queues: None,
         }))
     }
@@ -137,6 +73,7 @@ impl Principal {
             subject: Some(format!("key:{id}").into()),
             project: spec.project,
             roles: spec.roles,
+            key: Some(id),
             queues: spec.queues,
         }))
     }
@@ -167,14 +104,14 @@ impl Principal {
 
     /// Checks a permission. An operation on a queue also needs [`Principal::check_queue`].
     pub fn check(&self, permission: Permission) -> Result<(), Denied> {
-        use Permission::{Audit, Cluster, Keys, Monitor, Public};
+        use Permission::{Audit, Cluster, Keys, Monitor, Public, QuotasRead};
         match permission {
             Public => Ok(()),
-            _ if !self.0.roles.iter().any(|role| permission.is_granted_to(role)) => {
+            _ if !self.0.roles.iter().any(|role| permission.is_granted_by(role)) => {
                 Err(Denied::Role(permission))
             }
             // These reveal other queues, or could create a broader key.
-            Monitor | Cluster | Audit | Keys if self.has_patterns() => Err(Denied::Unscoped),
+            Monitor | Cluster | Audit | Keys | QuotasRead if self.has_patterns() => Err(Denied::Unscoped),
             Monitor | Cluster if !self.in_default_project() => Err(Denied::Project),
             _ => Ok(()),
         }
@@ -194,6 +131,17 @@ impl Principal {
         } else {
             Err(Denied::Queue)
         }
+    }
+
+    /// The project whose audit events and quotas it sees. `None` means all: it could create a key for any project.
+    pub(super) fn visible_project(&self) -> Option<String> {
+        (self.check(Permission::Keys).is_err() || !self.in_default_project())
+            .then(|| self.project().to_owned())
+    }
+
+    /// The API key that it presented, if any.
+    pub(super) fn key_id(&self) -> Option<ApiKeyId> {
+        self.0.key
     }
 
     /// The project whose keys it manages. `None` means all: the default project administers the others.

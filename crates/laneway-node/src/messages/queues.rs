@@ -143,6 +143,7 @@ impl Messages {
         idempotency: Option<Idempotency>,
         action: AdminAction,
     ) -> Result<AdminReply, Error> {
+        let _reserved = Box::pin(self.quotas.admit_change(&action)).await?;
         let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));
         let (reply, version) = Box::pin(self.router.propose_to_catalog(command)).await?.answer;
         let CatalogReply::Messages(reply) = reply else {

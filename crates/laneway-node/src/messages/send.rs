@@ -101,6 +101,7 @@ impl Messages {
         let mut failures = Vec::new();
         let mut table = self.router.slots();
         let mut parts = self.route(&table, &queue, messages, idempotency, &mut results);
+        let _reserved = self.quotas.admit_send(&queue, sizes(&parts)).await?;
         // The usual send goes to the key's own partition alone, and binds the key in the same command.
         let bind_inline =
             idempotency.filter(|given| parts.keys().eq([&table.owner(slot_of_key(&queue, *given))]));
@@ -260,6 +261,18 @@ impl<'a> Routed<'a> {
             body: &message.body,
         }
     }
+}
+
+/// The lane and size of each message.
+fn sizes<'a>(
+    parts: &'a BTreeMap<PartitionId, Vec<Routed<'a>>>,
+) -> impl Iterator<Item = ((Slot, &'a str), usize)> + Send {
+    parts.values().flatten().map(|routed| {
+        (
+            routed.lane,
+            validate::message_bytes(routed.body, &routed.envelope.attributes),
+        )
+    })
 }
 
 fn command(

@@ -9,7 +9,7 @@ use super::{
 };
 
 /// The project of every request when authentication is off.
-pub const DEFAULT_PROJECT: &str = "default";
+pub const DEFAULT_PROJECT: &str = crate::quotas::DEFAULT_PROJECT;
 
 /// Names a queue. A queue of another project is not found, even by its id.
 #[derive(Clone, Debug, PartialEq, Eq)]

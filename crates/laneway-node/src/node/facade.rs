@@ -27,7 +27,10 @@ impl Node {
     /// each with its reason, and the whole call fails only when no part is known to be stored. `OutcomeUnknown`, of an item or the call, means that it may be stored, and
     /// that no leader told for `leader_wait_ms`: repeat it with the same transaction ids. Cancel safety: dropping the future withdraws nothing.
     pub fn push(&self, request: PushRequest) -> BoxFuture<'_, Result<Vec<PushReply>, RequestError>> {
-        Box::pin(self.inner.lanes.push(request))
+        Box::pin(async move {
+            let _reserved = self.inner.access.quotas.admit_push(&request.items).await?;
+            self.inner.lanes.push(request).await
+        })
     }
 
     /// Claims deliverable messages, waiting for some if asked to.
@@ -91,10 +94,13 @@ impl Node {
     /// whole. A repeat cannot do it twice if it acks anything under a lease or pushes anything with a transaction id. What
     /// another transaction holds is waited for, `leader_wait_ms` at most. Cancel safety: dropping the future withdraws nothing.
     pub fn transact(&self, request: TransactRequest) -> BoxFuture<'_, Result<TransactReply, RequestError>> {
-        if self.span_sink().is_some() {
-            return Box::pin(self.inner.lanes.traced_transact(request));
-        }
-        Box::pin(self.inner.lanes.transact(request))
+        Box::pin(async move {
+            let _reserved = self.inner.access.quotas.admit_push(&request.pushes).await?;
+            if self.span_sink().is_some() {
+                return Box::pin(self.inner.lanes.traced_transact(request)).await;
+            }
+            self.inner.lanes.transact(request).await
+        })
     }
 
     /// Reads lanes, in the order asked. Waits until there is enough, a read is refused, or `stop_waiting` resolves.
@@ -134,7 +140,10 @@ impl Node {
     /// Errors: `OutcomeUnknown` when it is committed but some partition has not taken it in time; that is caught up
     /// later by itself. Idempotent. Cancel safety: dropping the future withdraws nothing.
     pub fn configure(&self, request: ConfigureRequest) -> BoxFuture<'_, Result<QueueRow, RequestError>> {
-        Box::pin(self.inner.lanes.configure(request))
+        Box::pin(async move {
+            let _reserved = self.inner.access.quotas.admit_configure(&request.queue).await?;
+            self.inner.lanes.configure(request).await
+        })
     }
 
     /// Deletes a queue with all it has. At the answer every partition refuses it. True: it was there. Idempotent.

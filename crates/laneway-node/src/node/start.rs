@@ -264,14 +264,19 @@ impl Foundation {
         let master_key = replicas.settings.master_key.clone();
         let keyring =
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
-        let messages = Arc::new(Messages::new(Arc::clone(&router), Arc::clone(&waiters)));
+        let quotas = Arc::new(crate::quotas::Quotas::new(Arc::clone(&router)));
+        let messages = Arc::new(Messages::new(
+            Arc::clone(&router),
+            Arc::clone(&waiters),
+            Arc::clone(&quotas),
+        ));
         let lanes = Arc::new(Lanes::new(
             Arc::clone(&router),
             Arc::clone(&waiters),
             Arc::clone(&keyring),
         ));
         let inner = Inner {
-            access: Access::new(Arc::clone(&router), master_key),
+            access: Access::new(Arc::clone(&router), master_key, quotas),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
             keyring,

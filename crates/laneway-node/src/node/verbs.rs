@@ -108,6 +108,8 @@ verbs! {
         171: backup::cut::Cut => replicas,
         173: backup::create::StableCount => replicas,
         180: lanes::spans::TraceDeadLetters => replicas,
+        200: crate::quotas::measure::Measure => replicas,
+        201: crate::quotas::measure::CountNewLanes => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
     }

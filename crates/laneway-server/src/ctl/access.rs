@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use laneway_client::wire::access::{ApiKey, AuditList, CreateKey};
+use laneway_client::wire::access::{AuditPage, EventDetails, KeyDetails, NewKey};
 use laneway_client::{AuditQuery, Client};
 use laneway_core::time::WallTime;
 
@@ -19,10 +19,18 @@ pub(super) enum KeysCommand {
     Create {
         /// A label for the key.
         name: String,
-        /// admin, operator, producer, consumer, queues-read-only or read-only. Repeat it, or separate roles with commas.
-        #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
+        /// admin, operator, producer, consumer, queues-read-only, read-only or read-write. Repeat it, or separate roles with commas.
+        #[arg(
+            long = "role",
+            value_name = "ROLE",
+            required_unless_present = "permissions",
+            value_delimiter = ','
+        )]
         roles: Vec<String>,
-        /// Project whose queues the key sees [default: the caller's].
+        /// A single permission, such as queues.messages.send or 'queues.redrives.*'. Repeat it, or separate them with commas.
+        #[arg(long = "permission", value_name = "PERMISSION", value_delimiter = ',')]
+        permissions: Vec<String>,
+        /// Project whose queues the key sees. Lane queues belong to `default` [default: the caller's].
         #[arg(long)]
         project: Option<String>,
         /// Limit the key to queues that match, such as 'orders.*'. Repeat it, or separate patterns with commas.
@@ -40,9 +48,12 @@ pub(super) enum KeysCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
-    /// Only this action: peek, redrive, redrive.cancel, purge, delete, subscribe, key.create or key.revoke.
+    /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke or quota.set.
     #[arg(long)]
     action: Option<String>,
+    /// Only reads of payloads (data), or only the other events (management).
+    #[arg(long)]
+    category: Option<String>,
     /// Only this queue name or key id.
     #[arg(long, alias = "queue")]
     target: Option<String>,
@@ -69,47 +80,51 @@ pub(super) async fn keys(client: &Client, command: &KeysCommand, json: bool) -> 
         KeysCommand::Create {
             name,
             roles,
+            permissions,
             project,
             queues,
         } => {
             let trimmed =
                 |patterns: &Vec<String>| patterns.iter().map(|pattern| pattern.trim().to_owned()).collect();
-            let request = CreateKey {
-                name: name.clone(),
-                roles: roles.clone(),
-                project: project.clone(),
-                queues: queues.as_ref().map(trimmed),
-            };
-            let created = client.create_key(&request).await?;
+            let mut request = NewKey::default();
+            request.name.clone_from(name);
+            request.roles.clone_from(roles);
+            request.permissions.clone_from(permissions);
+            request.project.clone_from(project);
+            request.queues = queues.as_ref().map(trimmed);
+            let created = client.issue_key(&request).await?;
             // Standard output holds only the token, so that scripts can capture it.
             let _ = writeln!(
                 io::stderr(),
                 "created key {}; its token is shown only once",
-                masked(&created.key.id)
+                masked(&created.details.key.id)
             );
             shown(json, &created, |created| masked(&created.token) + "\n")
         }
         KeysCommand::List => {
-            let mut keys = client.keys().await?;
-            keys.sort_by(|a, b| (&a.project, &a.name).cmp(&(&b.project, &b.name)));
+            let mut keys = client.key_details().await?;
+            keys.sort_by(|a, b| (&a.key.project, &a.key.name).cmp(&(&b.key.project, &b.key.name)));
             shown(json, &keys, |keys| key_table(keys))
         }
         KeysCommand::Revoke { key } => {
-            let keys = client.keys().await?;
-            let key = find(&keys, key.trim())?;
-            client.revoke_key(&key.id).await?;
-            shown(json, key, |key| {
+            let keys = client.key_details().await?;
+            let details = find(&keys, key.trim())?;
+            client.revoke_key(&details.key.id).await?;
+            shown(json, details, |KeyDetails { key, .. }| {
                 masked(&format!("revoked key {} ({})", key.id, key.name)) + "\n"
             })
         }
     }
 }
 
-fn find<'a>(keys: &'a [ApiKey], wanted: &str) -> Result<&'a ApiKey> {
-    if let Some(key) = keys.iter().find(|key| key.id.eq_ignore_ascii_case(wanted)) {
+fn find<'a>(keys: &'a [KeyDetails], wanted: &str) -> Result<&'a KeyDetails> {
+    if let Some(key) = keys
+        .iter()
+        .find(|details| details.key.id.eq_ignore_ascii_case(wanted))
+    {
         return Ok(key);
     }
-    let named: Vec<_> = keys.iter().filter(|key| key.name == wanted).collect();
+    let named: Vec<_> = keys.iter().filter(|details| details.key.name == wanted).collect();
     match named[..] {
         [key] => Ok(key),
         [] => bail!("no key has this id or name: see laneway ctl keys list"),
@@ -120,9 +135,9 @@ fn find<'a>(keys: &'a [ApiKey], wanted: &str) -> Result<&'a ApiKey> {
     }
 }
 
-fn key_table(keys: &[ApiKey]) -> String {
+fn key_table(keys: &[KeyDetails]) -> String {
     let mut table = Table::new(["ID", "NAME", "PROJECT", "ROLES", "CREATED", "QUEUES"]);
-    for key in keys.iter().cloned() {
+    for KeyDetails { key, permissions, .. } in keys.iter().cloned() {
         let queues = key
             .queues
             .map_or_else(|| "(all)".to_owned(), |patterns| patterns.join(","));
@@ -130,7 +145,7 @@ fn key_table(keys: &[ApiKey]) -> String {
             key.id,
             key.name,
             key.project,
-            key.roles.join(","),
+            [key.roles, permissions].concat().join(","),
             key.created_at,
             queues,
         ]);
@@ -146,16 +161,23 @@ pub(super) async fn audit(client: &Client, args: &AuditArgs, json: bool) -> Resu
         limit: Some(args.limit),
         cursor: args.cursor.clone(),
     };
-    shown(json, &client.audit(&query).await?, audit_table)
+    shown(
+        json,
+        &client.audit_page(&query, args.category.as_deref()).await?,
+        audit_table,
+    )
 }
 
-fn audit_table(list: &AuditList) -> String {
-    let mut table = Table::new(["TIME", "ACTOR", "PROJECT", "ACTION", "TARGET", "DETAIL"]);
-    for event in list.events.iter().cloned() {
+fn audit_table(list: &AuditPage) -> String {
+    let mut table = Table::new([
+        "TIME", "ACTOR", "PROJECT", "CATEGORY", "ACTION", "TARGET", "DETAIL",
+    ]);
+    for EventDetails { event, category, .. } in list.events.iter().cloned() {
         table.whole_row([
             event.at,
             event.actor,
             event.project,
+            category,
             event.action,
             event.target,
             event.detail,

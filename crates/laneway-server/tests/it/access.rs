@@ -1,8 +1,12 @@
 //! API keys, roles, projects, queue patterns and the audit trail.
 
+mod audit;
 mod keys;
 mod lanes;
+mod permissions;
 mod queues;
+mod quotas;
+mod revocation;
 
 use std::fs;
 use std::net::TcpListener;
@@ -28,11 +32,16 @@ struct Cluster {
 
 impl Cluster {
     async fn start(nodes: usize) -> Self {
+        Self::start_with(nodes, "", "").await
+    }
+
+    /// With further lines in the cluster file and in each node file.
+    async fn start_with(nodes: usize, cluster_lines: &str, node_lines: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         write("master.key", &"07".repeat(32));
         write("jwt.key", JWT_SECRET);
-        let mut cluster = "partitions = 2\n".to_owned();
+        let mut cluster = format!("partitions = 2\n{cluster_lines}\n");
         let ports: Vec<_> = (0..nodes)
             .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
             .collect();
@@ -43,7 +52,7 @@ impl Cluster {
             );
             let file = format!(
                 "node = {node}\ndata_dir = '{node}'\nlisten = 'localhost:0'\nmaster_key_file = 'master.key'\n\
-                 storage.wal_segment_bytes = '1MiB'\nlimits.leader_wait_ms = '30s'\n\
+                 storage.wal_segment_bytes = '1MiB'\nlimits.leader_wait_ms = '30s'\n{node_lines}\n\
                  [http]\napi_keys = true\njwt_key_file = 'jwt.key'"
             );
             write(&format!("{node}.toml"), &file);

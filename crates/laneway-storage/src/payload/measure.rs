@@ -151,6 +151,17 @@ impl PayloadStore {
         index.lane(lane).map_or(0, |runs| runs.bytes()) + in_rows
     }
 
+    /// [`PayloadStore::retained_bytes`], plus the pinned messages below the lane's head, such as dead letters.
+    #[doc(hidden)]
+    pub fn retained_and_pinned_bytes(&self, lane: LaneId) -> u64 {
+        let pinned: u64 = {
+            let index = self.index();
+            let pins = index.pins_within(lane, Offset(0), Offset(u64::MAX));
+            pins.filter_map(|(_, pin)| Some(u64::from(pin?.bytes))).sum()
+        };
+        self.retained_bytes(lane) + pinned
+    }
+
     /// Stored bytes of all lanes, by whole runs, and of all pinned messages.
     pub fn retained_bytes_total(&self) -> u64 {
         self.index().live_bytes

@@ -29,7 +29,19 @@ fn access_commands_and_rows_are_golden() {
             actor: text("jwt:ops"),
         },
     ];
-    commands.extend(AuditAction::ALL[..8].iter().map(|&action| {
+    commands.extend(records(&AuditAction::ALL[..8]));
+    check(commands, 1);
+}
+
+#[test]
+fn access_commands_and_rows_of_level_3_are_golden() {
+    let commands = [AccessCommand::LimitPerProject].into_iter();
+    check(commands.chain(records(&AuditAction::ALL[8..11])).collect(), 2);
+}
+
+fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {
+    let text = str::to_owned;
+    actions.iter().map(move |&action| {
         AccessCommand::Record(AuditRecord {
             actor: text("anonymous"),
             project: text("default"),
@@ -37,13 +49,16 @@ fn access_commands_and_rows_are_golden() {
             target: text("orders"),
             detail: text(action.as_str()),
         })
-    }));
+    })
+}
+
+fn check(commands: Vec<AccessCommand>, number: u8) {
     let entry = CatalogEntry {
         stamps: Stamps::default(),
         commands: commands.into_iter().map(CatalogCommand::Access).collect(),
     };
     let stored = golden(
-        "catalog-access-entry-1.bin",
+        &format!("catalog-access-entry-{number}.bin"),
         &encode_catalog_entry(origin(), &entry),
     );
     assert_eq!(decode_catalog_entry(&stored.into()).unwrap().1, entry);
@@ -54,6 +69,6 @@ fn access_commands_and_rows_are_golden() {
     }
     machine.begin_checkpoint(true);
     let rows = machine.checkpoint_step(100).rows;
-    let stored = golden("catalog-access-rows-1.bin", &encode(&rows));
+    let stored = golden(&format!("catalog-access-rows-{number}.bin"), &encode(&rows));
     assert_eq!(decode(&stored).ok(), Some(rows));
 }

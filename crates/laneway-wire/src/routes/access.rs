@@ -1,8 +1,9 @@
-//! Routes for API keys and the audit trail.
+//! Routes for API keys, quotas and the audit trail.
 
 use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
-use crate::access::{AuditList, CreateKey, CreatedKey, KeyList};
+use crate::access::{AuditPage, IssuedKey, KeyPage, NewKey};
+use crate::quotas::{ProjectQuotas, QuotaList, QuotaPatch};
 
 const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
 const CURSOR: Parameter = ("cursor", Text, "nextCursor of the previous page.");
@@ -11,6 +12,7 @@ const AUDIT: &[Parameter] = &[
     LIMIT,
     CURSOR,
     ("action", Text, "Filter by action, such as purge."),
+    ("category", Text, "data for reads of payloads, or management."),
     ("target", Text, "Filter by queue name or key id."),
     (
         "since",
@@ -25,13 +27,17 @@ macro_rules! access_routes {
     ($expand:ident) => {
         $expand! {
             post "/v1/keys" => queues::access::create_key, Keys, "keys",
-                doc("Create an API key").body::<CreateKey>().created::<CreatedKey>();
+                doc("Create an API key").body::<NewKey>().created::<IssuedKey>();
             get "/v1/keys" => queues::access::list_keys, Keys, "keys",
-                doc("List API keys").query(&[LIMIT, CURSOR]).json::<KeyList>();
+                doc("List API keys").query(&[LIMIT, CURSOR]).json::<KeyPage>();
             delete "/v1/keys/{key}" => queues::access::revoke_key, Keys, "keys",
                 doc("Revoke an API key");
             get "/v1/audit" => queues::access::list_events, Audit, "audit",
-                doc("List audit events, newest first").query(AUDIT).json::<AuditList>();
+                doc("List audit events, newest first").query(AUDIT).json::<AuditPage>();
+            get "/v1/quotas" => queues::quotas::list, QuotasRead, "quotas",
+                doc("List the limits and usage of projects").query(&[LIMIT, CURSOR]).json::<QuotaList>();
+            patch "/v1/quotas/{project}" => queues::quotas::set, Cluster, "quotas",
+                doc("Change the given limits of a project").body::<QuotaPatch>().json::<ProjectQuotas>();
         }
     };
 }

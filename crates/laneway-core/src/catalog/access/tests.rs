@@ -104,3 +104,65 @@ fn revoked_initial_key_cannot_be_created_again() {
     assert_eq!(revoke(machine, id, "shop"), AccessReply::Done);
     assert_eq!(create(machine, id, "a", None), AccessReply::Conflict);
 }
+
+fn peek(machine: &mut CatalogMachine, project: &str) -> AuditRecord {
+    let record = AuditRecord {
+        actor: String::new(),
+        project: project.to_owned(),
+        action: AuditAction::Peek,
+        target: String::new(),
+        detail: String::new(),
+    };
+    machine.apply_access(AccessCommand::Record(record.clone()));
+    record
+}
+
+fn seqs(machine: &CatalogMachine, project: &str) -> Vec<u64> {
+    let filter = AuditFilter {
+        project: Some(project.to_owned()),
+        ..AuditFilter::default()
+    };
+    let events = machine.audit_events(&filter, usize::MAX);
+    events.iter().rev().map(|event| event.seq).collect()
+}
+
+#[test]
+fn project_evicts_only_its_own_events_also_after_a_restore() {
+    let [machine, restored] = &mut [(); 2].map(|()| CatalogMachine::new(CatalogLimits::default()));
+    peek(machine, "quiet");
+    machine.apply_access(AccessCommand::LimitPerProject);
+    create(machine, 1, "a", None);
+    for _ in 0..AUDIT_EVENTS_MAX + 1 {
+        peek(machine, "shop");
+    }
+    checkpoint(machine, true, restored);
+    restored.finish_load().unwrap();
+    for machine in [&mut *machine, &mut *restored] {
+        peek(machine, "shop");
+        assert_eq!(seqs(machine, "quiet"), [1]);
+        let newest = 5..=AUDIT_EVENTS_MAX + 4;
+        assert!(
+            seqs(machine, "shop")
+                .into_iter()
+                .eq([2].into_iter().chain(newest))
+        );
+    }
+    assert_eq!(restored.digest(), machine.digest());
+}
+
+#[test]
+fn at_the_total_limit_the_longest_trail_gives_way() {
+    let machine = &mut CatalogMachine::new(CatalogLimits::default());
+    let added = peek(machine, "quiet");
+    peek(machine, "a");
+    let to_evict = |machine: &CatalogMachine, total| machine.tables.access.event_to_evict(&added, 9, total);
+    assert_eq!(to_evict(machine, 1), None, "a trail keeps its newest event");
+    for project in ["b", "b", "a", "b"] {
+        peek(machine, project);
+    }
+    assert_eq!(to_evict(machine, 6), None);
+    assert_eq!(
+        to_evict(machine, 5),
+        Some(AccessRowKey::Audit(AuditClass::Reads, 3))
+    );
+}

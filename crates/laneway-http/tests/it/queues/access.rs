@@ -1,7 +1,7 @@
 //! Roles, projects, queue patterns and the audit trail on the queue routes.
 
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::access::{KeySpec, MasterKey, Principal};
+use laneway_node::access::{AuditAction, KeySpec, MasterKey, Principal};
 use laneway_node::{Node, NodeSettings};
 
 use super::*;
@@ -108,4 +108,48 @@ async fn peek_purge_and_deletion_are_audited_by_queue_name() {
         column(&trail["events"], "/action"),
         json!(["delete", "purge", "peek"])
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_projects_peeks_do_not_evict_anothers() {
+    let (broker, node) = &start().await;
+    let (quiet, busy) = (
+        &key(node, "a", "operator", None).await,
+        key(node, "b", "operator", None).await,
+    );
+    node.require_level(laneway_node::FeatureLevel::LATEST, "this test")
+        .await
+        .unwrap();
+    call_with(broker, quiet, "POST", json!({"name": "q"}))
+        .await
+        .expect(201);
+    call_with(broker, quiet, "GET /q/messages", json!({}))
+        .await
+        .expect(200);
+    let token = busy.trim().rsplit(' ').next().unwrap();
+    let busy = node.access().authenticate(token).await.unwrap().unwrap();
+    for _ in 0..101 {
+        let peeks = (0..100).map(|_| node.access().record(&busy, AuditAction::Peek, "q", ""));
+        futures_util::future::try_join_all(peeks).await.unwrap();
+    }
+    let mut client = broker.client().await;
+    client.send_with("GET", "/v1/audit?action=peek", quiet, "").await;
+    let trail = client.answer("GET").await.expect(200).json();
+    assert_eq!(column(&trail["events"], "/project"), json!(["a"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn project_admin_cannot_use_up_the_clusters_keys() {
+    let (broker, node) = &start().await;
+    let admin = &key(node, "a", "admin", None).await;
+    for _ in 0..2 {
+        futures_util::future::join_all((0..499).map(|_| key(node, "a", "producer", None))).await;
+    }
+    for status in [201, 429] {
+        let mut client = broker.client().await;
+        client
+            .send_with("POST", "/v1/keys", admin, r#"{"name":"k","roles":["producer"]}"#)
+            .await;
+        client.answer("POST").await.expect(status);
+    }
 }

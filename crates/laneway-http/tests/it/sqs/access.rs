@@ -3,12 +3,16 @@
 use std::time::{Duration, SystemTime};
 
 use aws_sigv4::http_request::{SignatureLocation, SigningSettings};
-use laneway_node::access::{ApiKeyId, AuditFilter, KeySpec, MasterKey, Principal};
+use laneway_node::access::{
+    ApiKeyId, AuditAction, AuditFilter, KeySpec, MasterKey, Principal, initial_admin_token,
+};
+
+use serde_json::json;
 
 use super::client::Key;
 use super::*;
 
-const READS: &str = "GetQueueAttributes|ListQueueTags|ListDeadLetterSourceQueues";
+const READS: &str = "ListQueueTags|ListDeadLetterSourceQueues";
 const SENDS: &str = "SendMessage|SendMessageBatch";
 const CONSUMES: &str =
     "ReceiveMessage|DeleteMessage|DeleteMessageBatch|ChangeMessageVisibility|ChangeMessageVisibilityBatch";
@@ -22,7 +26,7 @@ async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> K
     let spec = KeySpec {
         name: role.into(),
         project: project.into(),
-        roles: vec![role.into()],
+        roles: role.split(',').map(Into::into).collect(),
         queues: pattern.map(|pattern| vec![pattern.into()]),
     };
     let (key, secret) = node
@@ -37,6 +41,13 @@ async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> K
     }
 }
 
+async fn start_with_keys() -> (Broker, Node) {
+    let (mut secrets, mut settings) = (NodeSettings::default(), HttpSettings::default());
+    secrets.master_key = Some(MasterKey::new([7; 32]));
+    settings.api_keys = true;
+    start(secrets, HttpOptions::default(), settings).await
+}
+
 async fn run_as(broker: &Broker, key: &Key, table: &str) {
     for mut sqs in Sqs::both(broker) {
         sqs.key = Some(key.clone());
@@ -46,10 +57,7 @@ async fn run_as(broker: &Broker, key: &Key, table: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_verified_confined_and_audited() {
-    let (mut secrets, mut settings) = (NodeSettings::default(), HttpSettings::default());
-    secrets.master_key = Some(MasterKey::new([7; 32]));
-    settings.api_keys = true;
-    let (broker, node) = &start(secrets, HttpOptions::default(), settings).await;
+    let (broker, node) = &start_with_keys().await;
     let owner = &key(node, "a", "operator", None).await;
     run_as(broker, owner, "CreateQueue q {}").await;
     bad_signatures(broker, owner).await;
@@ -144,7 +152,7 @@ async fn roles(broker: &Broker, node: &Node) {
         run_as(
             broker,
             key,
-            &format!(r#"(GetQueueUrl|{allowed}) q {{"MessageBody":"a"}}"#),
+            &format!(r#"(GetQueueUrl|GetQueueAttributes|{allowed}) q {{"MessageBody":"a"}}"#),
         )
         .await;
         run_as(
@@ -172,7 +180,7 @@ async fn projects_and_patterns(broker: &Broker, node: &Node) {
     ] {
         let table = format!(
             r#"
-(GetQueueUrl|{READS}|{SENDS}|{CONSUMES}|{CHANGES}) {ON_QUEUE} => {queue}
+(GetQueueUrl|GetQueueAttributes|{READS}|{SENDS}|{CONSUMES}|{CHANGES}) {ON_QUEUE} => {queue}
 ({TASKS}) {ON_QUEUE} => {task}
 CreateQueue own {{}}
 (CreateQueue own2|SetQueueAttributes own) {{"Attributes":{{"RedrivePolicy":"{{\"deadLetterTargetArn\":\"arn:aws:sqs:r:1:q\"}}"}}}} => {policy}
@@ -207,8 +215,102 @@ CancelMessageMoveTask - {"TaskHandle":"$task"}
     let records = events
         .iter()
         .map(|event| &event.record)
-        .filter(|record| record.target == "q");
+        .filter(|record| record.target == "q" && record.action != AuditAction::Receive);
     assert!(records.clone().all(|record| record.actor.contains(&owner.id)));
     let actions: Vec<_> = records.map(|record| format!("{:?}", record.action)).collect();
     assert_eq!(actions, ["Delete", "Purge", "CancelRedrive", "Redrive"].repeat(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn initial_admin_token_signs_before_any_other_use() {
+    let (broker, node) = &start_with_keys().await;
+    let (access, admin) = (node.access(), &Principal::anonymous());
+    let mut key = Key {
+        id: ApiKeyId::INITIAL.to_string(),
+        secret: "wrong".to_owned(),
+        time: SystemTime::now(),
+    };
+    run_as(broker, &key, "ListQueues - {} => SignatureDoesNotMatch 403").await;
+    assert_eq!(access.keys(admin, ApiKeyId(0), 9).await.unwrap(), []);
+    key.secret = initial_admin_token(&MasterKey::new([7; 32]));
+    run_as(broker, &key, "CreateQueue q {}").await;
+    access.revoke_key(admin, ApiKeyId::INITIAL).await.unwrap();
+    run_as(broker, &key, "ListQueues - {} => InvalidClientTokenId 403").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producer_and_consumer_key_makes_the_calls_of_celery() {
+    let (broker, node) = &start_with_keys().await;
+    run_as(
+        broker,
+        &key(node, "a", "operator", None).await,
+        "CreateQueue (celery|hidden) {}",
+    )
+    .await;
+    let worker = key(node, "a", "producer,consumer", Some("celery*")).await;
+    let table = r#"
+ListQueues - {} => {"QueueUrls":["http://test/000000000000/celery"]}
+GetQueueAttributes celery {"AttributeNames":["ApproximateNumberOfMessages"]} => {"Attributes":{"ApproximateNumberOfMessages":"0"}}
+SendMessage celery {"MessageBody":"a"}
+ReceiveMessage celery {} => {"Messages":[{"ReceiptHandle":"$handle"}]}
+DeleteMessage celery {"ReceiptHandle":"$handle"}
+(GetQueueAttributes hidden|CreateQueue celery2|PurgeQueue celery) {} => AccessDenied 403"#;
+    run_as(broker, &worker, table).await;
+    let filter = AuditFilter {
+        action: Some(AuditAction::Receive),
+        ..AuditFilter::default()
+    };
+    let admin = Principal::anonymous();
+    until(async || {
+        !node
+            .access()
+            .audit_events(&admin, filter.clone(), 9)
+            .await
+            .unwrap()
+            .is_empty()
+    })
+    .await;
+    let events = node.access().audit_events(&admin, filter, 9).await.unwrap();
+    assert_eq!(
+        events
+            .iter()
+            .map(|event| &event.record.target)
+            .collect::<Vec<_>>(),
+        ["celery"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_poll_ends_with_its_key() {
+    let (broker, node) = &start_with_keys().await;
+    let owner = &key(node, "a", "operator", None).await;
+    run_as(broker, owner, "CreateQueue q {}").await;
+    let revoked = key(node, "a", "consumer", None).await;
+    let id = ApiKeyId::parse(&revoked.id).unwrap();
+    let [mut sqs, _] = Sqs::both(broker);
+    sqs.key = Some(revoked);
+    let input = json!({"QueueUrl": "q", "WaitTimeSeconds": 20});
+    let mut poll = sqs.send("ReceiveMessage", &input.to_string()).await;
+    until(async || node.status().await.parked_pops == 1).await;
+    // While the key is valid, the poll outlasts its confirmations.
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    assert_eq!(node.status().await.parked_pops, 1);
+    node.access()
+        .revoke_key(&Principal::anonymous(), id)
+        .await
+        .unwrap();
+    sqs.key = Some(owner.clone());
+    sqs.run(r#"SendMessage q {"MessageBody":"a"}"#).await;
+    let output = sqs.decode("ReceiveMessage", &poll.answer("POST").await);
+    assert!(output["Messages"][0].is_null(), "{output}");
+    sqs.run(r#"ReceiveMessage q {"AttributeNames":["All"]} => {"Messages":[{"Attributes":{"ApproximateReceiveCount":"1"}}]}"#).await;
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let met = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), met).await.unwrap();
 }

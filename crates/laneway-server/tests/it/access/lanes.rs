@@ -97,10 +97,14 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
         let (status, body) = key.send(&mine(line)).await;
         assert!(status < 300, "{line}: {status} {body}");
     }
-    let trail = admin.expect(200, "GET /v1/audit?target=mine.a").await;
+    let peeks = admin.expect(200, "GET /v1/audit?target=mine.a&action=peek").await;
+    assert_eq!(column(&peeks["events"], "action"), ["peek"; 4]);
+    let trail = admin
+        .expect(200, "GET /v1/audit?target=mine.a&category=management")
+        .await;
     assert_eq!(
         column(&trail["events"], "action").join(" "),
-        "delete delete purge delete redrive redrive peek peek peek peek"
+        "delete delete purge delete redrive redrive"
     );
     assert_eq!(
         trail["events"][0]["detail"],
@@ -108,7 +112,7 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
     );
     assert_eq!(
         column(
-            &admin.expect(200, "GET /v1/audit?target=theirs").await["events"],
+            &admin.expect(200, "GET /v1/audit?target=theirs&action=peek").await["events"],
             "actor"
         ),
         ["master-key"]

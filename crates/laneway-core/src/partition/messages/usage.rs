@@ -1,0 +1,25 @@
+//! Queries for quotas: which lanes a queue has.
+
+use super::MessageTables;
+use crate::ids::{LaneId, QueueId};
+use crate::messages::LaneName;
+
+impl MessageTables {
+    #[doc(hidden)]
+    pub fn lane_count(&self, queue: QueueId) -> usize {
+        self.index.queues.get(&queue).map_or(0, |index| index.lanes.len())
+    }
+
+    #[doc(hidden)]
+    pub fn has_lane_named(&self, queue: QueueId, name: &LaneName) -> bool {
+        let index = self.index.queues.get(&queue);
+        index.is_some_and(|index| index.names.contains_key(name))
+    }
+
+    /// The queue's lanes in id order, starting at `first`.
+    #[doc(hidden)]
+    pub fn lane_ids_from(&self, queue: QueueId, first: LaneId) -> impl Iterator<Item = LaneId> {
+        let index = self.index.queues.get(&queue).into_iter();
+        index.flat_map(move |index| index.lanes.range(first..)).copied()
+    }
+}

@@ -1,0 +1,145 @@
+//! Permissions, their names, and the roles that bundle them.
+
+/// The built-in roles. The last two come from Queen.
+pub(super) const ROLES: [&str; 8] = [
+    "admin",
+    "operator",
+    "producer",
+    "consumer",
+    "queues-read-only",
+    "read-only",
+    "read-write",
+    "write-only",
+];
+
+/// Other names of roles, as programs written for hosted queue services use them.
+const ROLE_ALIASES: [(&str, &str); 2] = [
+    ("QueuesReadOnlyAccess", "queues-read-only"),
+    ("ReadOnlyAccess", "read-only"),
+];
+
+/// What an operation requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Permission {
+    /// Requires no credentials.
+    Public,
+    QueuesCreate,
+    QueuesUpdate,
+    QueuesDelete,
+    QueuesList,
+    Send,
+    Receive,
+    Settle,
+    Peek,
+    Purge,
+    /// Delete the dead letters of one message in a lane queue. Whoever has [`Self::Purge`] has this too.
+    DeadLettersDelete,
+    RedrivesStart,
+    RedrivesList,
+    RedrivesCancel,
+    SubscriptionsList,
+    SubscriptionsManage,
+    /// Read statistics of the whole cluster.
+    Monitor,
+    Audit,
+    Keys,
+    Cluster,
+    QuotasRead,
+}
+
+impl Permission {
+    /// What can be granted without a role. `Keys` could create an admin key, and `Cluster` could download a backup.
+    pub(super) const SINGLE: [Self; 17] = [
+        Self::QueuesCreate,
+        Self::QueuesUpdate,
+        Self::QueuesDelete,
+        Self::QueuesList,
+        Self::Send,
+        Self::Receive,
+        Self::Settle,
+        Self::Peek,
+        Self::Purge,
+        Self::RedrivesStart,
+        Self::RedrivesList,
+        Self::RedrivesCancel,
+        Self::SubscriptionsList,
+        Self::SubscriptionsManage,
+        Self::Monitor,
+        Self::Audit,
+        Self::QuotasRead,
+    ];
+
+    /// Its name in keys, tokens and errors. Unlike that of a role, it contains a dot.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Public => "cluster.health",
+            Self::QueuesCreate => "queues.create",
+            Self::QueuesUpdate => "queues.update",
+            Self::QueuesDelete => "queues.delete",
+            Self::QueuesList => "queues.list",
+            Self::Send => "queues.messages.send",
+            Self::Receive => "queues.messages.receive",
+            Self::Settle => "queues.messages.settle",
+            Self::Peek => "queues.messages.peek",
+            Self::Purge | Self::DeadLettersDelete => "queues.messages.purge",
+            Self::RedrivesStart => "queues.redrives.start",
+            Self::RedrivesList => "queues.redrives.list",
+            Self::RedrivesCancel => "queues.redrives.cancel",
+            Self::SubscriptionsList => "queues.subscriptions.list",
+            Self::SubscriptionsManage => "queues.subscriptions.manage",
+            Self::Monitor => "cluster.monitor",
+            Self::Audit => "audit.read",
+            Self::Keys => "keys.manage",
+            Self::Cluster => "cluster.manage",
+            Self::QuotasRead => "quotas.read",
+        }
+    }
+
+    /// Whether `grant` includes this permission. A grant is a role, a permission's name, or a prefix such as `queues.redrives.*`.
+    pub(super) fn is_granted_by(self, grant: &str) -> bool {
+        use Permission::*;
+        match resolve_alias(grant, str::eq) {
+            "admin" => true,
+            _ if matches!(self, Keys | Cluster) => false,
+            "operator" => true,
+            "read-write" => !matches!(
+                self,
+                QueuesDelete | Purge | DeadLettersDelete | SubscriptionsManage
+            ),
+            "producer" | "write-only" => self == Send,
+            "consumer" => matches!(self, Receive | Settle),
+            "queues-read-only" => matches!(self, QueuesList | Peek),
+            "read-only" => matches!(
+                self,
+                QueuesList | Peek | RedrivesList | SubscriptionsList | Monitor | Audit | QuotasRead
+            ),
+            _ => match grant.strip_suffix('*') {
+                Some(prefix) => {
+                    prefix.starts_with("queues.") && prefix.ends_with('.') && self.name().starts_with(prefix)
+                }
+                None => self.name() == grant,
+            },
+        }
+    }
+
+    /// The roles that have it, for an error message.
+    pub(super) fn roles(self) -> String {
+        let roles: Vec<_> = ROLES
+            .into_iter()
+            .filter(|role| self.is_granted_by(role))
+            .collect();
+        roles.join(", ")
+    }
+}
+
+/// The standard spelling of a role or permission that a person typed. Claims of JWTs must be exact.
+pub(super) fn normalize(grant: &str) -> String {
+    let grant = resolve_alias(grant.trim(), str::eq_ignore_ascii_case);
+    grant.to_ascii_lowercase().replace('_', "-")
+}
+
+fn resolve_alias(grant: &str, is_same: fn(&str, &str) -> bool) -> &str {
+    let found = ROLE_ALIASES.iter().find(|(alias, _)| is_same(alias, grant));
+    found.map_or(grant, |(_, role)| role)
+}

@@ -1,0 +1,63 @@
+//! Who may see and set quotas.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use laneway_core::access::{ApiKeyId, AuditAction};
+
+use super::keys::check_project;
+use super::{Access, AccessError, Permission, Principal};
+use crate::quotas::{DEFAULT_PROJECT, ProjectQuotas, Quota, is_project_name};
+
+impl Access {
+    /// The names of the projects that `caller` sees, in order. A project is known by its keys, queues or quotas.
+    #[doc(hidden)]
+    pub async fn projects(&self, caller: &Principal) -> Result<BTreeSet<String>, AccessError> {
+        caller.check(Permission::QuotasRead)?;
+        self.quotas.sync().await?;
+        if let Some(own) = caller.visible_project() {
+            return Ok([own].into());
+        }
+        let with_quotas = self.quotas.projects();
+        let catalog = self.router.replicas.catalog.machine();
+        let mut names: BTreeSet<&str> = with_quotas.iter().map(String::as_str).collect();
+        names.insert(DEFAULT_PROJECT);
+        names.extend(catalog.api_keys_from(ApiKeyId(0)).map(|key| &*key.spec.project));
+        names.extend(catalog.messages().queues().map(|queue| &*queue.project));
+        Ok(names
+            .into_iter()
+            .filter(|name| is_project_name(name))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Measures projects that [`Self::projects`] returned.
+    #[doc(hidden)]
+    pub async fn quotas(&self, projects: Vec<String>) -> Vec<ProjectQuotas> {
+        join_all(projects.into_iter().map(|project| self.quotas.describe(project))).await
+    }
+
+    /// Sets some limits of a project. `None` restores a default.
+    #[doc(hidden)]
+    pub async fn set_quotas(
+        &self,
+        caller: &Principal,
+        project: &str,
+        changes: &[(Quota, Option<u64>)],
+    ) -> Result<ProjectQuotas, AccessError> {
+        caller.check(Permission::Cluster)?;
+        check_project(project)?;
+        self.quotas.set(project, changes).await?;
+        let describe = |(quota, limit): &(Quota, Option<u64>)| match limit {
+            Some(limit) => format!("{}={limit}", quota.as_str()),
+            None => format!("{}=default", quota.as_str()),
+        };
+        let detail = changes.iter().map(describe).collect::<Vec<_>>().join(" ");
+        // The change cannot be undone, and an event that cannot be committed is logged.
+        drop(
+            self.record_in(project, caller, AuditAction::SetQuotas, project, &detail)
+                .await,
+        );
+        Ok(self.quotas.describe(project.to_owned()).await)
+    }
+}

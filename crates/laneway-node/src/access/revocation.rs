@@ -1,0 +1,67 @@
+//! Ends the long polls of a revoked key. All polls of one key share one task, which confirms the key while any of them waits.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use laneway_core::access::ApiKeyId;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::keys::CACHE_TTL;
+use super::{Access, Principal};
+use crate::api::RequestError;
+
+/// The keys with waiting polls. Removing a sender wakes them.
+#[derive(Debug, Default)]
+pub(super) struct Watched(Mutex<BTreeMap<ApiKeyId, watch::Sender<()>>>);
+
+impl Watched {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ApiKeyId, watch::Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Access {
+    /// Whether `caller` held an API key that has been revoked since. For requests that take long to arrive.
+    #[doc(hidden)]
+    pub async fn is_revoked(&self, caller: &Principal) -> Result<bool, RequestError> {
+        match caller.key_id() {
+            Some(id) => Ok(self.holder(id).await?.is_none()),
+            None => Ok(false),
+        }
+    }
+
+    /// Resolves within a second after the caller's API key is revoked, or the catalog's leader stops confirming it.
+    /// Never resolves for other callers. Cancel safe.
+    #[doc(hidden)]
+    pub async fn revocation(&self, caller: &Principal) {
+        let Some(id) = caller.key_id() else {
+            return std::future::pending().await;
+        };
+        let mut ended = {
+            let mut watched = self.watched.lock();
+            let start = || {
+                tokio::spawn(self.clone().watch_key(id));
+                watch::Sender::default()
+            };
+            watched.entry(id).or_insert_with(start).subscribe()
+        };
+        // Nothing is ever sent, so this ends when the sender is dropped.
+        drop(ended.changed().await);
+    }
+
+    /// Confirms the key halfway through each lifetime of its cache entry, and allows the other half for the response.
+    async fn watch_key(self, id: ApiKeyId) {
+        let half = CACHE_TTL / 2;
+        loop {
+            let expires = self.cache.valid_until(id);
+            sleep_until(expires.map_or_else(Instant::now, |expires| expires - half)).await;
+            let is_valid = matches!(timeout(half, self.confirm(id)).await, Ok(Ok(Some(_))));
+            let mut watched = self.watched.lock();
+            if !is_valid || watched.get(&id).is_none_or(watch::Sender::is_closed) {
+                watched.remove(&id);
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Measuring usage: queues and subscriptions in the catalog, lanes and bytes at the partitions' leaders.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use laneway_core::catalog::CatalogMachine;
+use laneway_core::ids::{LaneId, PartitionId, QueueId, Slot};
+use laneway_core::messages::LaneName;
+use laneway_replica::Replicas;
+use laneway_replica::partition::Running;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::DEFAULT_PROJECT;
+use crate::api::RequestError;
+use crate::routing::{AtLeader, Router};
+
+/// Queues and lanes visited in one turn of a partition's actor.
+const STEP_MAX: usize = 1_024;
+
+/// Lane queues that were only popped from hold nothing, and do not count.
+pub(super) fn queue_count(catalog: &CatalogMachine, project: &str) -> u64 {
+    queue_ids(catalog, project).count() as u64
+}
+
+pub(super) fn subscription_count(catalog: &CatalogMachine, project: &str) -> u64 {
+    let messages = catalog.messages();
+    let queues = messages
+        .all_subscriptions()
+        .filter_map(|subscription| messages.queue(subscription.queue.queue_id()));
+    queues.filter(|queue| queue.project == project).count() as u64
+}
+
+fn queue_ids<'a>(catalog: &'a CatalogMachine, project: &'a str) -> impl Iterator<Item = QueueId> {
+    let lane_queues = (project == DEFAULT_PROJECT).then(|| catalog.queues().filter(|row| row.listed));
+    let message_queues = catalog.messages().queues_after(project, "");
+    message_queues
+        .map(|queue| queue.queue_id())
+        .chain(lane_queues.into_iter().flatten().map(|row| row.id))
+}
+
+/// Asks every partition. It waits for no election, so a partition without a leader does not delay sends to the others.
+pub(super) async fn all_partitions(
+    router: &Router,
+    project: &str,
+    with_bytes: bool,
+) -> Vec<Result<(PartitionId, Share), RequestError>> {
+    let measure = |partition| async move {
+        let request = Measure {
+            project: project.to_owned(),
+            with_bytes,
+        };
+        Ok((
+            partition,
+            router.at_leader_by(Instant::now(), partition, request).await?,
+        ))
+    };
+    Box::pin(router.on_each_partition(measure)).await
+}
+
+/// What a project stores in one partition.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Share {
+    pub(super) lanes: u64,
+    pub(super) bytes: u64,
+}
+
+/// Lanes are counted per queue. Only `with_bytes` visits each lane.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Measure {
+    project: String,
+    with_bytes: bool,
+}
+
+impl AtLeader for Measure {
+    const WRITES: bool = false;
+    type Answer = Share;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Share, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let mut scan = Scan {
+            queues: queue_ids(&replicas.catalog.machine(), &self.project).collect(),
+            next_lane: LaneId(0),
+            with_bytes: self.with_bytes,
+            share: Share::default(),
+        };
+        while !scan.queues.is_empty() {
+            scan = partition.look(move |running| scan.step(running)).await?;
+            tokio::task::yield_now().await;
+        }
+        Ok(scan.share)
+    }
+}
+
+/// A [`Measure`] in progress. It proceeds in steps, so that the partition applies commands in between.
+struct Scan {
+    /// The queues that are left. The last one continues at `next_lane`.
+    queues: Vec<QueueId>,
+    next_lane: LaneId,
+    with_bytes: bool,
+    share: Share,
+}
+
+impl Scan {
+    fn step(mut self, running: &Running) -> Self {
+        let (machine, mut visited) = (&running.machine, 0);
+        while let Some(&queue) = self.queues.last().filter(|_| visited < STEP_MAX) {
+            if self.with_bytes {
+                // Both kinds of queue take their ids from one counter, so one of these is empty.
+                let of_lane_queue = machine.lanes_from(queue, self.next_lane).map(|(lane, _)| lane);
+                for lane in of_lane_queue.chain(machine.messages().lane_ids_from(queue, self.next_lane)) {
+                    if visited == STEP_MAX {
+                        self.next_lane = lane;
+                        return self;
+                    }
+                    self.share.bytes += running.payloads().retained_and_pinned_bytes(lane);
+                    visited += 1;
+                }
+            }
+            self.share.lanes +=
+                machine.queue_counts(queue).lanes + machine.messages().lane_count(queue) as u64;
+            self.queues.pop();
+            self.next_lane = LaneId(0);
+            visited += 1;
+        }
+        self
+    }
+}
+
+/// A lane that a request writes to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum LaneKey {
+    OfLaneQueue(QueueId, Arc<str>),
+    OfMessageQueue(QueueId, LaneName),
+}
+
+impl LaneKey {
+    fn slot(&self) -> Slot {
+        match self {
+            Self::OfLaneQueue(queue, name) => Slot::of(*queue, name),
+            Self::OfMessageQueue(_, name) => name.slot,
+        }
+    }
+}
+
+/// How many of these lanes do not exist yet.
+pub(super) async fn count_new(router: &Router, lanes: &[LaneKey]) -> Result<u64, RequestError> {
+    let ask = || {
+        let mut parts: BTreeMap<PartitionId, Vec<LaneKey>> = BTreeMap::new();
+        for lane in lanes {
+            parts
+                .entry(router.partition_of_slot(lane.slot()))
+                .or_default()
+                .push(lane.clone());
+        }
+        try_join_all(
+            parts
+                .into_iter()
+                .map(|(id, lanes)| router.at_leader(id, CountNewLanes(lanes))),
+        )
+    };
+    Ok(router.routed(ask).await?.iter().sum())
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountNewLanes(Vec<LaneKey>);
+
+impl AtLeader for CountNewLanes {
+    const WRITES: bool = false;
+    type Answer = u64;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<u64, RequestError> {
+        let count = move |running: &Running| {
+            let machine = &running.machine;
+            let is_new = |lane: &&LaneKey| match lane {
+                LaneKey::OfLaneQueue(queue, name) => machine.lane_id(*queue, name).is_none(),
+                LaneKey::OfMessageQueue(queue, name) => !machine.messages().has_lane_named(*queue, name),
+            };
+            self.0.iter().filter(is_new).count() as u64
+        };
+        replicas.own_partition(group)?.look(count).await
+    }
+}

@@ -1,0 +1,59 @@
+//! Bodies of `/v1/quotas`.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Given;
+
+/// Body of `PATCH /v1/quotas/{project}`. An absent limit stays as it is, and null restores its default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct QuotaPatch {
+    /// Default: half of `queues_max`, and no limit for the project `default`.
+    #[serde(skip_serializing_if = "Given::is_absent")]
+    pub queues: Given<u64>,
+    /// Lanes of all kinds of queue, FIFO groups included. Default: half of `lanes_max`, and no limit for the project `default`.
+    #[serde(skip_serializing_if = "Given::is_absent")]
+    pub lanes: Given<u64>,
+    /// Bytes of stored messages, counting one replica. Default: no limit.
+    #[serde(skip_serializing_if = "Given::is_absent")]
+    pub stored_bytes: Given<u64>,
+    /// Webhook subscriptions. Default: no limit.
+    #[serde(skip_serializing_if = "Given::is_absent")]
+    pub subscriptions: Given<u64>,
+}
+
+/// One quota of a project.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct QuotaUsage {
+    /// Null if there is no limit.
+    pub limit: Option<u64>,
+    pub used: u64,
+}
+
+/// A project's limits and usage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ProjectQuotas {
+    pub project: String,
+    pub queues: QuotaUsage,
+    pub lanes: QuotaUsage,
+    pub stored_bytes: QuotaUsage,
+    pub subscriptions: QuotaUsage,
+    /// False if some partition did not respond, so that its lanes and bytes are missing.
+    pub complete: bool,
+}
+
+/// Response of `GET /v1/quotas`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QuotaList {
+    /// By name.
+    pub projects: Vec<ProjectQuotas>,
+    /// Null on the last page.
+    pub next_cursor: Option<String>,
+}
