@@ -134,6 +134,8 @@ impl Broker {
             None
         };
         let truncated = self.scan(realm, &mut collect).await?.is_some();
+        let (access, target) = (&self.store.access, realm.unwrap_or_default());
+        access.record_adapter_peek("tyo-mq", target, "dlq_list").await?;
         entries.sort_by(|a, b| a.dead_lettered_at.cmp(&b.dead_lettered_at));
         Ok(to_json(&Listing {
             ok: true,

@@ -79,13 +79,7 @@ impl Broker {
                 let stats = self.stats().await?;
                 json!({"ok": true, "stats": stats})
             }
-            "dlq_list" => {
-                let (access, target) = (&self.store.access, realm.unwrap_or_default());
-                access
-                    .record_adapter_peek("tyo-admin", target, "tyo-mq dlq_list")
-                    .await?;
-                return self.list_dead_letters(realm).await;
-            }
+            "dlq_list" => return self.list_dead_letters(realm).await,
             "dlq_replay" => {
                 let id = id?;
                 let new_id = self.replay(realm, &id).await?;

@@ -54,7 +54,7 @@ pub struct AuditEvent {
     /// Counts all events of the cluster, from 1.
     pub seq: u64,
     pub at: String,
-    /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key`, `tyo-admin` or `anonymous`.
+    /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key`, `tyo-mq` or `anonymous`.
     pub actor: String,
     pub project: String,
     /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke or quota.set.

@@ -145,7 +145,7 @@ async fn unknown_verbs_are_refused() {
     let (node, _) = crate::Node::start(NodeOptions::new(dir.path().into()))
         .await
         .unwrap();
-    let refused = dispatch(&node.inner, 2, Bytes::from_static(&[200, 0, 0])).await;
-    assert_eq!(refused, Err(WireError::Verb(200).to_string()));
+    let refused = dispatch(&node.inner, 2, Bytes::from_static(&[255, 0, 0])).await;
+    assert_eq!(refused, Err(WireError::Verb(255).to_string()));
     node.shutdown().await;
 }

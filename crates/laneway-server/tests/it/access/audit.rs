@@ -1,8 +1,9 @@
-//! Data events, and the trails of separate projects.
+//! Data events: reads of payloads.
 
 use serde_json::json;
 
 use super::{Cluster, column};
+use crate::http::Http;
 
 #[tokio::test]
 async fn fetches_pops_and_receives_are_data_events_once_per_caller_and_queue() {
@@ -59,4 +60,17 @@ async fn fetches_pops_and_receives_are_data_events_once_per_caller_and_queue() {
         .await;
     assert_eq!(none["events"], json!([]));
     admin.expect(400, "GET /v1/audit?category=x").await;
+}
+
+#[tokio::test]
+async fn listing_a_realms_dead_letters_is_a_data_event() {
+    let cluster = Cluster::start_with(1, "", "tyo.listen = '127.0.0.1:0'").await;
+    let opened = cluster.brokers[0].wait_for_log("tyo-mq port opened");
+    let tyo = Http::new(&format!("http://{}", opened["address"].as_str().unwrap()), "");
+    tyo.until(200, "", "GET /api/realms/acme/dlq").await;
+    let trail = cluster
+        .admin
+        .expect(200, "GET /v1/audit?category=data&target=acme")
+        .await;
+    assert_eq!(column(&trail["events"], "actor"), ["tyo-mq"]);
 }
