@@ -9,6 +9,10 @@ tests:
         values: 5x25
       - series: laneway_message_queue_dead_letters{queue="failing"}
         values: 0+1x25
+      - series: laneway_webhooks_failing{instance="a"}
+        values: 1x14 0x10
+      - series: laneway_webhooks_failing{instance="b"}
+        values: 0x14 1x10
       # 14 days and 10 minutes after the test's start.
       - series: laneway_tls_certificate_expiry_timestamp_seconds{instance="a"}
         values: 1210200x25
@@ -21,4 +25,5 @@ tests:
         exp_samples:
           - { labels: '{alertname="LanewayNoQuorum"}', value: 1 }
           - { labels: '{alertname="LanewayCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="LanewayWebhookFailing"}', value: 1 }
           - { labels: '{alertname="LanewayDeadLettersGrowing", queue="failing"}', value: 1 }

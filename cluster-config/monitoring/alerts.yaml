@@ -85,6 +85,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A message in {{ $labels.queue }} has waited over 15 minutes."
+      - alert: LanewayWebhookFailing
+        # A subscription can move to another node.
+        expr: sum by (job) (laneway_webhooks_failing) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Webhook deliveries fail. The log and laneway_webhook_consecutive_failures name the subscription."
       - alert: LanewayDeadLettersGrowing
         expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
         for: 5m

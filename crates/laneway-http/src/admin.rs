@@ -11,3 +11,4 @@ pub(crate) mod openapi;
 pub(crate) mod placement;
 mod series;
 pub(crate) mod status;
+mod webhooks;

@@ -72,7 +72,10 @@ impl Gateway {
                 node,
                 bodies: BodyReader::new(&options),
                 sends: Shedder::new(Instant::now()),
-                responses: ResponseBudget::new(settings.responses_bytes_max as u64),
+                responses: settings
+                    .shared_responses
+                    .clone()
+                    .unwrap_or_else(|| ResponseBudget::new(settings.responses_bytes_max as u64)),
                 options,
                 settings,
                 counts: Counts::new(labels),

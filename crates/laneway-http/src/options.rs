@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
+use laneway_node::budget::ResponseBudget;
 use laneway_tls::{Acceptor, Certificates};
 use laneway_webhook::AddressPolicy;
 use laneway_wire::SecurityWarning;
@@ -54,6 +55,9 @@ impl Default for HttpOptions {
 pub struct HttpSettings {
     /// Bytes of all responses that are being built or sent at one time. Default 256 MiB.
     pub responses_bytes_max: usize,
+    /// A budget that is shared with webhooks. It replaces `responses_bytes_max`.
+    #[doc(hidden)]
+    pub shared_responses: Option<ResponseBudget>,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
     /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
@@ -76,6 +80,7 @@ impl Default for HttpSettings {
     fn default() -> Self {
         Self {
             responses_bytes_max: 256 * 1024 * 1024,
+            shared_responses: None,
             allowed_origins: Vec::new(),
             api_keys: false,
             tls: Acceptor::default(),

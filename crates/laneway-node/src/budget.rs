@@ -1,4 +1,4 @@
-//! One memory budget for all responses in flight.
+//! One memory budget for all responses and webhook requests in flight.
 //!
 //! A read reserves bytes before it loads payloads, and the response stays charged until the client has received it. As the
 //! budget fills, batches shrink, then reads wait, then they fail as overloaded. A waiting long poll holds nothing.
@@ -77,7 +77,15 @@ impl ResponseBudget {
         CURRENT.scope(RefCell::new(self.charge(0)), charged).await
     }
 
-    fn charge(&self, bytes: u64) -> Charge {
+    /// The size of the budget.
+    #[doc(hidden)]
+    pub fn capacity_bytes(&self) -> u64 {
+        self.0.capacity
+    }
+
+    /// Charges memory that is already in use.
+    #[doc(hidden)]
+    pub fn charge(&self, bytes: u64) -> Charge {
         let mut charge = Charge {
             budget: self.clone(),
             bytes: 0,

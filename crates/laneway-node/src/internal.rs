@@ -1,3 +1,4 @@
-//! Items for the other crates of this workspace. They may change in any release.
+//! Items that other Laneway crates need. They may change in any release.
 
+pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};

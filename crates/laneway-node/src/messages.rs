@@ -23,7 +23,7 @@ mod send;
 mod send_order;
 mod settle;
 mod spans;
-mod subscriptions;
+pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -64,6 +64,7 @@ pub struct Messages {
     waiters: Arc<Waiters>,
     quotas: Arc<Quotas>,
     peeks: Arc<peek::RateLimiter>,
+    deliveries: Arc<subscriptions::status::Deliveries>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
@@ -76,6 +77,7 @@ impl Messages {
             waiters,
             quotas,
             peeks: Arc::default(),
+            deliveries: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),
         }

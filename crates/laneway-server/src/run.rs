@@ -1,5 +1,7 @@
 //! A node from start to stop: port, data, HTTP, signals.
 
+mod files;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use laneway_node::access::MasterKey;
+use laneway_node::budget::ResponseBudget;
 use laneway_node::{Node, NodeOptions, StartError};
 use laneway_webhook::Dispatcher;
 use tokio::net::TcpListener;
@@ -14,6 +17,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use self::files::Sockets;
+use crate::config::values::listen_address;
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::reload::Reloader;
@@ -21,9 +26,6 @@ use crate::tyo::TyoListener;
 
 /// File descriptors wanted: one per client connection, and the node's files.
 pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
-
-/// Those of them that are not for clients.
-const OWN_FILES: u64 = 1_000;
 
 /// How often the node is asked whether its log still works.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -46,48 +48,65 @@ pub(crate) fn run_and_notify(
     until_input_ends: bool,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
-    let connections = &mut setup.config.http.connections_max;
-    let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
-    let wanted = u64::try_from(connections.saturating_add(tyo_connections)).unwrap_or(u64::MAX);
-    let files = raise_open_files(wanted.saturating_add(OWN_FILES).max(OPEN_FILES_WANTED));
-    // Without one left for its log the node would have to end.
-    let room = files.map_or(wanted, |files| files.saturating_sub(OWN_FILES).max(files / 2));
-    if room < wanted {
-        warn!(
-            files,
-            connections_max = room,
-            "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
-        );
-        let mut room = usize::try_from(room).unwrap_or(usize::MAX);
-        if let Some(tyo) = &mut setup.tyo {
-            tyo.options.connections_max = tyo_connections.min(room - (*connections).min(room / 4));
-            room -= tyo.options.connections_max;
-        }
-        *connections = room;
-    }
+    let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(serve_with_tracing(setup, until_input_ends, listening))
+        .block_on(serve_with_tracing(
+            setup,
+            webhook_requests,
+            until_input_ends,
+            listening,
+        ))
+}
+
+/// Raises the open file limit, and lowers the connection limits if it stays too low. Returns the limit of webhook requests.
+fn fit_sockets(setup: &mut Setup) -> usize {
+    let tyo_connections = setup.tyo.as_ref().map_or(0, |tyo| tyo.options.connections_max);
+    let wanted = Sockets::wanted(setup.config.http.connections_max, tyo_connections);
+    let files = raise_open_files((wanted.files() as u64).max(OPEN_FILES_WANTED));
+    let files = files.and_then(|files| usize::try_from(files).ok());
+    let Some(files) = files.filter(|files| *files < wanted.files()) else {
+        return wanted.webhook_requests;
+    };
+    let sockets = wanted.fit(files);
+    warn!(
+        files,
+        files_needed = wanted.files(),
+        connections_max = sockets.http + sockets.tyo,
+        webhook_requests_max = sockets.webhook_requests,
+        "the open file limit is too low for connections_max: raise it with ulimit -n or LimitNOFILE"
+    );
+    setup.config.http.connections_max = sockets.http;
+    if let Some(tyo) = &mut setup.tyo {
+        tyo.options.connections_max = sockets.tyo;
+    }
+    sockets.webhook_requests
 }
 
 async fn serve_with_tracing(
     mut setup: Setup,
+    webhook_requests: usize,
     until_input_ends: bool,
     listening: &dyn Fn(SocketAddr),
 ) -> Result<()> {
     let start = |options| Exporter::start(options, setup.config.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
     setup.node.spans = exporter.clone().map(|exporter| exporter as _);
-    let served = Box::pin(serve(setup, until_input_ends, listening)).await;
+    let served = Box::pin(serve(setup, webhook_requests, until_input_ends, listening)).await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
     }
     served
 }
 
-async fn serve(mut setup: Setup, until_input_ends: bool, listening: &dyn Fn(SocketAddr)) -> Result<()> {
+async fn serve(
+    mut setup: Setup,
+    webhook_requests: usize,
+    until_input_ends: bool,
+    listening: &dyn Fn(SocketAddr),
+) -> Result<()> {
     let mut options = setup.config.node.clone();
     options.data_dir = absolute(&options.data_dir);
     // Before anything can refuse to start, so that a report of a refusal has the version.
@@ -114,7 +133,7 @@ async fn serve(mut setup: Setup, until_input_ends: bool, listening: &dyn Fn(Sock
         return Err(error.into());
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
-    let webhooks = Dispatcher::start(node.clone(), setup.http.webhook_addresses.clone());
+    let webhooks = start_webhooks(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone());
     setup.http.security_warnings = crate::exposure::report(&setup);
     let authentication = setup.authentication();
@@ -140,7 +159,14 @@ async fn serve(mut setup: Setup, until_input_ends: bool, listening: &dyn Fn(Sock
         }
     };
     let _ = stop.send(());
-    let (served, (), ()) = tokio::join!(serving, stop_tyo, webhooks.shutdown());
+    // A failed node could not store the results of its deliveries.
+    let webhooks = failure.is_none().then_some(webhooks);
+    let stop_webhooks = async move {
+        if let Some(webhooks) = webhooks {
+            webhooks.shutdown().await;
+        }
+    };
+    let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_webhooks);
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -150,6 +176,25 @@ async fn serve(mut setup: Setup, until_input_ends: bool, listening: &dyn Fn(Sock
     }
     info!("stopped");
     Ok(())
+}
+
+/// Starts the dispatcher, and gives the gateway the same address policy and response budget.
+fn start_webhooks(setup: &mut Setup, node: &Node, http: SocketAddr, requests_max: usize) -> Dispatcher {
+    let peers = setup.config.node.peers.as_ref();
+    let peer = peers.and_then(|peers| listen_address(&peers.listen).ok());
+    let tyo = setup.tyo.as_ref().map(|tyo| tyo.listen);
+    for listen in [Some(http), peer, tyo].into_iter().flatten() {
+        setup.http.webhook_addresses.deny_listener(listen);
+    }
+    let budget = ResponseBudget::new(setup.http.responses_bytes_max as u64);
+    setup.http.shared_responses = Some(budget.clone());
+    let options = laneway_webhook::internal::Options {
+        policy: setup.http.webhook_addresses.clone(),
+        requests_max,
+        budget,
+        shutdown_timeout: setup.config.http.shutdown_timeout,
+    };
+    Dispatcher::start_with(node.clone(), options)
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.

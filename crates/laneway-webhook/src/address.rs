@@ -8,7 +8,7 @@ use url::{Host, Url};
 
 const URL_BYTES_MAX: usize = 2_048;
 
-static BLOCKED: LazyLock<[IpNet; 9]> = LazyLock::new(|| {
+static BLOCKED: LazyLock<[IpNet; 17]> = LazyLock::new(|| {
     [
         // This host: unspecified, loopback and IPv4-compatible addresses.
         "0.0.0.0/8",
@@ -21,8 +21,16 @@ static BLOCKED: LazyLock<[IpNet; 9]> = LazyLock::new(|| {
         "224.0.0.0/3",
         "ff00::/8",
         // Cloud metadata services outside the link-local ranges.
-        "100.100.100.200/32",
-        "fd00:ec2::/32",
+        "fd00:a9fe:a9fe::1/128",  // Akamai
+        "100.100.100.200/32",     // Alibaba Cloud
+        "fd00:100::100:200/128",  // Alibaba Cloud
+        "fd00:ec2::/32",          // AWS
+        "168.63.129.16/32",       // Azure
+        "fd20:ce::254/128",       // Google Cloud
+        "192.0.0.192/32",         // Oracle Cloud
+        "fd00:c1::a9fe:a9fe/128", // Oracle Cloud
+        "fd00:42::42/128",        // Scaleway
+        "100.96.0.96/32",         // Volcengine
     ]
     .map(|range| range.parse().expect("these are valid ranges"))
 });
@@ -32,6 +40,7 @@ static BLOCKED: LazyLock<[IpNet; 9]> = LazyLock::new(|| {
 pub struct AddressPolicy {
     allowed: Vec<IpNet>,
     denied: Vec<IpNet>,
+    listeners: Vec<SocketAddr>,
 }
 
 /// Text that is neither an IP address nor a CIDR range.
@@ -39,7 +48,7 @@ pub struct AddressPolicy {
 #[error("{0:?} is not an IP address or a range such as \"10.0.0.0/8\"")]
 pub struct InvalidRange(String);
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UrlError {
     #[error("url is longer than {URL_BYTES_MAX} bytes")]
     TooLong,
@@ -47,12 +56,16 @@ pub(crate) enum UrlError {
     Malformed(#[from] url::ParseError),
     #[error("url must start with http:// or https://")]
     Scheme,
-    #[error("url must not contain a user name or password; authenticate deliveries with `secret`")]
+    #[error(
+        "url must not contain a user name or password; authenticate deliveries with `headers` or `secret`"
+    )]
     Credentials,
     #[error(
         "url leads to the blocked address {0}; to permit it, add it to `allow` under [webhooks] in the configuration"
     )]
     Blocked(IpAddr),
+    #[error("url leads to the blocked address {0}, where this node itself listens on that port")]
+    OwnListener(IpAddr),
 }
 
 impl AddressPolicy {
@@ -66,6 +79,30 @@ impl AddressPolicy {
     pub fn deny(&mut self, range: &str) -> Result<(), InvalidRange> {
         self.denied.push(parse_range(range)?);
         Ok(())
+    }
+
+    /// Blocks an address that this node listens on, even if it is allowed: a request from there would count as local.
+    #[doc(hidden)]
+    pub fn deny_listener(&mut self, listen: SocketAddr) {
+        self.listeners.push(listen);
+    }
+
+    pub(crate) fn has_listen_port(&self, url: &Url) -> bool {
+        let port = url.port_or_known_default();
+        self.listeners.iter().any(|listen| Some(listen.port()) == port)
+    }
+
+    fn listens_on(&self, address: IpAddr) -> bool {
+        let address = embedded_ipv4(address);
+        // A connection to the unspecified address goes to loopback.
+        self.listeners
+            .iter()
+            .map(|listen| embedded_ipv4(listen.ip()))
+            .any(|own| {
+                own == address
+                    || own.is_unspecified() && (address.is_loopback() || address.is_unspecified())
+                    || own.is_loopback() && address.is_unspecified()
+            })
     }
 
     /// Whether a webhook may connect to this address.
@@ -101,7 +138,10 @@ impl AddressPolicy {
             }
             _ => Vec::new(),
         };
-        self.filter(known.into_iter().map(|address| (address, 0).into()))?;
+        self.filter(
+            known.into_iter().map(|address| (address, 0).into()),
+            self.has_listen_port(&url),
+        )?;
         Ok(url)
     }
 
@@ -109,13 +149,33 @@ impl AddressPolicy {
     pub(crate) fn filter(
         &self,
         addresses: impl Iterator<Item = SocketAddr>,
+        is_listen_port: bool,
     ) -> Result<Vec<SocketAddr>, UrlError> {
+        let is_own = |address| is_listen_port && self.listens_on(address);
         let (permitted, blocked): (Vec<_>, Vec<_>) =
-            addresses.partition(|address| self.permits(address.ip()));
-        match blocked.first() {
-            Some(address) if permitted.is_empty() => Err(UrlError::Blocked(address.ip())),
-            _ => Ok(permitted),
+            addresses.partition(|address| self.permits(address.ip()) && !is_own(address.ip()));
+        match blocked
+            .first()
+            .map(SocketAddr::ip)
+            .filter(|_| permitted.is_empty())
+        {
+            Some(address) if is_own(address) => Err(UrlError::OwnListener(address)),
+            Some(address) => Err(UrlError::Blocked(address)),
+            None => Ok(permitted),
         }
+    }
+}
+
+/// Keeps the scheme, host and port of a URL. Any other part may hold a token.
+pub fn redact_url(text: &str) -> String {
+    let Ok(url) = Url::parse(text) else {
+        return "***".to_owned();
+    };
+    let origin = url.origin().ascii_serialization();
+    if url.as_str().strip_prefix(&origin) == Some("/") {
+        url.into()
+    } else {
+        format!("{origin}/***")
     }
 }
 
@@ -152,6 +212,74 @@ mod tests {
     }
 
     #[test]
+    fn metadata_addresses_of_clouds_are_blocked() {
+        let addresses = "169.254.169.254 168.63.129.16 ::ffff:168.63.129.16 100.100.100.200 100.96.0.96 192.0.0.192 \
+                         fd00:ec2::254 fd20:ce::254 fd00:c1::a9fe:a9fe fd00:42::42 fd00:a9fe:a9fe::1 fd00:100::100:200";
+        let permits = |address: &str| AddressPolicy::default().permits(address.parse().unwrap());
+        for address in addresses.split(' ') {
+            assert!(!permits(address), "{address}");
+        }
+        assert!(permits("168.63.129.17") && permits("fd00:42::43"));
+    }
+
+    #[test]
+    fn own_listeners_are_blocked_even_if_allowed() {
+        for (listen, url, is_blocked) in [
+            ("10.0.0.5:6632", "http://10.0.0.5:6632/admin", true),
+            ("10.0.0.5:6632", "http://[::ffff:10.0.0.5]:6632", true),
+            ("10.0.0.5:443", "https://10.0.0.5", true),
+            ("[2001:db8::5]:80", "http://[2001:db8::5]", true),
+            ("127.0.0.1:6632", "http://0.0.0.0:6632", true),
+            ("0.0.0.0:6632", "http://127.0.0.9:6632", true),
+            ("[::]:6632", "http://localhost:6632", true),
+            ("10.0.0.5:6632", "http://10.0.0.5:8080", false),
+            ("10.0.0.5:6632", "http://10.0.0.6:6632", false),
+            ("0.0.0.0:6632", "http://10.0.0.6:6632", false),
+        ] {
+            let mut policy = AddressPolicy::default();
+            policy.allow("0.0.0.0/0").unwrap();
+            policy.allow("::/0").unwrap();
+            policy.deny_listener(listen.parse().unwrap());
+            match policy.parse_url(url) {
+                Err(UrlError::OwnListener(_)) => assert!(is_blocked, "{url}"),
+                other => assert!(other.is_ok() && !is_blocked, "{url}"),
+            }
+        }
+    }
+
+    #[test]
+    fn host_name_cannot_lead_to_an_own_listener() {
+        let (mut policy, own) = (AddressPolicy::default(), "10.0.0.5:6632".parse().unwrap());
+        policy.deny_listener(own);
+        let resolve = |url| {
+            let is_listen_port = policy.has_listen_port(&policy.parse_url(url).unwrap());
+            policy.filter([own].into_iter(), is_listen_port)
+        };
+        assert_eq!(
+            resolve("http://node.example:6632"),
+            Err(UrlError::OwnListener(own.ip()))
+        );
+        assert_eq!(resolve("http://node.example"), Ok(vec![own]));
+    }
+
+    #[test]
+    fn redaction_keeps_only_the_origin() {
+        for (url, redacted) in [
+            ("https://example.com/hooks/token", "https://example.com/***"),
+            (
+                "https://example.com:8443/?key=token",
+                "https://example.com:8443/***",
+            ),
+            ("https://user:token@example.com/", "https://example.com/***"),
+            ("http://[2001:db8::1]/#token", "http://[2001:db8::1]/***"),
+            ("https://example.com/", "https://example.com/"),
+            ("token", "***"),
+        ] {
+            assert_eq!(redact_url(url), redacted);
+        }
+    }
+
+    #[test]
     fn only_plain_http_urls_are_accepted() {
         let error = |url: &str| AddressPolicy::default().parse_url(url).err();
         for url in [
@@ -177,9 +305,9 @@ mod tests {
         assert!(policy.allow("10.0.0.0/33").is_err());
         let resolved =
             ["10.2.0.1:80", "127.0.0.2:80", "10.1.0.1:80", "127.0.0.1:80"].map(|text| text.parse().unwrap());
-        assert_eq!(policy.filter(resolved.into_iter()).unwrap(), resolved[2..]);
+        assert_eq!(policy.filter(resolved.into_iter(), false).unwrap(), resolved[2..]);
         assert_eq!(
-            policy.filter(resolved.into_iter().take(2)),
+            policy.filter(resolved.into_iter().take(2), false),
             Err(UrlError::Blocked(resolved[0].ip()))
         );
     }

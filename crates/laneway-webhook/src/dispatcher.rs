@@ -1,25 +1,51 @@
 //! Keeps one worker running for each active subscription that is assigned to this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::Node;
+use laneway_node::budget::ResponseBudget;
 use laneway_node::messages::{Queue, ResourceId, Subscription};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, timeout};
 
 use crate::address::AddressPolicy;
 use crate::sender::Sender;
-use crate::worker::Worker;
+use crate::shares::{Amount, Shares};
+use crate::worker::{Context, Worker};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a shutdown waits for requests in flight. The rest are redelivered after their visibility timeout.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a shutdown waits for the messages of cancelled requests to be released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Concurrent requests of all subscriptions on one node.
-const REQUESTS_MAX: usize = 2_000;
+/// Concurrent requests of all subscriptions on one node, if the open file limit allows.
+pub const REQUESTS_MAX: usize = 2_000;
+
+/// What a dispatcher may use.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub policy: AddressPolicy,
+    /// Concurrent requests and idle connections together.
+    pub requests_max: usize,
+    /// Pays for messages in flight. Webhooks take at most half, so that silent receivers cannot stop other consumers.
+    pub budget: ResponseBudget,
+    /// How long a shutdown waits for responses.
+    pub shutdown_timeout: Duration,
+}
+
+impl Options {
+    pub fn new(policy: AddressPolicy) -> Self {
+        Self {
+            policy,
+            requests_max: REQUESTS_MAX,
+            budget: ResponseBudget::new(256 * 1024 * 1024),
+            shutdown_timeout: Duration::from_secs(10),
+        }
+    }
+}
 
 /// Delivers this node's share of the subscriptions until it is shut down or dropped.
 #[derive(Debug)]
@@ -31,14 +57,20 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Starts delivering on the current Tokio runtime.
     pub fn start(node: Node, policy: AddressPolicy) -> Self {
+        Self::start_with(node, Options::new(policy))
+    }
+
+    #[doc(hidden)]
+    pub fn start_with(node: Node, options: Options) -> Self {
         let (stop, stopped) = oneshot::channel();
         Self {
             stop,
-            task: tokio::spawn(run(node, policy, stopped)),
+            task: tokio::spawn(run(node, options, stopped)),
         }
     }
 
-    /// Stops receiving, and waits a few seconds for requests in flight. Call it before the node shuts down.
+    /// Stops receiving, and waits for requests in flight. After the shutdown timeout it cancels them and releases their
+    /// messages. Call it before the node shuts down.
     pub async fn shutdown(self) {
         drop(self.stop);
         if let Err(error) = self.task.await {
@@ -47,8 +79,8 @@ impl Dispatcher {
     }
 }
 
-async fn run(node: Node, policy: AddressPolicy, mut stopped: oneshot::Receiver<()>) {
-    let sender = match Sender::new(reqwest::Client::builder(), policy) {
+async fn run(node: Node, options: Options, mut stopped: oneshot::Receiver<()>) {
+    let sender = match Sender::new(reqwest::Client::builder, options.policy) {
         Ok(sender) => sender,
         Err(error) => {
             tracing::error!(
@@ -58,27 +90,35 @@ async fn run(node: Node, policy: AddressPolicy, mut stopped: oneshot::Receiver<(
             return;
         }
     };
+    let (cancel, cancelled) = watch::channel(false);
+    let shares = Shares::new(Amount {
+        requests: options.requests_max as u64,
+        bytes: options.budget.capacity_bytes() / 2,
+    });
     let mut workers = Workers {
-        node,
-        sender,
-        requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+        context: Context {
+            node,
+            sender,
+            shares,
+            budget: options.budget,
+            cancelled,
+        },
         active: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    while tokio::time::timeout(RECONCILE_INTERVAL, &mut stopped)
-        .await
-        .is_err()
-    {
+    while timeout(RECONCILE_INTERVAL, &mut stopped).await.is_err() {
         workers.reconcile();
     }
     workers.active.clear();
-    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, workers.tasks.join_all()).await;
+    let mut finished = std::pin::pin!(workers.tasks.join_all());
+    if timeout(options.shutdown_timeout, &mut finished).await.is_err() {
+        cancel.send_replace(true);
+        let _ = timeout(RELEASE_TIMEOUT, finished).await;
+    }
 }
 
 struct Workers {
-    node: Node,
-    sender: Sender,
-    requests: Arc<Semaphore>,
+    context: Context,
     /// Tells each worker whether to receive. An entry stays until its worker has ended, so that pausing and resuming cannot
     /// exceed the subscription's limit with a second worker.
     active: BTreeMap<ResourceId, watch::Sender<bool>>,
@@ -89,8 +129,15 @@ impl Workers {
     fn reconcile(&mut self) {
         while self.tasks.try_join_next().is_some() {}
         self.active.retain(|_, active| !active.is_closed());
-        let assigned = self.node.message_queues().assigned_subscriptions().into_iter();
+        self.context.shares.expire(Instant::now());
+        let messages = self.context.node.message_queues();
+        let assigned = messages.assigned_subscriptions();
+        let ids: BTreeSet<_> = assigned.iter().map(|(_, subscription)| subscription.id).collect();
+        // A worker that cannot deliver reports only once, so its status must outlast a brief loss of the assignment.
+        let is_kept = |id: &ResourceId| ids.contains(id) || self.active.contains_key(id);
+        messages.deliveries().statuses().retain(|id, _| is_kept(id));
         let mut wanted: BTreeMap<_, _> = assigned
+            .into_iter()
             .filter(|(_, subscription)| !subscription.paused)
             .map(|(queue, subscription)| (subscription.id, (queue, subscription)))
             .collect();
@@ -106,13 +153,7 @@ impl Workers {
     fn spawn(&mut self, queue: Arc<Queue>, subscription: Subscription) {
         let (active, is_active) = watch::channel(true);
         self.active.insert(subscription.id, active);
-        let worker = Worker {
-            node: self.node.clone(),
-            sender: self.sender.clone(),
-            requests: Arc::clone(&self.requests),
-            queue,
-            subscription,
-        };
+        let worker = Worker::new(self.context.clone(), queue, subscription);
         self.tasks.spawn(Arc::new(worker).run(is_active));
     }
 }

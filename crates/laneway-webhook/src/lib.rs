@@ -1,16 +1,24 @@
 //! Push subscriptions: receives messages from a queue, POSTs each to a URL, and settles it by the response.
 //!
 //! **Invariants**
-//! * Every attempt is one receive. Backoff and dead-lettering belong to the queue, so this crate stores nothing and never
-//!   repeats a request.
+//! * Every request is one receive, and a fault of this node costs none. Delays and dead-lettering are the queue's state, so
+//!   this crate stores nothing and never repeats a request.
+//! * Sockets and messages in flight are limited per node, and no project or subscription can take all of either.
 //! * One node delivers for a subscription. Two may overlap during a failover; receipts keep them from sharing a message.
 //! * Connections go only to addresses that the [`AddressPolicy`] permits. There are no redirects and no proxies.
 
 mod address;
+mod backoff;
+mod breaker;
 mod dispatcher;
 mod headers;
+#[doc(hidden)]
+pub mod internal;
+mod report;
+mod resolver;
 mod secret;
 mod sender;
+mod shares;
 mod subscribe;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,9 @@
 
 mod broker;
 mod delivery;
+mod failures;
 mod lifecycle;
+mod limits;
 mod receiver;
 mod transport;
 

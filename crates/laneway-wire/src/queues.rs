@@ -61,7 +61,10 @@ pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveReques
 pub use settle::{
     Nack, NackRequest, ReceiptsRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
 };
-pub use subscription::{Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest};
+pub use subscription::{
+    Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
+    SubscriptionRequest, SubscriptionSpec, SubscriptionState,
+};
 
 /// Request header that makes a POST safe to retry for 10 minutes.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";

@@ -1,6 +1,9 @@
 //! Webhook subscriptions.
 
-use laneway_wire::queues::{Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest};
+use laneway_wire::queues::{
+    Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
+    SubscriptionRequest, SubscriptionSpec,
+};
 
 use super::MessageQueue;
 use crate::ClientError;
@@ -28,6 +31,31 @@ impl MessageQueue {
         self.client
             .patch(&self.path(&["subscriptions", id]), &patch)
             .await
+    }
+
+    /// Like [`Self::subscribe`], and can set secret headers.
+    pub async fn subscribe_with(&self, spec: &SubscriptionSpec) -> Result<SubscriptionDetails, ClientError> {
+        self.client.post(&self.path(&["subscriptions"]), spec).await
+    }
+
+    /// Reads one subscription with the state of its deliveries.
+    pub async fn subscription_details(&self, id: &str) -> Result<SubscriptionDetails, ClientError> {
+        self.client.get(&self.path(&["subscriptions", id])).await
+    }
+
+    /// Lists subscriptions with the state of their deliveries, oldest first.
+    pub async fn list_subscription_details(&self) -> Result<Vec<SubscriptionDetails>, ClientError> {
+        let split = |page: SubscriptionDetailsPage| (page.subscriptions, page.next_cursor);
+        self.client.all_pages(&self.path(&["subscriptions"]), split).await
+    }
+
+    /// Changes a subscription, and returns it with the state of its deliveries.
+    pub async fn update_subscription(
+        &self,
+        id: &str,
+        patch: &SubscriptionPatch,
+    ) -> Result<SubscriptionDetails, ClientError> {
+        self.client.patch(&self.path(&["subscriptions", id]), patch).await
     }
 
     /// Deletes a subscription. The queue keeps its messages.

@@ -76,6 +76,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     super::deployment::series(&mut page, &gateway);
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
+    super::webhooks::totals(&mut page, gateway.node.message_queues());
     if scrape.counts_known {
         series::lane_queue_totals(&mut page, &scrape.metrics.queues);
     }
@@ -91,6 +92,7 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
     for (queue, counts) in gateway.node.message_queues().all_counts().await? {
         series::message_queue(&mut page, &queue, &counts);
     }
+    super::webhooks::subscriptions(&mut page, gateway.node.message_queues()).await;
     Ok(page.into_response())
 }
 

@@ -3,8 +3,11 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use laneway_node::access::Permission;
+use laneway_node::internal::DeliveryStatus;
 use laneway_node::messages::{ErrorCode, QueueRef, ResourceId, Subscription};
-use laneway_webhook::{SubscribeRequest, subscribe};
+use laneway_webhook::SubscribeRequest;
+use laneway_webhook::internal::{SecretHeaders, SecretSummary, redact_url, subscribe_with_headers};
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
@@ -14,7 +17,7 @@ use crate::{json, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::SubscriptionRequest = call.body()?;
+    let body: wire::SubscriptionSpec = call.body()?;
     let queue = call.queue().await?;
     let new = SubscribeRequest {
         url: body.url,
@@ -22,27 +25,29 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         timeout_seconds: body.timeout,
         secret: body.secret,
     };
-    let policy = &call.gateway.settings.webhook_addresses;
-    let created = subscribe(&call.gateway.node, policy, &queue, new, call.idempotency_key()?).await?;
-    Ok(json::response(StatusCode::CREATED, &to_wire(created)))
+    let (node, policy) = (&call.gateway.node, &call.gateway.settings.webhook_addresses);
+    let headers = SecretHeaders::check(node, body.headers.unwrap_or_default()).await?;
+    let created = subscribe_with_headers(node, policy, &queue, new, headers, call.idempotency_key()?).await?;
+    let details = to_wire(&call, created, Some(DeliveryStatus::default()));
+    Ok(json::response(StatusCode::CREATED, &details))
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, PAGING).await?;
     let queue = call.queue().await?;
     let page = call.messages().list_subscriptions(&queue, &call.page()?).await?;
-    let page = wire::SubscriptionPage {
-        subscriptions: page.items.into_iter().map(to_wire).collect(),
-        next_cursor: page.next_cursor,
-    };
-    Ok(json::response(StatusCode::OK, &page))
+    let mut response = wire::SubscriptionDetailsPage::default();
+    response.subscriptions = describe(&call, &queue, page.items).await?;
+    response.next_cursor = page.next_cursor;
+    Ok(json::response(StatusCode::OK, &response))
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let (queue, id) = target(&call).await?;
     let subscription = call.messages().subscription(&queue, id).await?;
-    Ok(json::response(StatusCode::OK, &to_wire(subscription)))
+    let details = describe(&call, &queue, vec![subscription]).await?;
+    Ok(json::response(StatusCode::OK, &details[0]))
 }
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -53,7 +58,8 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
         Some(paused) => call.messages().pause_subscription(&queue, id, paused).await?,
         None => call.messages().subscription(&queue, id).await?,
     };
-    Ok(json::response(StatusCode::OK, &to_wire(subscription)))
+    let details = describe(&call, &queue, vec![subscription]).await?;
+    Ok(json::response(StatusCode::OK, &details[0]))
 }
 
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -71,15 +77,61 @@ async fn target(call: &Call) -> Result<(QueueRef, ResourceId), ApiError> {
     ))
 }
 
-fn to_wire(subscription: Subscription) -> wire::Subscription {
-    wire::Subscription {
+/// Adds what the delivering nodes know to each subscription.
+async fn describe(
+    call: &Call,
+    queue: &QueueRef,
+    subscriptions: Vec<Subscription>,
+) -> Result<Vec<wire::SubscriptionDetails>, ApiError> {
+    let queue = call.messages().resolve(queue).await?;
+    let ids = subscriptions
+        .iter()
+        .map(|subscription| (&*queue, subscription.id))
+        .collect();
+    let mut statuses = call.messages().delivery_statuses(ids).await;
+    let described = subscriptions.into_iter().map(|subscription| {
+        let status = statuses.remove(&subscription.id);
+        to_wire(call, subscription, status)
+    });
+    Ok(described.collect())
+}
+
+fn to_wire(
+    call: &Call,
+    subscription: Subscription,
+    status: Option<DeliveryStatus>,
+) -> wire::SubscriptionDetails {
+    let config = subscription.config;
+    let secrets = SecretSummary::of(config.sealed_secret.as_deref());
+    let may_manage = call.caller().check(Permission::SubscriptionsManage).is_ok();
+    let mut details = wire::SubscriptionDetails::new(wire::Subscription {
         id: subscription.id.to_string(),
         queue_id: subscription.queue.to_string(),
-        url: subscription.config.url,
-        max_in_flight: subscription.config.in_flight_max,
-        timeout: subscription.config.timeout_seconds,
-        signed: subscription.config.sealed_secret.is_some(),
+        url: if may_manage {
+            config.url
+        } else {
+            redact_url(&config.url)
+        },
+        max_in_flight: config.in_flight_max,
+        timeout: config.timeout_seconds,
+        signed: secrets.signed,
         paused: subscription.paused,
         created_at: stamp::millis(subscription.created),
-    }
+    });
+    details.header_names = secrets.header_names;
+    details.state = match &status {
+        _ if subscription.paused => wire::SubscriptionState::Paused,
+        None => wire::SubscriptionState::Unknown,
+        Some(status) if status.is_failing() => wire::SubscriptionState::Failing,
+        Some(_) => wire::SubscriptionState::Active,
+    };
+    let status = status.unwrap_or_default();
+    details.consecutive_failures = status.consecutive_failures;
+    details.last_status = status.last_status;
+    (details.last_error_at, details.last_error) = status
+        .last_error
+        .map(|(at, error)| (stamp::millis(at), error))
+        .unzip();
+    details.last_success_at = status.last_success.map(stamp::millis);
+    details
 }

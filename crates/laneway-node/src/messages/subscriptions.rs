@@ -1,8 +1,11 @@
 //! Storing webhook subscriptions. Checking URLs, sealing secrets and delivering are the webhook layer's job.
 
+pub(crate) mod status;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use laneway_core::ids::PartitionId;
 use laneway_core::messages::{AdminAction, AdminReply, QueueAction};
 
 use super::idempotency::{hash64, idempotency};
@@ -97,14 +100,15 @@ impl Messages {
     pub fn assigned_subscriptions(&self) -> Vec<(Arc<Queue>, Subscription)> {
         let mut subscriptions = self.local_subscriptions();
         subscriptions.retain(|(queue, subscription)| {
-            let partition = self
-                .router
-                .partition_of_slot(queue.hashed_slot(hash64(&subscription.id)));
             self.replicas
-                .partition(partition)
+                .partition(self.delivering_partition(queue, subscription.id))
                 .is_some_and(|partition| partition.serving.load(Ordering::Acquire))
         });
         subscriptions
+    }
+
+    fn delivering_partition(&self, queue: &Queue, id: ResourceId) -> PartitionId {
+        self.router.partition_of_slot(queue.hashed_slot(hash64(&id)))
     }
 }
 

@@ -108,6 +108,7 @@ verbs! {
         171: backup::cut::Cut => replicas,
         173: backup::create::StableCount => replicas,
         180: lanes::spans::TraceDeadLetters => replicas,
+        190: messages::subscriptions::status::ReadStatuses => messages,
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,

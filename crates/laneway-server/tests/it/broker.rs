@@ -81,7 +81,17 @@ impl Broker {
     /// Starts it from an existing node file.
     #[track_caller]
     pub(crate) fn serve(file: &Path, data: &Path, environment: &[(&str, &str)]) -> Self {
-        let mut command = laneway();
+        Self::serve_as(laneway(), file, data, environment)
+    }
+
+    /// Starts it through `command`, which may wrap the binary.
+    #[track_caller]
+    pub(crate) fn serve_as(
+        mut command: Command,
+        file: &Path,
+        data: &Path,
+        environment: &[(&str, &str)],
+    ) -> Self {
         command
             .args(["serve", "--log-format", "json", "--config"])
             .arg(file);
@@ -134,7 +144,13 @@ impl Broker {
 
     /// SIGTERM; the process must end soon, with code 0 and no warning or error in its log.
     #[track_caller]
-    pub(crate) fn stop(mut self) -> Duration {
+    pub(crate) fn stop(self) -> Duration {
+        self.stop_allowing(&[])
+    }
+
+    /// Like [`Self::stop`], but the log may have these warnings.
+    #[track_caller]
+    pub(crate) fn stop_allowing(mut self, warnings: &[&str]) -> Duration {
         let started = Instant::now();
         let pid = self.child.id().to_string();
         assert!(
@@ -148,16 +164,22 @@ impl Broker {
         self.log_ended.recv_timeout(WAIT_MAX).unwrap();
         let log = self.log.lock().unwrap();
         assert!(status.success(), "{status}: {log:#?}");
-        let loud = |event: &&serde_json::Value| event["level"] != "INFO";
+        let loud = |event: &&serde_json::Value| {
+            event["level"] != "INFO" && !warnings.iter().any(|text| event["fields"]["message"] == *text)
+        };
         let loud: Vec<_> = log.iter().filter(loud).collect();
         assert!(loud.is_empty(), "unexpected lines: {loud:#?}");
         started.elapsed()
     }
 
+    pub(crate) fn pid(&self) -> rustix::process::Pid {
+        rustix::process::Pid::from_child(&self.child)
+    }
+
     /// Sends SIGHUP.
     pub(crate) fn hang_up(&self) {
-        use rustix::process::{Pid, Signal, kill_process};
-        kill_process(Pid::from_child(&self.child), Signal::HUP).unwrap();
+        use rustix::process::{Signal, kill_process};
+        kill_process(self.pid(), Signal::HUP).unwrap();
     }
 
     /// Waits for a log message and returns its fields.

@@ -147,7 +147,9 @@ fn webhook_reaches_loopback_only_when_the_configuration_allows_it() {
     assert_eq!(ctl.json("purge jobs")["purged"], 0);
 
     let id = created["id"].as_str().unwrap();
-    assert_eq!(ctl.json("subscriptions list jobs"), json!([created]));
+    let listed = &ctl.json("subscriptions list jobs")[0];
+    assert_eq!((&listed["id"], &listed["url"]), (&created["id"], &created["url"]));
+    assert_eq!(listed["lastStatus"], 204);
     assert_eq!(
         ctl.json(&format!("subscriptions pause jobs {id}"))["paused"],
         true

@@ -30,4 +30,5 @@ mod rolling;
 mod security;
 mod tls;
 mod upgrade;
+mod webhooks;
 mod zones;

@@ -169,7 +169,7 @@ async fn a_trace_follows_a_message_through_every_api() {
     lane_queue(&http, &mock).await;
     message_queue(&http, &mock).await;
     sqs_and_webhook(&http, &mock, &url).await;
-    broker.stop();
+    broker.stop_allowing(&["webhook delivery failed"]);
     assert_eq!(
         mock.trace(9),
         [""; 0],

@@ -10,6 +10,7 @@ use laneway_node::{Node, NodeOptions, NodeSettings};
 
 use super::receiver::Receiver;
 use super::{allow_loopback, eventually};
+use crate::dispatcher::Options;
 use crate::{Dispatcher, SubscribeRequest};
 
 pub(super) const SECRET: &str = "a very recognizable secret";
@@ -55,6 +56,12 @@ impl Broker {
             dispatcher: Dispatcher::start(node.clone(), allow_loopback()),
             node,
         }
+    }
+
+    pub(super) async fn restart_dispatcher(&mut self, options: Options) {
+        // The new one first looks for subscriptions after a pause, by which time the old one has been told to stop.
+        let new = Dispatcher::start_with(self.node.clone(), options);
+        std::mem::replace(&mut self.dispatcher, new).shutdown().await;
     }
 
     pub(super) async fn stop(self) {
@@ -105,6 +112,24 @@ impl Broker {
                 .ok()
         })
         .await;
+    }
+
+    pub(super) async fn send_many(&self, queue: &QueueRef, body: &str, count: usize) {
+        for batch in vec![text(body); count].chunks(20) {
+            let sent = self.node.message_queues().send(queue, batch.to_vec(), None).await;
+            assert!(sent.unwrap().iter().all(Result::is_ok));
+        }
+    }
+
+    /// Waits for a subscription to fail, and returns the error.
+    pub(super) async fn wait_for_error(&self, queue: &QueueRef, id: ResourceId) -> String {
+        let messages = self.node.message_queues();
+        let queue = messages.queue(queue).await.unwrap();
+        eventually(async || {
+            let status = messages.delivery_statuses(vec![(&queue, id)]).await.remove(&id)?;
+            Some(status.last_error?.1)
+        })
+        .await
     }
 
     pub(super) async fn wait_until_empty(&self, queue: &QueueRef) {

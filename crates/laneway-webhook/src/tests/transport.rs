@@ -12,13 +12,15 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::receiver::{Receiver, Request};
 use super::{DEADLINE, allow_loopback};
 use crate::AddressPolicy;
-use crate::sender::{CheckedResolver, Sender};
+use crate::resolver::CheckedResolver;
+use crate::sender::Sender;
 
-async fn post(builder: ClientBuilder, policy: AddressPolicy, url: &str) -> Result<(), String> {
+async fn post(builder: impl Fn() -> ClientBuilder, policy: AddressPolicy, url: &str) -> Result<(), String> {
     let sender = Sender::new(builder, policy).unwrap();
     sender
         .post(url, Default::default(), "body".into(), DEADLINE)
         .await
+        .map(drop)
         .map_err(|error| error.to_string())
 }
 
@@ -38,10 +40,10 @@ async fn https_requires_a_trusted_certificate() {
             Request::read(stream).await.respond(200).await;
         }
     };
-    let (untrusted, ()) = tokio::join!(post(Client::builder(), allow_loopback(), &url), serve());
+    let (untrusted, ()) = tokio::join!(post(Client::builder, allow_loopback(), &url), serve());
     assert!(untrusted.unwrap_err().contains("certificate"));
     let trusting =
-        Client::builder().add_root_certificate(Certificate::from_der(&certificate("ca.crt")).unwrap());
+        || Client::builder().add_root_certificate(Certificate::from_der(&certificate("ca.crt")).unwrap());
     assert_eq!(
         tokio::join!(post(trusting, allow_loopback(), &url), serve()).0,
         Ok(())
@@ -51,19 +53,23 @@ async fn https_requires_a_trusted_certificate() {
 #[tokio::test]
 async fn blocked_address_is_neither_contacted_nor_resolved() {
     let receiver = Receiver::start().await;
-    let result = post(Client::builder(), AddressPolicy::default(), &receiver.url()).await;
+    let result = post(Client::builder, AddressPolicy::default(), &receiver.url()).await;
     assert!(result.unwrap_err().contains("blocked address 127.0.0.1"));
     assert!(receiver.stays_idle().await);
-    let resolved = CheckedResolver(AddressPolicy::default())
-        .resolve("localhost".parse().unwrap())
-        .await;
+    let resolved = CheckedResolver {
+        policy: AddressPolicy::default(),
+        is_listen_port: false,
+        lookups: Arc::default(),
+    }
+    .resolve("localhost".parse().unwrap())
+    .await;
     assert!(resolved.err().unwrap().to_string().contains("blocked address"));
 }
 
 #[tokio::test]
 async fn proxy_is_ignored_and_an_endless_response_body_is_abandoned() {
     let (receiver, proxy) = (Receiver::start().await, Receiver::start().await);
-    let builder = Client::builder().proxy(Proxy::all(proxy.url()).unwrap());
+    let builder = || Client::builder().proxy(Proxy::all(proxy.url()).unwrap());
     let serve = async {
         let mut request = receiver.next().await;
         request

@@ -5,7 +5,7 @@ use super::{Operation, Parameter, describe, doc};
 use crate::queues::{
     NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
     ReceiveResponse, Redrive, RedriveOptions, RedrivePage, SendRequest, SendResponse, SettleResponse,
-    Subscription, SubscriptionPage, SubscriptionPatch, SubscriptionRequest, VisibilityRequest,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -55,13 +55,13 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Cancel a redrive").json::<Redrive>();
 
     post "/v1/queues/{id}/subscriptions" => queues::subscription::create, SubscriptionsManage, "subscriptions",
-        doc("Deliver a queue's messages to a URL").body::<SubscriptionRequest>().created::<Subscription>();
+        doc("Deliver a queue's messages to a URL").body::<SubscriptionSpec>().created::<SubscriptionDetails>();
     get "/v1/queues/{id}/subscriptions" => queues::subscription::list, SubscriptionsList, "subscriptions",
-        doc("List subscriptions").query(&[LIMIT, CURSOR]).json::<SubscriptionPage>();
+        doc("List subscriptions").query(&[LIMIT, CURSOR]).json::<SubscriptionDetailsPage>();
     get "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::get, SubscriptionsList, "subscriptions",
-        doc("Get a subscription").json::<Subscription>();
+        doc("Get a subscription").json::<SubscriptionDetails>();
     patch "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::update, SubscriptionsManage, "subscriptions",
-        doc("Pause or resume a subscription").body::<SubscriptionPatch>().json::<Subscription>();
+        doc("Pause or resume a subscription").body::<SubscriptionPatch>().json::<SubscriptionDetails>();
     delete "/v1/queues/{id}/subscriptions/{subscription}" => queues::subscription::delete, SubscriptionsManage, "subscriptions",
         doc("Delete a subscription");
 } } }

@@ -1,9 +1,11 @@
 //! Webhook subscriptions.
 
-use anyhow::Result;
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use laneway_client::Client;
-use laneway_client::wire::queues::{Subscription, SubscriptionRequest};
+use laneway_client::wire::queues::{SubscriptionDetails, SubscriptionPatch, SubscriptionSpec};
 
 use crate::ctl::shown;
 use crate::ctl::table::Table;
@@ -26,6 +28,14 @@ pub(crate) enum SubscriptionCommand {
         /// Signs deliveries with this secret.
         #[arg(long, env = "LANEWAY_WEBHOOK_SECRET", hide_env_values = true)]
         secret: Option<String>,
+        /// Sends this secret header with each delivery. Repeat the flag, or give one header per line.
+        #[arg(
+            long = "header",
+            value_name = "NAME: VALUE",
+            env = "LANEWAY_WEBHOOK_HEADERS",
+            hide_env_values = true
+        )]
+        headers: Vec<String>,
     },
     /// List a queue's subscriptions.
     List {
@@ -59,26 +69,33 @@ impl SubscriptionCommand {
                 max_in_flight,
                 delivery_timeout,
                 secret,
+                headers,
             } => {
-                let request = SubscriptionRequest {
-                    url: endpoint.clone(),
-                    max_in_flight: *max_in_flight,
-                    timeout: *delivery_timeout,
-                    secret: secret.clone(),
-                };
-                client.message_queue(queue).subscribe(&request).await?
+                let mut spec = SubscriptionSpec::new(endpoint);
+                spec.max_in_flight = *max_in_flight;
+                spec.timeout = *delivery_timeout;
+                spec.secret.clone_from(secret);
+                spec.headers = Some(parse_headers(headers)?).filter(|headers| !headers.is_empty());
+                client.message_queue(queue).subscribe_with(&spec).await?
             }
             Self::List { queue } => {
-                return shown(json, &client.message_queue(queue).subscriptions().await?, |all| {
-                    table(all)
-                });
+                return shown(
+                    json,
+                    &client.message_queue(queue).list_subscription_details().await?,
+                    |all| table(all),
+                );
             }
-            Self::Get(which) => client.message_queue(&which.queue).subscription(&which.id).await?,
-            Self::Pause(which) | Self::Resume(which) => {
-                let paused = matches!(self, Self::Pause(_));
+            Self::Get(which) => {
                 client
                     .message_queue(&which.queue)
-                    .pause_subscription(&which.id, paused)
+                    .subscription_details(&which.id)
+                    .await?
+            }
+            Self::Pause(which) | Self::Resume(which) => {
+                let paused = Some(matches!(self, Self::Pause(_)));
+                client
+                    .message_queue(&which.queue)
+                    .update_subscription(&which.id, &SubscriptionPatch { paused })
                     .await?
             }
             Self::Delete(SubscriptionRef { queue, id }) => {
@@ -91,16 +108,55 @@ impl SubscriptionCommand {
     }
 }
 
-fn table(subscriptions: &[Subscription]) -> String {
-    let mut table = Table::new(["ID", "STATE", "MAX IN FLIGHT", "TIMEOUT (S)", "SIGNED", "URL"]);
-    for subscription in subscriptions {
+/// Clap would quote a bad value in its error, so this parses them afterwards.
+fn parse_headers(flags: &[String]) -> Result<BTreeMap<String, String>> {
+    let mut headers = BTreeMap::new();
+    for line in flags
+        .iter()
+        .flat_map(|flag| flag.lines())
+        .filter(|line| !line.trim().is_empty())
+    {
+        let (name, value) = line.split_once(':').context("write a header as 'Name: value'")?;
+        ensure!(
+            headers.insert(name.to_owned(), value.to_owned()).is_none(),
+            "a header is given twice"
+        );
+    }
+    Ok(headers)
+}
+
+fn table(all: &[SubscriptionDetails]) -> String {
+    let mut table = Table::new([
+        "ID",
+        "STATE",
+        "MAX IN FLIGHT",
+        "TIMEOUT (S)",
+        "SIGNED",
+        "URL",
+        "HEADERS",
+        "FAILURES",
+        "LAST ERROR",
+    ]);
+    for details in all {
+        let subscription = &details.subscription;
+        let last_error = details.last_error_at.as_ref().zip(details.last_error.as_ref());
         table.whole_row([
             subscription.id.clone(),
-            if subscription.paused { "paused" } else { "active" }.to_owned(),
+            if subscription.paused {
+                "paused"
+            } else {
+                details.state.as_str()
+            }
+            .to_owned(),
             subscription.max_in_flight.to_string(),
             subscription.timeout.to_string(),
             subscription.signed.to_string(),
             subscription.url.clone(),
+            details.header_names.join(","),
+            details.consecutive_failures.to_string(),
+            last_error
+                .map(|(at, error)| format!("{at} {error}"))
+                .unwrap_or_default(),
         ]);
     }
     table.to_string()

@@ -1,0 +1,6 @@
+//! Items that other Laneway crates need. They may change in any release.
+
+pub use crate::address::redact_url;
+pub use crate::dispatcher::{Options, REQUESTS_MAX};
+pub use crate::secret::SecretSummary;
+pub use crate::subscribe::{SecretHeaders, subscribe_with_headers};
