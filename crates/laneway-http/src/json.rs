@@ -4,7 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_wire::Object;
-use laneway_wire::input::with_item_limit;
+use laneway_wire::input::{NOT_SUPPORTED, with_item_limit};
 use laneway_wire::limits::ITEMS_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
@@ -82,8 +82,19 @@ pub(crate) fn parse_limited<'a, T: Deserialize<'a>>(
     };
     match with_item_limit(items_max, || serde_json::from_str(text)).ok_or_else(|| too_many(items_max))? {
         Ok(Object(body)) => Ok(body),
+        Err(error) if is_unsupported(&error) => Err(ApiError::not_supported(format!(
+            "{}; nothing was done",
+            complaint(text, &error)
+        ))),
         Err(error) => Err(ApiError::bad_body(complaint(text, &error))),
     }
+}
+
+/// A serde error carries only text.
+fn is_unsupported(error: &serde_json::Error) -> bool {
+    let text = error.to_string();
+    let after_key = text.strip_prefix('`').and_then(|rest| rest.split_once("` "));
+    after_key.is_some_and(|(_, rest)| rest.starts_with(NOT_SUPPORTED))
 }
 
 fn complaint(text: &str, error: &serde_json::Error) -> String {
@@ -96,6 +107,10 @@ fn complaint(text: &str, error: &serde_json::Error) -> String {
     let place = path_at(text, at);
     match error.classify() {
         Category::Data if !place.is_empty() => format!("bad body at {place}: {said}"),
+        // serde_json's words for an unpaired surrogate.
+        Category::Syntax if said.contains("hex escape") && !place.is_empty() => {
+            format!("bad body at {place}: the string has half of a surrogate pair ({said})")
+        }
         _ => format!("bad body: {said}"),
     }
 }

@@ -116,8 +116,10 @@ pub struct TaskRequest {
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub partition: Option<String>,
     /// The whole error text.
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error: Option<String>,
     /// Part of the error text, in any letter case.
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error_contains: Option<String>,
     /// Failed at or after this time.
     pub from: Option<String>,

@@ -2,11 +2,16 @@
 
 mod keys;
 mod lists;
+mod text;
+mod unsupported;
 mod values;
 
 pub(crate) use keys::Aliased;
 pub use keys::is_alias;
 pub use lists::with_item_limit;
 pub(crate) use lists::{list, objects, optional_list};
+pub(crate) use text::FreeText;
+#[doc(hidden)]
+pub use unsupported::{NOT_SUPPORTED, is_empty_value};
 pub(crate) use values::{Flag, Id, Millis, Name, RoundedSeconds, Seconds, optional, required};
 pub use values::{boolean, duration};

@@ -193,6 +193,10 @@ pub struct ResolveRequest {
     /// The id of an error group.
     pub group: Option<String>,
     /// Text in the error, in any letter case.
+    #[serde(
+        default,
+        deserialize_with = "crate::input::optional::<crate::input::FreeText, _, _>"
+    )]
     pub search: Option<String>,
     /// The latest failure time. It keeps a message that fails again from being selected twice.
     pub until: Option<String>,

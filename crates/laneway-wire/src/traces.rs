@@ -31,6 +31,7 @@ pub struct TraceRequest<'a> {
     pub trace_names: Option<Vec<Text<'a>>>,
     /// Such as `info`, `error` or `step`.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub event_type: Option<Text<'a>>,
     /// Any JSON value.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]

@@ -114,6 +114,7 @@ pub struct TransactionOperation<'a> {
     pub lease_id: Option<Text<'a>>,
     /// Ack: why it failed; kept on a dead letter's row.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error: Option<Text<'a>>,
 }
 

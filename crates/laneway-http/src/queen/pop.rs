@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use laneway_core::settings::GroupStart;
 use laneway_node::{Conflation, POP_LANES_MAX, PopLanes, PopReply, PopRequest, PopSource};
+use laneway_wire::input::is_empty_value;
 use laneway_wire::limits::{
     BATCH_DEFAULT, BATCH_MAX, GROUP_DEFAULT, LANE_DEFAULT, LANES_PER_POP_MAX, LEASE_SECONDS_MAX,
     WAIT_MS_DEFAULT, WAIT_MS_MAX,
@@ -144,6 +145,11 @@ pub(crate) fn parse(
     let query = Query::parse(raw_query)?
         .with_duration("timeout", Duration::from_millis(1))
         .with_duration("leaseSeconds", Duration::from_secs(1));
+    if query.text("where").is_some_and(|filter| !is_empty_value(filter)) {
+        return Err(ApiError::not_supported(
+            "`where` is not supported, and a pop would deliver messages that do not match; nothing was done",
+        ));
+    }
     let named_group = query.text("consumerGroup");
     match &source {
         PopSource::Queue(queue) => check_names(queue, None, named_group)?,

@@ -57,7 +57,12 @@ pub(crate) enum Unfit {
 
 impl From<ApiError> for Unfit {
     fn from(error: ApiError) -> Self {
-        Self::Body(error)
+        let failure = error.failure();
+        if failure.code == "not_supported" {
+            Self::Operation(failure.message)
+        } else {
+            Self::Body(error)
+        }
     }
 }
 

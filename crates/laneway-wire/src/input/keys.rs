@@ -6,6 +6,7 @@ use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::unsupported::{self, NOT_SUPPORTED, is_empty_value};
 use crate::value::Text;
 
 /// Whether `given` is the snake_case spelling of `key`, or its synonym `group` or `lane`.
@@ -22,6 +23,7 @@ pub(crate) struct Aliased<'de, A> {
     /// `None` after its last member.
     map: Option<A>,
     fields: &'static [&'static str],
+    unsupported: &'static [&'static str],
     /// One bit per field that was passed on.
     seen: u64,
     deferred: Vec<(usize, &'de RawValue)>,
@@ -32,6 +34,7 @@ impl<A> Aliased<'_, A> {
         Self {
             map: Some(map),
             fields: &[],
+            unsupported: &[],
             seen: 0,
             deferred: Vec::new(),
         }
@@ -49,6 +52,12 @@ impl<'de, A: MapAccess<'de>> Aliased<'de, A> {
             if let Some(field) = self.fields.iter().position(|field| *field == &*key) {
                 self.seen |= 1 << field;
                 return Ok(Some(key));
+            }
+            if self.unsupported.contains(&&*key) {
+                if is_empty_value(map.next_value::<&RawValue>()?.get()) {
+                    continue;
+                }
+                return Err(Error::custom(format_args!("`{}` {NOT_SUPPORTED}", &*key)));
             }
             let Some(field) = self.fields.iter().position(|field| is_alias(&key, field)) else {
                 return Ok(Some(key));
@@ -89,11 +98,12 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for Aliased<'de, A> {
 
     fn deserialize_struct<V: Visitor<'de>>(
         mut self,
-        _: &'static str,
+        name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         self.fields = &fields[..fields.len().min(u64::BITS as usize)];
+        self.unsupported = unsupported::keys_of(name);
         visitor.visit_map(self)
     }
 

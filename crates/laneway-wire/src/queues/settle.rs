@@ -41,6 +41,7 @@ pub struct Nack {
     pub delay: Option<u32>,
     /// Kept with the message; becomes the dead-letter reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error: Option<String>,
 }
 

@@ -1,0 +1,25 @@
+//! Keys of Queen's API that Laneway does not implement. Other unknown keys are ignored, but ignoring one of these would carry out
+//! part of a request and report success.
+
+/// Follows the key in the error of a request that uses it.
+pub const NOT_SUPPORTED: &str = "is not supported";
+
+/// The unsupported keys of a request type.
+pub(super) fn keys_of(type_name: &str) -> &'static [&'static str] {
+    match type_name {
+        "PushRequest" | "PushItem" | "TransactionPush" => &["headers"],
+        "TransactionRequest" => &["positions", "link", "links"],
+        "TransactionOperation" => &["headers", "positions", "link"],
+        "ConfigureRequest" | "QueueOptionsPatch" => &["from"],
+        _ => &[],
+    }
+}
+
+/// Whether a JSON value asks for nothing. Clients may send such a value for a feature that they do not use.
+pub fn is_empty_value(json: &str) -> bool {
+    match json.trim().as_bytes() {
+        b"null" | b"false" | b"\"\"" => true,
+        [b'[', inner @ .., b']'] | [b'{', inner @ .., b'}'] => inner.trim_ascii().is_empty(),
+        _ => false,
+    }
+}
