@@ -17,6 +17,7 @@ mod registry;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
+mod unchanged;
 
 pub use checkpoint::{
     CatalogLoadError, CatalogMetaRow, CatalogRow, CatalogRowKey, CatalogTombstoneRow, ConflatingRow,

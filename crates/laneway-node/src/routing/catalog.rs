@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
+use laneway_core::journal::Position;
 use laneway_replica::Replicas;
 use laneway_replica::caller::{WhoseOutcome, outcome_unknown};
+use laneway_replica::catalog::CatalogHandle;
 use laneway_replica::partition::PartitionHandle;
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
@@ -141,7 +143,7 @@ pub(crate) fn not_taken_everywhere(partition: &dyn std::fmt::Display) -> Request
     )
 }
 
-/// A change.
+/// A change. One that asks for what is already so is served as a read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Catalog(CatalogCommand);
 
@@ -151,8 +153,29 @@ impl AtLeader for Catalog {
 
     async fn run(self, replicas: &Replicas, _group: PartitionId) -> Result<Self::Answer, RequestError> {
         let catalog = &replicas.catalog;
+        if self.unchanged(catalog).is_some() {
+            // A deposed leader may not know of a later change, so look again once a quorum has confirmed this one.
+            catalog.read_index().await?;
+            if let Some(response) = self.unchanged(catalog) {
+                return Ok(response);
+            }
+        }
         let reply = catalog.propose(self.0).await?;
         Ok(reply.map(|reply| (reply, catalog.version().0)))
+    }
+}
+
+impl Catalog {
+    /// The response without a log entry, if the command changes nothing in the replica here.
+    fn unchanged(&self, catalog: &CatalogHandle) -> Option<At<(CatalogReply, u64)>> {
+        let position = Position {
+            partition: PartitionId::CATALOG,
+            term: catalog.leadership.borrow().term,
+            index: catalog.applied_index.load(Ordering::Acquire),
+        };
+        let machine = catalog.machine();
+        let answer = (machine.reply_if_unchanged(&self.0)?, machine.version().0);
+        Some(At { position, answer })
     }
 }
 

@@ -14,4 +14,5 @@ mod restart;
 mod snapshots;
 mod support;
 mod three;
+mod unchanged;
 mod waiting;

@@ -121,7 +121,12 @@ impl CatalogMachine {
 
 impl MessageCatalog {
     /// `base` with the patch applied, if that is valid for the queue.
-    fn patched(&self, queue: &Queue, base: &Settings, patch: &QueuePatch) -> Result<Settings, AdminError> {
+    pub(in crate::catalog) fn patched(
+        &self,
+        queue: &Queue,
+        base: &Settings,
+        patch: &QueuePatch,
+    ) -> Result<Settings, AdminError> {
         let mut settings = Settings {
             visibility_seconds: patch.visibility_seconds.unwrap_or(base.visibility_seconds),
             retention_seconds: patch.retention_seconds.unwrap_or(base.retention_seconds),
