@@ -81,6 +81,8 @@ pub enum Command {
     Split(Split),
     /// 60
     Controls(ControlCommand),
+    /// 105: as [`Self::Nack`], but a failure also counts when the lane has no live lease.
+    NackV2(Nack),
 }
 
 impl Command {
@@ -113,6 +115,7 @@ impl Command {
             Self::PrepareBundleV2(_) => 42,
             Self::ReclaimLanes(_) => 43,
             Self::Controls(_) => 60,
+            Self::NackV2(_) => 105,
         }
     }
 
@@ -120,7 +123,9 @@ impl Command {
     pub fn request(&self) -> Option<&RequestKey> {
         match self {
             Self::Push(push) => push.request.as_ref(),
-            Self::Ack(ack) | Self::Nack(Nack { ack, .. }) => ack.request.as_ref(),
+            Self::Ack(ack) | Self::Nack(Nack { ack, .. }) | Self::NackV2(Nack { ack, .. }) => {
+                ack.request.as_ref()
+            }
             Self::Extend(extend) => extend.request.as_ref(),
             Self::ReplayDeadLetter(replay) => replay.request.as_ref(),
             Self::DeleteDeadLetter(delete) => delete.request.as_ref(),

@@ -155,6 +155,7 @@ impl PartitionMachine {
             Command::Claim(claim) => self.claim(&claim),
             Command::Ack(ack) => self.ack(&ack, None),
             Command::Nack(nack) => self.ack(&nack.ack, Some(&nack.context)),
+            Command::NackV2(nack) => self.nack_v2(&nack),
             Command::Extend(extend) => self.extend(&extend),
             Command::ReleaseClaim(release) => self.release_claim(&release),
             Command::ReplayDeadLetter(replay) => self.replay_dead_letter(&replay),

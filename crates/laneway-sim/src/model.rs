@@ -192,7 +192,7 @@ impl Model {
         let request = match &command {
             Command::Push(push) => push.request.clone(),
             Command::Ack(ack) => ack.request.clone(),
-            Command::Nack(nack) => nack.ack.request.clone(),
+            Command::Nack(nack) | Command::NackV2(nack) => nack.ack.request.clone(),
             Command::Extend(extend) => extend.request.clone(),
             Command::ReplayDeadLetter(replay) => replay.request.clone(),
             Command::DeleteDeadLetter(delete) => delete.request.clone(),
@@ -224,10 +224,11 @@ impl Model {
             Command::Claim(claim) => self.claim(claim).unwrap_or_else(Reply::Refused),
             Command::Ack(ack) if self.is_held(ack.lane, &ack.group) => Reply::Refused(Refusal::BundlePending),
             Command::Ack(ack) => Reply::Acked(self.ack(ack, None)),
-            Command::Nack(nack) if self.is_held(nack.ack.lane, &nack.ack.group) => {
+            Command::Nack(nack) | Command::NackV2(nack) if self.is_held(nack.ack.lane, &nack.ack.group) => {
                 Reply::Refused(Refusal::BundlePending)
             }
             Command::Nack(nack) => Reply::Acked(self.ack(nack.ack, Some(&nack.context))),
+            Command::NackV2(nack) => Reply::Acked(self.nack_v2(nack.ack, &nack.context)),
             Command::Extend(extend) => Reply::Extended(self.extend(&extend)),
             Command::ReleaseClaim(release) => Reply::Released(self.release_claim(&release)),
             Command::ReplayDeadLetter(replay) => self.replay(&replay).unwrap_or_else(Reply::Refused),

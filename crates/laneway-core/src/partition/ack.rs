@@ -6,6 +6,8 @@
 //! answered [`AckedItem::DeadLetterRejected`]: passing over it would lose a message that somebody wanted kept.
 //! Source: wire contract §2.3.1, with §5's choices that no message above the head is filed, and what a lost one is answered.
 
+mod unleased;
+
 use std::cmp::Reverse;
 use std::ops::Range;
 

@@ -17,7 +17,9 @@ impl PartitionMachine {
         };
         match command {
             Command::Push(push) => owns_push(push),
-            Command::Ack(ack) | Command::Nack(Nack { ack, .. }) => owns(ack.lane.slot()),
+            Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) => {
+                owns(ack.lane.slot())
+            }
             Command::Seek(seek) => seek.lane.is_none_or(|lane| owns(lane.slot())),
             Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
                 owns_bundle(bundle)

@@ -367,7 +367,7 @@ fn listed_bytes(command: &Command) -> usize {
     match command {
         Command::Push(push) => 16 * push.items.len(),
         Command::Ack(one) => ack(one),
-        Command::Nack(nack) => ack(&nack.ack) + nack.context.bytes(),
+        Command::Nack(nack) | Command::NackV2(nack) => ack(&nack.ack) + nack.context.bytes(),
         Command::BundleV2(bundle) => acks(&bundle.command, &bundle.contexts),
         Command::PrepareBundleV2(prepare) => {
             prepare.command.payload.len() + acks(&prepare.command.bundle, &prepare.contexts)

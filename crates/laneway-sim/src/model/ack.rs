@@ -68,6 +68,45 @@ impl Model {
         acked
     }
 
+    /// Without any lease, completed items count only below the first signal, and only the next message can be dead-lettered.
+    pub(super) fn nack_v2(&mut self, ack: Ack, context: &NackContext) -> Acked {
+        let unleased = self.lane_at(ack.lane).and_then(|lane_at| {
+            let groups = &self.lanes[lane_at].groups;
+            let group_at = groups.iter().position(|group| group.name == ack.group)?;
+            let lease = groups[group_at].live_lease(self.stamps.lease);
+            (lease.is_none() && ack.lease_id.is_none()).then_some((lane_at, group_at))
+        });
+        let Some((lane_at, group_at)) = unleased else {
+            return self.ack(ack, Some(context));
+        };
+        let lane = &self.lanes[lane_at];
+        let (start, end) = (lane.groups[group_at].cursor.max(lane.head), lane.tail());
+        let found: Vec<Found> = ack.items.iter().map(|item| resolve(item, start, end)).collect();
+        let head = head_signal(&ack.items, &found);
+        let completed = highest_completed(&ack.items, &found, head.as_ref().map(|head| head.offset));
+        let next = completed.unwrap_or(start);
+        let filed = head.filter(|head| head.status == AckStatus::DeadLetter && head.offset == next);
+        if let Some(head) = &filed {
+            self.file_head(lane_at, group_at, head, &ack, Some(context));
+            self.lanes[lane_at].groups[group_at].attempt = 0;
+        }
+        if let Some(cursor) = filed.as_ref().map(|_| next.plus(1)).or(completed) {
+            self.move_cursor(lane_at, group_at, cursor);
+            self.lanes[lane_at].groups[group_at].retries_used = 0;
+            self.update_ready(lane_at, group_at);
+        }
+        let mut items = answers(&ack.items, &found, true);
+        for (item, found) in items.iter_mut().zip(&found) {
+            if *item == AckedItem::DeadLettered && (filed.is_none() || *found != Found::At(next)) {
+                *item = AckedItem::LeaseInvalid;
+            }
+        }
+        Acked {
+            items,
+            lease_released: false,
+        }
+    }
+
     /// The row "snapshot loss" of the contract: of the batch's signals the deciding one lies below the head, and filing
     /// is what it asks for.
     fn would_file_a_deleted_message(

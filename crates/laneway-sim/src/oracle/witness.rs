@@ -301,7 +301,8 @@ impl<'a> Replay<'a> {
 
     /// Claims in the log begin where the group is, which never goes back but by a seek.
     fn note_claims(&mut self, record: &Record, applied: &'a Applied, witness: &mut Witness<'a>) {
-        if let Command::Ack(ack) | Command::Nack(Nack { ack, .. }) = &applied.command
+        if let Command::Ack(ack) | Command::Nack(Nack { ack, .. }) | Command::NackV2(Nack { ack, .. }) =
+            &applied.command
             && self.follows
         {
             self.reach(ack.lane, &ack.group);

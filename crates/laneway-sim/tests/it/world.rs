@@ -592,6 +592,10 @@ fn with_nacks(command: Command) -> Command {
         request_error: ack.items_hash.is_multiple_of(3).then(|| "other lane".to_owned()),
     };
     match command {
+        Command::Ack(ack) if ack.items_hash.is_multiple_of(2) => Command::NackV2(Nack {
+            context: context(&ack),
+            ack,
+        }),
         Command::Ack(ack) => Command::Nack(Nack {
             context: context(&ack),
             ack,

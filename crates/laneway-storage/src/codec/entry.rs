@@ -105,7 +105,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::Controls(command) => encode_into(out, command),
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
-        Command::Nack(nack) => encode_into(out, nack),
+        Command::Nack(nack) | Command::NackV2(nack) => encode_into(out, nack),
         Command::BundleV2(bundle) => encode_into(out, bundle),
         Command::PrepareBundleV2(prepare) => encode_into(out, prepare),
         Command::ReclaimLanes(reclaim) => encode_into(out, reclaim),
@@ -147,6 +147,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         43 => Command::ReclaimLanes(decode_from(bytes)?),
         SPLIT_TAG => Command::Split(decode_from(bytes)?),
         60 => Command::Controls(decode_from(bytes)?),
+        105 => Command::NackV2(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }

@@ -558,3 +558,21 @@ fn wal_from_before_the_newest_segment_was_named_opens_and_gets_the_file() {
         (segment_path(2), kept("wal-segment-v1-2.bin")),
     ]);
 }
+
+#[test]
+fn entry_with_a_nack_that_needs_no_lease() {
+    let nack = Nack {
+        ack: Ack {
+            lease_id: None,
+            ..ack()
+        },
+        context: NackContext::default(),
+    };
+    let entry = Entry {
+        stamps: stamps(),
+        commands: vec![Command::NackV2(nack)],
+        blob: Bytes::new(),
+    };
+    let kept = golden("entry-nack-v2.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&kept.into()).unwrap().1, entry);
+}

@@ -70,3 +70,46 @@ fn plain_ack_from_a_stored_log_files_only_the_failed_message() {
     driver.ack(lane, Some(1), &[(Failed, 2)]);
     assert_eq!(dead(&driver), [("t2", "Retries exhausted")]);
 }
+
+#[test]
+fn without_a_lease_only_the_first_unsettled_message_is_dead_lettered() {
+    use AckedItem::{DeadLettered, Done, LeaseInvalid};
+
+    let check = |items: &[(AckStatus, u64)], results: &[AckedItem], cursor, letters: &[(&str, &str)]| {
+        let mut driver = Driver::new();
+        driver.put_queue(1, |_| {});
+        let lane = driver.push("a", 4);
+        let reply = driver.apply(Command::NackV2(Nack {
+            ack: ack_of(lane, None, items),
+            context: NackContext::default(),
+        }));
+        let expected = Acked {
+            items: results.to_vec(),
+            lease_released: false,
+        };
+        assert_eq!(reply, Reply::Acked(expected), "{items:?}");
+        assert_eq!((driver.state(lane).0, &dead(&driver)[..]), (cursor, letters));
+    };
+    let reason = "Retries exhausted";
+    check(&[(Dead, 0)], &[DeadLettered], 1, &[("t0", reason)]);
+    check(
+        &[(Completed, 1), (Dead, 2)],
+        &[Done, DeadLettered],
+        3,
+        &[("t2", reason)],
+    );
+    check(
+        &[(Dead, 0), (Dead, 1)],
+        &[DeadLettered, LeaseInvalid],
+        1,
+        &[("t0", reason)],
+    );
+    check(&[(Dead, 2)], &[LeaseInvalid], 0, &[]);
+    check(
+        &[(Completed, 0), (Failed, 1), (Completed, 2)],
+        &[Done, LeaseInvalid, Done],
+        1,
+        &[],
+    );
+    check(&[(AckStatus::Retry, 0), (Completed, 1)], &[Done, Done], 0, &[]);
+}

@@ -205,7 +205,10 @@ fn ack<'a>(
     answers: &[AckedItem],
     applied: &'a Applied,
 ) -> Tried<'a> {
-    let (Command::Ack(ack) | Command::Nack(command::Nack { ack, .. })) = &applied.command else {
+    let (Command::Ack(ack)
+    | Command::Nack(command::Nack { ack, .. })
+    | Command::NackV2(command::Nack { ack, .. })) = &applied.command
+    else {
         return None;
     };
     let lease = lease_id.map(|text| text.parse().unwrap_or(NO_SUCH_LEASE));
