@@ -45,5 +45,5 @@ pub use laneway_wire as wire;
 pub use message_queue::MessageQueue;
 pub use pop::{Pop, Start};
 pub use push::Push;
-pub use redrive::{DeadLetter, DeadLetterQuery};
+pub use redrive::{DeadLetter, DeadLetterQuery, DeadLetterScope};
 pub use transport::Client;

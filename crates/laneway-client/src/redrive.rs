@@ -20,6 +20,18 @@ pub struct DeadLetterQuery {
     pub skip: u32,
 }
 
+/// Further conditions on the dead letters to list.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DeadLetterScope {
+    /// Only of lanes with this name.
+    pub lane: Option<String>,
+    /// Failed at or after this RFC 3339 time.
+    pub from: Option<String>,
+    /// Failed at or before this time.
+    pub to: Option<String>,
+}
+
 /// Which dead letter to replay.
 #[derive(Clone, Debug)]
 pub enum DeadLetter {
@@ -40,7 +52,25 @@ impl Client {
         &self,
         query: &DeadLetterQuery,
     ) -> Result<DeadLetterList<'static>, ClientError> {
+        self.dead_letters_in(query, &DeadLetterScope::default()).await
+    }
+
+    /// Lists the dead letters within `scope`, newest first. A cluster below feature level 3 ignores the scope.
+    pub async fn dead_letters_in(
+        &self,
+        query: &DeadLetterQuery,
+        scope: &DeadLetterScope,
+    ) -> Result<DeadLetterList<'static>, ClientError> {
         let mut path = String::from("/api/v1/dlq");
+        for (name, value) in [
+            ("partition", &scope.lane),
+            ("from", &scope.from),
+            ("to", &scope.to),
+        ] {
+            if let Some(value) = value {
+                push_query(&mut path, name, value);
+            }
+        }
         if let Some(queue) = &query.queue {
             push_query(&mut path, "queue", queue);
         }

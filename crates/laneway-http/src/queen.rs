@@ -11,6 +11,7 @@ pub(crate) mod fetch;
 pub(crate) mod figures;
 pub(crate) mod group;
 pub(crate) mod lanes;
+mod listing;
 pub(crate) mod message;
 pub(crate) mod pop;
 pub(crate) mod push;

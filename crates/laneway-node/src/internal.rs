@@ -1,4 +1,7 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+pub use crate::lanes::dead_letter_list::DeadLetterScope;
+pub use crate::lanes::page::Page;
+pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};

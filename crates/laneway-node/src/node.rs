@@ -4,6 +4,7 @@ mod clock;
 mod facade;
 mod features;
 mod history;
+mod pages;
 mod start;
 mod status;
 mod verbs;

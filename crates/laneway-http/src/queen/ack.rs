@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
-use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, RequestId};
+use laneway_node::{AckItem, AckOutcome, AckReply, AckRequest, FeatureLevel, RequestId};
 use laneway_wire::limits::{GROUP_DEFAULT, REASON_BYTES_MAX};
 use laneway_wire::{AckBatchRequest, AckResult};
 
@@ -34,10 +34,10 @@ pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response
 }
 
 async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiError> {
-    let ids: Vec<Arc<str>> = request
+    let ids: Vec<(Arc<str>, bool)> = request
         .items
         .iter()
-        .map(|item| Arc::clone(&item.transaction_id))
+        .map(|item| (Arc::clone(&item.transaction_id), item.lease_id.is_some()))
         .collect();
     let replies = if ids.is_empty() {
         Vec::new()
@@ -58,9 +58,24 @@ async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiE
         .iter()
         .zip(&replies)
         .enumerate()
-        .map(|(index, (id, reply))| result(index, id, reply))
+        .map(|(index, ((id, has_lease), reply))| {
+            let mut result = result(index, id, reply);
+            if !has_lease && reply.outcome == AckOutcome::Applied(AckedItem::LeaseInvalid) {
+                result.error = Some(no_lease_text(gateway).into());
+            }
+            result
+        })
         .collect();
     Ok(json::response(StatusCode::OK, &results))
+}
+
+/// Why a failure without a lease id was rejected. Clients look for the first words.
+fn no_lease_text(gateway: &Gateway) -> &'static str {
+    if gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3 {
+        "invalid or expired lease: the lane is not leased, so only status dlq on its first unsettled message is accepted"
+    } else {
+        "invalid or expired lease: the lane is not leased; pop the message first, or run laneway ctl cluster finalize to dead-letter it without a lease"
+    }
 }
 
 /// Reads and checks the body of a single ack.

@@ -10,6 +10,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{LaneId, UuidText};
 use laneway_core::time::WallTime;
+use laneway_node::internal::Page;
 use laneway_node::{MessageFilter, MessageGroup, MessageInfo, MessageStatus, budget};
 use laneway_wire::limits::{GROUP_DEFAULT, MESSAGES_DEFAULT, MESSAGES_MAX, MESSAGES_SKIP_MAX};
 use laneway_wire::{
@@ -18,6 +19,7 @@ use laneway_wire::{
 use serde_json::value::RawValue;
 
 use super::configure::options;
+use super::listing::{self, ArrayWriter, Listing};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -27,20 +29,45 @@ use crate::stamp;
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let filter = filter(request.uri().query().unwrap_or_default())?;
-    let pagination = Pagination {
-        limit: filter.limit,
-        offset: filter.skip,
+    let messages = Messages {
+        pagination: Pagination {
+            limit: filter.limit,
+            offset: filter.skip,
+        },
+        page: gateway.node.message_page(filter).await?,
+        rows: ArrayWriter::new(r#"{"messages":["#),
+        groups: BTreeSet::new(),
     };
-    let _memory = budget::reserve_for_payloads().await?;
-    let infos = gateway.node.messages(filter).await?;
-    let messages = infos.iter().map(row).collect::<Result<Vec<_>, _>>()?;
-    let list = MessageList {
-        total: messages.len(),
-        messages,
-        pagination,
-        mode: mode(infos.iter().flat_map(|info| &info.groups)),
-    };
-    Ok(json::response(StatusCode::OK, &list))
+    listing::respond(gateway, messages).await
+}
+
+struct Messages {
+    page: Page<MessageInfo>,
+    pagination: Pagination,
+    rows: ArrayWriter,
+    /// The consumer groups of the rows so far.
+    groups: BTreeSet<String>,
+}
+
+impl Listing for Messages {
+    const VERB: &str = "message";
+
+    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+        let infos = self.page.read().await?;
+        self.rows.write(text, infos.iter().map(row))?;
+        let groups = infos.into_iter().flat_map(|info| info.groups);
+        self.groups.extend(groups.map(|group| group.name));
+        if self.page.is_complete() {
+            let rest = MessageList {
+                messages: Vec::new(),
+                total: self.rows.count(),
+                pagination: self.pagination,
+                mode: mode(self.groups.iter().map(String::as_str)),
+            };
+            listing::write_end(text, &rest);
+        }
+        Ok(self.page.is_complete())
+    }
 }
 
 pub(crate) async fn detail(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -185,7 +212,7 @@ fn answer(info: &MessageInfo) -> Result<MessageDetail<'_>, ApiError> {
         retry_count: info.retries_used,
         is_encrypted: false,
         queue_config: options(settings),
-        mode: mode(info.groups.iter()),
+        mode: mode(info.groups.iter().map(|group| &*group.name)),
         consumer_groups: info.groups.iter().map(group).collect(),
     })
 }
@@ -241,8 +268,8 @@ fn status(status: MessageStatus) -> &'static str {
     }
 }
 
-fn mode<'a>(groups: impl Iterator<Item = &'a MessageGroup>) -> DeliveryMode<'static> {
-    let mut names: BTreeSet<&str> = groups.map(|group| &*group.name).collect();
+fn mode<'a>(groups: impl Iterator<Item = &'a str>) -> DeliveryMode<'static> {
+    let mut names: BTreeSet<&str> = groups.collect();
     let queue_mode = names.remove(GROUP_DEFAULT);
     let named = names.len();
     let kind = match (queue_mode, named) {

@@ -9,14 +9,16 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
-use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ReplayReply, budget};
+use laneway_node::internal::{DeadLetterScope, Page};
+use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, FeatureLevel, ReplayReply};
 use laneway_wire::limits::{DEAD_LETTERS_DEFAULT, DEAD_LETTERS_MAX, SKIP_MAX};
 use laneway_wire::{
     DeadLetterList, DeadLetterRow, DeleteDeadLettersResponse, Pagination, PurgeDeadLettersResponse,
     PushStatus, ReplayDestination, ReplayResponse, ReplayedAs,
 };
 
-use super::message::{Address, raw};
+use super::listing::{self, ArrayWriter, Listing};
+use super::message::{Address, raw, time};
 use super::queue::no_such_queue;
 use crate::access::caller;
 use crate::error::ApiError;
@@ -24,25 +26,48 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{Segments, check_group, check_names, quoted, request_id};
 use crate::query::Query;
-use crate::stamp;
+use crate::{stamp, warning};
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let filter = filter(request.uri().query().unwrap_or_default())?;
-    let pagination = Pagination {
-        limit: filter.limit,
-        offset: filter.skip,
-    };
-    let _memory = budget::reserve_for_payloads().await?;
-    let letters = gateway.node.dead_letters(filter).await?;
-    let messages = letters.iter().map(row).collect::<Result<Vec<_>, _>>()?;
-    Ok(json::response(
-        StatusCode::OK,
-        &DeadLetterList {
-            total: messages.len(),
-            messages,
-            pagination,
+    let raw_query = request.uri().query().unwrap_or_default();
+    let (filter, mut scope) = (filter(raw_query)?, scope(raw_query)?);
+    if scope != DeadLetterScope::default() && gateway.node.feature_level() < FeatureLevel::RELEASE_0_3 {
+        warning::add("partition, from and to are ignored until the upgrade is finalized".to_owned());
+        scope = DeadLetterScope::default();
+    }
+    let letters = Letters {
+        pagination: Pagination {
+            limit: filter.limit,
+            offset: filter.skip,
         },
-    ))
+        page: gateway.node.dead_letter_page(filter, scope).await?,
+        rows: ArrayWriter::new(r#"{"messages":["#),
+    };
+    listing::respond(gateway, letters).await
+}
+
+struct Letters {
+    page: Page<DeadLetterInfo>,
+    pagination: Pagination,
+    rows: ArrayWriter,
+}
+
+impl Listing for Letters {
+    const VERB: &str = "dead_letters";
+
+    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+        let letters = self.page.read().await?;
+        self.rows.write(text, letters.iter().map(row))?;
+        if self.page.is_complete() {
+            let rest = DeadLetterList {
+                messages: Vec::new(),
+                total: self.rows.count(),
+                pagination: self.pagination,
+            };
+            listing::write_end(text, &rest);
+        }
+        Ok(self.page.is_complete())
+    }
 }
 
 pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -157,6 +182,16 @@ pub(crate) fn filter(raw_query: &str) -> Result<DeadLetterFilter, ApiError> {
             .size("limit", 1..=DEAD_LETTERS_MAX)?
             .unwrap_or(DEAD_LETTERS_DEFAULT),
         skip: query.size("offset", 0..=SKIP_MAX)?.unwrap_or(0),
+    })
+}
+
+fn scope(raw_query: &str) -> Result<DeadLetterScope, ApiError> {
+    let query = Query::parse(raw_query)?;
+    check_names("", query.text("partition"), None)?;
+    Ok(DeadLetterScope {
+        lane: query.text("partition").map(Arc::from),
+        from: time(&query, "from")?,
+        to: time(&query, "to")?,
     })
 }
 

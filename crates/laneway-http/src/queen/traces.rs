@@ -10,7 +10,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::UuidText;
 use laneway_node::access::LaneObject;
-use laneway_node::{PoppedMessage, Trace, TraceFilter, TracePage, budget};
+use laneway_node::internal::TraceReader;
+use laneway_node::{PoppedMessage, Trace, TraceFilter};
 use laneway_wire::limits::{
     NAMES_BYTES_MAX, TRACE_BYTES_MAX, TRACE_NAMES_MAX, TRACES_DEFAULT, TRACES_MAX, TRACES_SKIP_MAX,
 };
@@ -18,6 +19,7 @@ use laneway_wire::{
     Pagination, Text, TraceList, TraceNameList, TraceNameRow, TraceRequest, TraceResponse, TraceRow,
 };
 
+use super::listing::{self, ArrayWriter, Listing};
 use super::message::Address;
 use crate::access::{caller, scope};
 use crate::error::ApiError;
@@ -100,31 +102,22 @@ fn check_trace_name(name: &str) -> Result<(), ApiError> {
 pub(crate) async fn of_message(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let pagination = pagination(&request)?;
     let address = Address::of(request.uri().path())?;
-    let _memory = budget::reserve_for_payloads().await?;
-    let page = match address.lane {
-        Some(lane) => {
-            let filter = TraceFilter::Message(lane, address.transaction_id.into());
-            gateway
-                .node
-                .traces(filter, pagination.offset, pagination.limit)
-                .await?
-        }
-        None => TracePage::default(),
+    let Some(lane) = address.lane else {
+        return Ok(json::response(StatusCode::OK, &whole(Vec::new(), 0, pagination)));
     };
-    list(&page, pagination)
+    list(
+        gateway,
+        TraceFilter::Message(lane, address.transaction_id.into()),
+        pagination,
+    )
+    .await
 }
 
 pub(crate) async fn by_name(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let pagination = pagination(&request)?;
     let name = Segments::of(request.uri().path()).get(4)?;
     check_trace_name(&name)?;
-    let filter = TraceFilter::Name(name.into());
-    let _memory = budget::reserve_for_payloads().await?;
-    let page = gateway
-        .node
-        .traces(filter, pagination.offset, pagination.limit)
-        .await?;
-    list(&page, pagination)
+    list(gateway, TraceFilter::Name(name.into()), pagination).await
 }
 
 pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -155,15 +148,64 @@ fn pagination(request: &Request) -> Result<Pagination, ApiError> {
     })
 }
 
-fn list(page: &TracePage, pagination: Pagination) -> Result<Response, ApiError> {
-    let traces = page.traces.iter().map(row).collect::<Result<Vec<_>, _>>()?;
-    let list = TraceList {
+async fn list(gateway: Gateway, filter: TraceFilter, pagination: Pagination) -> Result<Response, ApiError> {
+    let traces = Traces {
+        reader: gateway
+            .node
+            .trace_reader(filter, pagination.offset, pagination.limit)
+            .await?,
+        pagination,
+        total: None,
+        rows: ArrayWriter::new(r#"{"traces":["#),
+        is_second_pass: false,
+    };
+    listing::respond(gateway, traces).await
+}
+
+/// The response has every row twice, under `traces` and `events`. A page of several parts is therefore read twice.
+struct Traces {
+    reader: TraceReader,
+    pagination: Pagination,
+    /// As of the first part.
+    total: Option<usize>,
+    rows: ArrayWriter,
+    is_second_pass: bool,
+}
+
+impl Listing for Traces {
+    const VERB: &str = "traces";
+
+    async fn write_part(&mut self, text: &mut Vec<u8>) -> Result<bool, ApiError> {
+        let part = self.reader.read().await?;
+        let rows = part.traces.iter().map(row);
+        if self.total.is_none() && self.reader.is_complete() {
+            let list = whole(rows.collect::<Result<_, _>>()?, part.total, self.pagination);
+            serde_json::to_writer(text, &list).expect("plain data is written to memory");
+            return Ok(true);
+        }
+        let total = *self.total.get_or_insert(part.total);
+        self.rows.write(text, rows)?;
+        if !self.reader.is_complete() {
+            return Ok(false);
+        }
+        if self.is_second_pass {
+            listing::write_end(text, &whole(Vec::new(), total, self.pagination));
+            return Ok(true);
+        }
+        self.reader.rewind();
+        self.rows = ArrayWriter::new(r#"],"events":["#);
+        self.is_second_pass = true;
+        Ok(false)
+    }
+}
+
+fn whole(traces: Vec<TraceRow<'_>>, total: usize, pagination: Pagination) -> TraceList<'_> {
+    TraceList {
         events: traces.clone(),
         traces,
-        total: page.total,
+        total,
         pagination,
-    };
-    Ok(json::response(StatusCode::OK, &list))
+    }
 }
 
 fn row(trace: &PoppedMessage) -> Result<TraceRow<'_>, ApiError> {

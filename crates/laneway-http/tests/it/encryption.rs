@@ -106,3 +106,33 @@ async fn without_its_key(broker: Broker, item: &Value) {
             .contains("which this node does not have")
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_stays_encrypted_when_replayed_into_a_plain_queue() {
+    const EDITED: &str = "the moon is made of chalk";
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().to_path_buf();
+    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let options = json!({"queue": "q", "options": {"encryptionEnabled": true}});
+    broker.post("/api/v1/configure", &options).await.expect(200);
+    for (to, expected) in [
+        (json!({"queue": "plain"}), SECRET),
+        (json!({"queue": "plain", "payload": EDITED}), EDITED),
+    ] {
+        broker
+            .push_items(&json!([{"queue": "q", "payload": SECRET}]))
+            .await;
+        broker.make_dead_letter("q", "").await;
+        let letters = broker.get("/api/v1/dlq").await.json();
+        let row = letters["messages"][0]["id"].as_str().unwrap();
+        broker
+            .post(&format!("/api/v1/dlq/{row}/replay"), &to)
+            .await
+            .expect(200);
+        assert_eq!(
+            broker.pop("plain", "autoAck=true").await["messages"][0]["data"],
+            expected
+        );
+        assert!(holds(&folder, format!("dlq:{row}").as_bytes()) && !holds(&folder, expected.as_bytes()));
+    }
+}

@@ -22,6 +22,7 @@ mod names;
 mod pop;
 mod position;
 mod push;
+mod queen;
 mod queues;
 mod redrive;
 mod resources;

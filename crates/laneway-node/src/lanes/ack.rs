@@ -11,6 +11,7 @@ use laneway_core::command::{
 };
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::{Acked, AckedItem, Extended, Refusal, Reply};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, PartitionHandle};
 use laneway_replica::position::{At, note};
@@ -27,10 +28,11 @@ use crate::api::{
     AckItem, AckOutcome, AckReply, AckRequest, ErrorClass, ErrorCode, ExtendReply, RequestError, RequestId,
 };
 use crate::hash::content_hash;
+use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, Patience, refused, unexpected};
 
 /// Stands for a text that is no lease id: never live, so the machine refuses it like any lease that has ended.
-const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
+pub(super) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 
 /// Targets of one request that are worked on at one time: enough to fill a log entry, and none of its memory goes by the
 /// length of the request.
@@ -118,7 +120,10 @@ impl Lanes {
             }
             note(position);
             return match answer {
-                Reply::Acked(acked) if acked.items.len() == target.places.len() => {
+                Reply::Acked(mut acked) if acked.items.len() == target.places.len() => {
+                    if target.lease.is_none() && !acked.lease_released {
+                        reject_ignored_failures(&items, &mut acked);
+                    }
                     let completes = items.iter().all(|item| item.status == AckStatus::Completed);
                     let conflated = conflated.filter(|_| acked.lease_released && completes);
                     Ok(Done { acked, conflated })
@@ -180,16 +185,25 @@ impl Lanes {
         partition: PartitionId,
         extend: Extend,
     ) -> Result<Option<Extended>, RequestError> {
-        match self
-            .router
-            .at_leader(partition, PlainCommand::Extend(extend))
-            .await?
-            .noted()
-        {
-            Reply::Extended(extended) => Ok(extended),
-            Reply::Refused(refusal) => Err(refused(refusal)),
-            reply => Err(unexpected(&reply)),
-        }
+        let send = |request| {
+            let command = PlainCommand::Extend(Extend {
+                request,
+                ..extend.clone()
+            });
+            async move {
+                let At { position, answer } = self.router.at_leader(partition, command).await?;
+                match answer {
+                    Reply::Extended(answer) => Ok(At { position, answer }),
+                    Reply::Refused(refusal) => {
+                        note(position);
+                        Err(refused(refusal))
+                    }
+                    reply => Err(unexpected(&reply)),
+                }
+            }
+        };
+        let extended = self.once_per_partition(partition, extend.request.as_ref(), send);
+        Ok(extended.await?.flatten())
     }
 
     /// A partition in which a lease over several of them lives.
@@ -249,6 +263,12 @@ impl AckTarget {
         }
     }
 
+    /// Whether it fails a message, or retries one and completes another. Its effect then depends on a lease.
+    pub(super) fn is_nack(&self) -> bool {
+        let all = |status| self.items.iter().all(|item| item.status == status);
+        !all(AckStatus::Completed) && !all(AckStatus::Retry)
+    }
+
     /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and [`Resolved::conflated`].
     pub(super) async fn resolve(
         self,
@@ -305,10 +325,17 @@ impl AtLeader for AckTarget {
         // Before, it may not know messages that an earlier leader has handed out.
         partition.until_serving().await?;
         let (lane, lease) = (self.lane, self.lease);
+        let needs_v2 =
+            lease.is_none() && self.is_nack() && feature_level(replicas) >= FeatureLevel::RELEASE_0_3;
         let (ack, context, conflated) = self.resolve(replicas, partition).await?;
-        let (bytes, command) = match context {
-            Some(context) => (context.bytes(), Command::Nack(Nack { ack, context })),
-            None => (0, Command::Ack(ack)),
+        let bytes = context.as_ref().map_or(0, NackContext::bytes);
+        let command = match context {
+            context if needs_v2 => Command::NackV2(Nack {
+                ack,
+                context: context.unwrap_or_default(),
+            }),
+            Some(context) => Command::Nack(Nack { ack, context }),
+            None => Command::Ack(ack),
         };
         let reply = partition.ask(Ask::Command(command, Bytes::new()), bytes).await?;
         // A retry needs the span to report the same conflated count.
@@ -319,6 +346,15 @@ impl AtLeader for AckTarget {
             stores.spans.remove(lease, lane);
         }
         Ok(reply.map(|reply| (reply, conflated)))
+    }
+}
+
+/// Below feature level 3, a lane without a lease ignores failures and reports them as done.
+fn reject_ignored_failures(items: &[&AckItem], acked: &mut Acked) {
+    for (item, result) in items.iter().zip(&mut acked.items) {
+        if is_failure(item.status) && *result == AckedItem::Done {
+            *result = AckedItem::LeaseInvalid;
+        }
     }
 }
 

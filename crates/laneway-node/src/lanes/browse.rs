@@ -17,6 +17,7 @@ use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
 use super::Lanes;
+use super::page::{Page, Row, candidates_for};
 use super::read::{LaneStanding, describe};
 use crate::api::{MessageFilter, MessageInfo, MessageStatus, RequestError};
 use crate::routing::{AtLeader, unreadable};
@@ -30,9 +31,6 @@ const HEADERS_PER_READ: u64 = 64;
 /// Neighbours described together: a push is read once for all of them.
 const NEIGHBOURS_MAX: usize = 32;
 
-/// Such groups of neighbours asked for at one time.
-const GROUPS_AT_ONCE: usize = 4;
-
 /// Consumer groups looked at in one go: while the partition's actor does that, nothing else of the partition is done.
 const LOOKS_AT_ONCE: usize = 10_000;
 
@@ -45,38 +43,32 @@ const WINDOW_US: u64 = 3_600_000_000;
 impl Lanes {
     /// Retained messages, newest first; fewer than asked for when they are over `pop_bytes_max` together.
     pub(crate) async fn messages(&self, filter: MessageFilter) -> Result<Vec<MessageInfo>, RequestError> {
+        self.message_page(filter).await?.read().await
+    }
+
+    pub(crate) async fn message_page(
+        &self,
+        filter: MessageFilter,
+    ) -> Result<Page<MessageInfo>, RequestError> {
+        let _memory = crate::budget::reserve_for_listing().await?;
         self.router.catalog_up_to_date().await?;
+        let candidates = candidates_for(filter.limit);
         let browse = Browse {
             queues: self.queues_meant(&filter),
             lane: filter.lane,
             status: filter.status,
             from: filter.from,
             to: filter.to,
-            wanted: filter.skip.saturating_add(filter.limit),
+            wanted: filter.skip.saturating_add(candidates),
         };
         if browse.queues.as_ref().is_some_and(BTreeSet::is_empty) {
-            return Ok(Vec::new());
+            return Ok(Page::new(self, Vec::new(), filter.limit));
         }
         let parts = self.router.ask_all(browse.clone()).await?;
         let mut found: Vec<Place> = parts.into_iter().flat_map(At::noted).collect();
         found.sort_by_key(|place| Reverse(*place));
-        let page: Vec<Place> = found.into_iter().skip(filter.skip).take(filter.limit).collect();
-        let mut infos = Vec::with_capacity(page.len());
-        let mut bytes = 0;
-        for neighbours in neighbours(&page).chunks(GROUPS_AT_ONCE) {
-            let described = neighbours
-                .iter()
-                .map(|neighbours| self.router.at_slot(neighbours.lane.slot(), *neighbours));
-            for mut info in try_join_all(described).await?.into_iter().flatten() {
-                if bytes >= self.replicas.limits.pop_bytes_max {
-                    return Ok(infos);
-                }
-                self.keyring.show(&mut info.message);
-                bytes += (info.message.payload.len() + info.groups.len() * GROUP_BYTES) as u64;
-                infos.push(info);
-            }
-        }
-        Ok(infos)
+        let places = found.iter().skip(filter.skip).take(candidates).copied();
+        Ok(Page::new(self, places.collect(), filter.limit))
     }
 
     /// The queues that a filter names; `None` = all.
@@ -105,6 +97,26 @@ impl Lanes {
 
 /// When a message was pushed, and where it is. The newest is the greatest.
 type Place = (WallTime, LaneId, Offset);
+
+impl Row for MessageInfo {
+    type Key = Place;
+    const AT_ONCE_MAX: usize = NEIGHBOURS_MAX;
+
+    async fn load(lanes: &Lanes, places: &[Place]) -> Result<Vec<Self>, RequestError> {
+        let reads = neighbours(places)
+            .into_iter()
+            .map(|run| lanes.router.at_slot(run.lane.slot(), run));
+        let mut infos: Vec<Self> = try_join_all(reads).await?.into_iter().flatten().collect();
+        for info in &mut infos {
+            lanes.keyring.show(&mut info.message);
+        }
+        Ok(infos)
+    }
+
+    fn bytes(&self) -> usize {
+        self.message.payload.len() + self.message.transaction_id.len() + self.groups.len() * GROUP_BYTES
+    }
+}
 
 /// The newest messages of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]

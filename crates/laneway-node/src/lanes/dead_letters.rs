@@ -1,12 +1,11 @@
-//! Dead letters: list, replay, delete.
+//! Replaying and deleting dead letters.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::try_join_all;
 use laneway_core::command::{Block, Command, DeleteDeadLetter, ReplayDeadLetter, RequestKey};
-use laneway_core::ids::{DeadLetterId, LaneId, MessageId, Offset, PartitionId, QueueId};
+use laneway_core::ids::{DeadLetterId, LaneId, MessageId, Offset, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply};
 use laneway_core::time::WallTime;
@@ -21,10 +20,10 @@ use serde::{Deserialize, Serialize};
 use super::Lanes;
 use super::names::check_request_id;
 use super::pop::to_message;
+use super::push::Encrypt;
 use crate::api::{
-    DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, ErrorClass, ErrorCode, FetchRead,
-    FetchRequest, PoppedMessage, PushItem, PushReply, PushRequest, Pushed, ReplayReply, RequestError,
-    RequestId,
+    DeadLetterRef, Destination, ErrorClass, ErrorCode, FetchRead, FetchRequest, PoppedMessage, PushItem,
+    PushReply, PushRequest, Pushed, ReplayReply, RequestError, RequestId,
 };
 use crate::encryption::is_sealed;
 use crate::hash::content_hash;
@@ -33,15 +32,12 @@ use crate::routing::{AtLeader, refused, unexpected, unreadable};
 /// The id of no row: a repeat is known by its request id alone.
 const NO_ROW: DeadLetterId = DeadLetterId(u64::MAX);
 
-/// Rows of a listing that are read at one time.
-const READ_AT_ONCE: usize = 8;
-
 /// A dead letter with the names of where it was.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Named {
     pub(super) row: DeadLetter,
-    queue: String,
-    lane: String,
+    pub(super) queue: String,
+    pub(super) lane: String,
 }
 
 pub(super) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
@@ -55,51 +51,6 @@ pub(super) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
 }
 
 impl Lanes {
-    /// Dead letters, newest first; fewer than asked for when their messages are over `pop_bytes_max` together.
-    pub(crate) async fn dead_letters(
-        &self,
-        filter: DeadLetterFilter,
-    ) -> Result<Vec<DeadLetterInfo>, RequestError> {
-        self.router.catalog_up_to_date().await?;
-        let queue = match &filter.queue {
-            None => None,
-            Some(name) => match self.known_queue(name) {
-                Some(row) => Some(row.id),
-                None => return Ok(Vec::new()),
-            },
-        };
-        let wanted = filter.skip.saturating_add(filter.limit);
-        let parts = self
-            .router
-            .ask_all(DeadLetters {
-                queue,
-                group: filter.group.clone(),
-                wanted,
-            })
-            .await?;
-        let found = parts;
-        let mut rows: Vec<(WallTime, DeadLetterId, LaneId)> = found.into_iter().flat_map(At::noted).collect();
-        rows.sort_unstable_by(|one, other| other.cmp(one));
-        let mut infos = Vec::new();
-        let mut bytes = 0;
-        let rows: Vec<_> = rows.into_iter().skip(filter.skip).take(filter.limit).collect();
-        for some in rows.chunks(READ_AT_ONCE) {
-            let read = some
-                .iter()
-                .map(|(_, id, lane)| self.router.at_slot(lane.slot(), ReadDeadLetter(*id)));
-            for mut info in try_join_all(read).await?.into_iter().flatten() {
-                if bytes >= self.replicas.limits.pop_bytes_max {
-                    return Ok(infos);
-                }
-                self.keyring.show(&mut info.message);
-                let texts = info.row.transaction_id.len() + info.row.reason.len();
-                bytes += (info.message.payload.len() + texts) as u64;
-                infos.push(info);
-            }
-        }
-        Ok(infos)
-    }
-
     /// Moves a dead letter back to the tail of its lane, once. `None`: there is no such row.
     pub(crate) async fn replay(
         &self,
@@ -135,7 +86,14 @@ impl Lanes {
         let (router, replay) = (&self.router, &replay);
         self.at_dead_letter(&replay.which, |partition| async move {
             let replayed = router.at_leader_with(self, router.leader_deadline(), partition, replay.clone());
-            Ok(replayed.await?.noted())
+            let replayed = replayed.await?;
+            // A split copies the recorded reply to both halves, and only the one with the lane knows its names.
+            let has_moved =
+                |reply: &ReplayReply| router.partition_of_lane(reply.dead_letter.lane) != partition;
+            if replay.request.is_some() && replayed.answer.as_ref().is_some_and(has_moved) {
+                return Ok(None);
+            }
+            Ok(replayed.noted())
         })
         .await
     }
@@ -182,58 +140,6 @@ impl Lanes {
             Ok(None)
         };
         self.router.routed(search).await
-    }
-}
-
-/// The newest dead letters, by queue and group: when they were filed, and their rows' ids.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DeadLetters {
-    queue: Option<QueueId>,
-    group: Option<Arc<str>>,
-    wanted: usize,
-}
-
-impl AtLeader for DeadLetters {
-    const WRITES: bool = false;
-    type Answer = At<Vec<(WallTime, DeadLetterId, LaneId)>>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let newest = move |running: &Running| {
-            let group = self.group.as_deref();
-            let of_group = |row: &&DeadLetter| group.is_none_or(|group| row.group == group);
-            let rows = running.machine.dead_letters(self.queue).rev().filter(of_group);
-            rows.take(self.wanted)
-                .map(|row| (row.filed, row.id, row.lane))
-                .collect()
-        };
-        replicas.own_partition(group)?.look_linear_at(newest).await
-    }
-}
-
-/// One dead letter with its message; `None` when it is gone.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadDeadLetter(DeadLetterId);
-
-impl AtLeader for ReadDeadLetter {
-    const WRITES: bool = false;
-    type Answer = Option<DeadLetterInfo>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        partition.until_serving().await?;
-        let find = move |running: &Running| named(running, running.machine.dead_letter(self.0)?);
-        let Some(Named { row, queue, lane }) = partition.look(find).await? else {
-            return Ok(None);
-        };
-        let message = read_some(partition, row.lane, row.offset, row.offset.plus(1))
-            .await?
-            .pop();
-        Ok(message.map(|message| DeadLetterInfo {
-            row,
-            queue,
-            lane_name: lane,
-            message,
-        }))
     }
 }
 
@@ -390,6 +296,12 @@ async fn store_and_delete(
     let Some(mut message) = message.into_iter().next() else {
         return Ok(at(None));
     };
+    // What was stored encrypted stays so, edited or not. Readers decrypt by the payload, whatever its queue's setting.
+    let encrypt = if is_sealed(&message.payload) {
+        Encrypt::Always
+    } else {
+        Encrypt::IfQueueDoes
+    };
     gateway.keyring.open_one(&mut message)?;
     let transaction_id = replay_transaction_id(&row);
     let item = PushItem {
@@ -404,7 +316,7 @@ async fn store_and_delete(
         request_id: None,
         items: vec![item.clone()],
     };
-    let (pushed, duplicate) = match gateway.push(push).await?.pop() {
+    let (pushed, duplicate) = match gateway.push_with(push, encrypt).await?.pop() {
         Some(PushReply::Queued(pushed)) => (pushed, false),
         Some(PushReply::Duplicate(pushed)) => (pushed, true),
         Some(PushReply::Refused(error)) => return Err(error),

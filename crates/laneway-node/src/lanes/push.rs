@@ -38,6 +38,13 @@ pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Parts of one push under way: their partition has room for more, so that a push is not in its own way.
 const PARTS_AT_ONCE_MAX: usize = 4_096;
 
+/// When a push encrypts its payloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Encrypt {
+    IfQueueDoes,
+    Always,
+}
+
 /// The items of one request that go to one lane.
 pub(super) struct LanePart {
     pub(super) queue: Arc<str>,
@@ -89,7 +96,18 @@ pub(super) fn check_bytes(bytes: usize) -> Result<(), RequestError> {
 
 impl Lanes {
     /// Stores messages durably, in request order per lane.
-    pub(crate) async fn push(&self, request: PushRequest) -> Result<Vec<PushReply>, RequestError> {
+    pub(crate) fn push(
+        &self,
+        request: PushRequest,
+    ) -> impl Future<Output = Result<Vec<PushReply>, RequestError>> {
+        self.push_with(request, Encrypt::IfQueueDoes)
+    }
+
+    pub(super) async fn push_with(
+        &self,
+        request: PushRequest,
+        encrypt: Encrypt,
+    ) -> Result<Vec<PushReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         for item in &request.items {
             // Queue mode is a group of every queue.
@@ -108,7 +126,7 @@ impl Lanes {
             None => new_key(),
         });
         let keys: Vec<RequestKey> = keys.collect();
-        let outcomes = self.push_parts(&request, &parts, &keys, &queues).await;
+        let outcomes = self.push_parts(&request, &parts, &keys, &queues, encrypt).await;
         if let Some(error) = self.call_to_repeat(&request, &queues, &outcomes) {
             return Err(error);
         }
@@ -122,10 +140,11 @@ impl Lanes {
         parts: &[LanePart],
         keys: &[RequestKey],
         queues: &HashMap<Arc<str>, Arc<QueueRow>>,
+        encrypt: Encrypt,
     ) -> Vec<Result<LanePushed, RequestError>> {
         let push = |at: usize| {
             let (part, key) = (&parts[at], keys[at].clone());
-            self.push_part(part, key, Arc::clone(&queues[&part.queue]), request)
+            self.push_part(part, key, Arc::clone(&queues[&part.queue]), request, encrypt)
                 .map_err(with_push_remedy)
         };
         if parts.len() == 1 {
@@ -267,6 +286,7 @@ impl Lanes {
         key: RequestKey,
         mut row: Arc<QueueRow>,
         request: &PushRequest,
+        encrypt: Encrypt,
     ) -> Result<LanePushed, RequestError> {
         let mut tries = 0;
         let mut patience = Patience::new(&self.replicas.limits);
@@ -274,7 +294,7 @@ impl Lanes {
         let again_by = Instant::now() + Duration::from_millis(self.replicas.limits.push_again_ms());
         let mut unheard: Option<(RequestError, Patience)> = None;
         loop {
-            let sealed = row.settings.encryption_enabled;
+            let sealed = row.settings.encryption_enabled || encrypt == Encrypt::Always;
             let sealed = sealed.then(|| part.sealed(&request.items, &self.keyring));
             let sealed = sealed.transpose()?;
             let part = sealed.as_ref().unwrap_or(part);

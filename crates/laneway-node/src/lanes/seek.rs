@@ -66,17 +66,35 @@ impl Lanes {
             to: request.to,
         };
         let outcomes = match &request.lane {
-            Some(lane) => vec![self.router.at_slot(Slot::of(queue, lane), seek).await],
+            Some(lane) => vec![
+                self.router
+                    .at_slot(Slot::of(queue, lane), seek)
+                    .await
+                    .map(At::noted),
+            ],
             None => {
                 self.router
-                    .on_each_partition(|partition| self.router.at_leader(partition, seek.clone()))
+                    .on_each_partition(|partition| self.seek_in(partition, &seek))
                     .await
             }
         };
-        sum(outcomes
-            .into_iter()
-            .map(|outcome| outcome.map(At::noted))
-            .collect())
+        sum(outcomes)
+    }
+
+    async fn seek_in(&self, partition: PartitionId, seek: &SeekLanes) -> Result<Option<u32>, RequestError> {
+        let send = |request| {
+            self.router.at_leader(
+                partition,
+                SeekLanes {
+                    request,
+                    ..seek.clone()
+                },
+            )
+        };
+        let lanes = self
+            .once_per_partition(partition, seek.request.as_ref(), send)
+            .await?;
+        Ok(lanes.unwrap_or(Some(0)))
     }
 }
 

@@ -2,12 +2,14 @@
 //! each of their names. The lanes go by hash, so that their number is bounded; the transaction id begins with what a trace is
 //! found by.
 
+mod reader;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use laneway_core::catalog::{Patch, SettingsPatch};
-use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
+use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::settings::HIDDEN_QUEUE;
 use laneway_core::time::WallTime;
 use laneway_raft::run_blocking;
@@ -16,6 +18,7 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredHeader};
 use serde::{Deserialize, Serialize};
 
+pub use self::reader::TraceReader;
 use super::Lanes;
 use super::pop::to_message;
 use crate::api::{
@@ -111,25 +114,30 @@ impl Lanes {
         skip: usize,
         limit: usize,
     ) -> Result<TracePage, RequestError> {
+        self.trace_reader(filter, skip, limit).await?.read().await
+    }
+
+    pub(crate) async fn trace_reader(
+        &self,
+        filter: TraceFilter,
+        skip: usize,
+        limit: usize,
+    ) -> Result<TraceReader, RequestError> {
         self.router.catalog_up_to_date().await?;
         let (kind, key) = match filter {
             TraceFilter::Message(lane, id) => ("traces", key_of_message(lane, &id)),
             TraceFilter::Name(name) => ("trace-names", name.to_string()),
         };
-        let Some(queue) = self.known_queue(&format!("{HIDDEN_QUEUE}{kind}")) else {
-            return Ok(TracePage::default());
-        };
-        let lane = lane_of(&key);
-        let slot = Slot::of(queue.id, &lane);
-        let find = FindTraces {
+        let queue = self.known_queue(&format!("{HIDDEN_QUEUE}{kind}"));
+        let page = queue.map(|queue| FindTraces {
             queue: queue.id,
-            lane,
+            lane: lane_of(&key),
             key: format!("{key}{END}"),
             skip,
             limit,
             bytes_max: self.replicas.limits.pop_bytes_max,
-        };
-        self.router.at_slot(slot, find).await
+        });
+        Ok(TraceReader::new(self.clone(), page))
     }
 
     /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are looked at.

@@ -20,7 +20,7 @@ use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
 use super::Lanes;
-use super::ack::AckTarget;
+use super::ack::{AckTarget, NO_SUCH_LEASE};
 use super::nack::first_error;
 use super::push::{self, LanePart};
 use crate::api::{
@@ -467,15 +467,21 @@ async fn lease_of(
     target: &AckTarget,
     named: &[LeaseId],
 ) -> Result<Option<LeaseId>, RequestError> {
-    if let [] | [_] = named {
-        return Ok(named.first().copied());
+    match named {
+        [] if !target.is_nack() => return Ok(None),
+        [only] => return Ok(Some(*only)),
+        _ => {}
     }
     let (lane, group) = (target.lane, Arc::clone(&target.group));
     let lease = partition
         .look(move |running| running.machine.group(lane, &group)?.lease)
         .await?;
-    let lease = lease.map(|lease| lease.id).filter(|id| named.contains(id));
-    Ok(lease.or_else(|| named.first().copied()))
+    let lease = lease.map(|lease| lease.id);
+    Ok(Some(match named.first() {
+        Some(first) => lease.filter(|id| named.contains(id)).unwrap_or(*first),
+        // Without a live lease, the transaction would commit and ignore the failure.
+        None => lease.unwrap_or(NO_SUCH_LEASE),
+    }))
 }
 
 #[cfg(test)]

@@ -48,8 +48,8 @@ verbs! {
         4: lanes::plain::PlainCommand => replicas,
         5: lanes::dead_letters::Replay => lanes,
         6: lanes::dead_letters::DeleteDeadLetters => replicas,
-        7: lanes::dead_letters::DeadLetters => replicas,
-        8: lanes::dead_letters::ReadDeadLetter => replicas,
+        7: lanes::dead_letter_list::DeadLetters => replicas,
+        8: lanes::dead_letter_list::ReadDeadLetter => replicas,
         9: lanes::queues::Sums => replicas,
         10: lanes::queues::DescribeQueue => replicas,
         11: lanes::read::FindMessage => replicas,
@@ -111,6 +111,7 @@ verbs! {
         190: messages::subscriptions::status::ReadStatuses => messages,
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
+        210: lanes::dead_letter_list::DeadLettersIn => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
     }

@@ -13,6 +13,7 @@ use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Table, Write};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
+use laneway_replica::Replicas;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
@@ -27,10 +28,22 @@ const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(500);
 
+/// The level in this node's replica of the catalog.
+pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
+    stored_level(replicas).map_or(FeatureLevel::BASE, |(level, _)| level)
+}
+
+fn stored_level(replicas: &Replicas) -> Option<(FeatureLevel, u64)> {
+    let machine = replicas.catalog.machine();
+    let entry = machine.registry_entry(TABLE, KEY)?;
+    let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);
+    Some((FeatureLevel(level), entry.revision))
+}
+
 impl Router {
     /// The level in this node's replica of the catalog.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        self.stored_level().map_or(FeatureLevel::BASE, |(level, _)| level)
+        feature_level(&self.replicas)
     }
 
     /// Rejects `action` unless the cluster has reached `needed`.
@@ -55,10 +68,7 @@ impl Router {
 
     /// The level and its entry's revision.
     pub(crate) fn stored_level(&self) -> Option<(FeatureLevel, u64)> {
-        let machine = self.replicas.catalog.machine();
-        let entry = machine.registry_entry(TABLE, KEY)?;
-        let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);
-        Some((FeatureLevel(level), entry.revision))
+        stored_level(&self.replicas)
     }
 
     /// Has every member pin `level`. Pinning the base level changes nothing, and so only asks.

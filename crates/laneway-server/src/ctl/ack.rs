@@ -14,6 +14,7 @@ use super::{fail_after_printing, shown};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   laneway ctl ack LANE_ID TRANSACTION --lease LEASE
+  laneway ctl ack LANE_ID TRANSACTION --status dlq
   laneway ctl pop orders --json | laneway ctl ack --status dlq --error 'bad address'")]
 pub(super) struct AckArgs {
     /// Lane id from `pop`. Without it, the output of `pop --json` is read from standard input.
@@ -22,7 +23,7 @@ pub(super) struct AckArgs {
     /// Transaction ids. Completing a message also completes those before it in its lane.
     #[arg(value_name = "TRANSACTION")]
     transactions: Vec<String>,
-    /// Lease id from `pop`.
+    /// Lease id from `pop`. If the lane is not leased, --status dlq works on its first unsettled message.
     #[arg(long, requires = "lane_id")]
     lease: Option<String>,
     /// Consumer group [default: queue mode].

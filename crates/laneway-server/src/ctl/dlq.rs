@@ -11,9 +11,10 @@ use laneway_client::wire::{
     DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
     Text,
 };
-use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery};
+use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery, DeadLetterScope};
 
 use self::bulk::{BulkArgs, TaskRef};
+use super::group::time;
 use super::shown;
 use super::table::{Table, masked};
 
@@ -83,6 +84,15 @@ pub(super) struct ListArgs {
     /// Only this consumer group.
     #[arg(long)]
     group: Option<String>,
+    /// Only this lane.
+    #[arg(long)]
+    lane: Option<String>,
+    /// Only failures since a time, or an age such as 2h.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<String>,
+    /// Only failures up to a time or an age.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<String>,
     /// Maximum number of rows.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -201,7 +211,9 @@ async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Res
         limit: Some(limit),
         skip,
     };
-    let list = client.dead_letters(&query(limit, offset)).await?;
+    let mut scope = DeadLetterScope::default();
+    (scope.lane, scope.from, scope.to) = (which.lane.clone(), which.since.clone(), which.until.clone());
+    let list = client.dead_letters_in(&query(limit, offset), &scope).await?;
     if let Some(queue) = &which.queue
         && list.messages.is_empty()
         && !json
@@ -215,7 +227,7 @@ async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Res
     let next = offset.saturating_add(limit);
     let full = u32::try_from(list.messages.len()).is_ok_and(|rows| rows >= limit);
     if !json && full && next <= DEAD_LETTERS_SKIPPED_MAX {
-        let more = client.dead_letters(&query(1, next)).await?;
+        let more = client.dead_letters_in(&query(1, next), &scope).await?;
         if !more.messages.is_empty() {
             let _ = writeln!(text, "there are more: --offset {next}");
         }

@@ -106,6 +106,31 @@ fn stuck_message_is_found_dead_lettered_and_replayed() {
 }
 
 #[test]
+fn message_in_backoff_is_dead_lettered_without_a_lease() {
+    let ctl = Ctl::start();
+    ctl.ok("cluster finalize --yes");
+    ctl.ok("queue create q --retry-limit 3 --retry-delay 1h");
+    ctl.ok("push q 1 2 --lane a");
+    let popped = ctl.ok("pop q --json");
+    ctl.run(0, "ack --error boom", &popped);
+    let message: Value = serde_json::from_str(&popped).unwrap();
+    let [lane, id] = ["partitionId", "transactionId"].map(|key| message[key].as_str().unwrap());
+    assert!(
+        ctl.run(1, &format!("ack {lane} {id} --status failed"), "")
+            .contains("not leased")
+    );
+    ctl.ok(&format!("ack {lane} {id} --status dlq --error stuck"));
+    let letters = ctl.json("dlq list --queue q --lane a --since 1h");
+    assert_eq!(
+        (&letters["total"], &letters["messages"][0]["errorMessage"]),
+        (&json!(1), &json!("stuck"))
+    );
+    assert_eq!(ctl.json("dlq list --lane b")["total"], 0);
+    assert_eq!(ctl.json("dlq list --until 1h")["total"], 0);
+    assert_eq!(ctl.payloads("pop q"), [2]);
+}
+
+#[test]
 fn push_reads_lines_and_stops_at_the_first_bad_one() {
     let ctl = Ctl::start();
     let line = |digit| format!(r#"{{"id":1234567890123456789012{digit},"to":{{"name":"a"}}}}"#);

@@ -42,6 +42,16 @@ const DISCOVER: &[Parameter] = &[
 /// The parameters of [`DISCOVER`] without `namespace` and `task`.
 const POP: &[Parameter] = DISCOVER.split_at(2).1;
 
+const DEAD_LETTERS: &[Parameter] = &[
+    QUEUE,
+    GROUP,
+    ("partition", Text, "Filter by lane."),
+    ("from", Text, "Failed at or after this time."),
+    ("to", Text, "Failed at or before this time."),
+    LIMIT,
+    OFFSET,
+];
+
 const MESSAGES: &[Parameter] = &[
     QUEUE,
     ("partition", Text, "Filter by lane."),
@@ -102,7 +112,7 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
             .body::<ReplayDestination<'_>>().json::<ReplayResponse<'_>>();
     get "/api/v1/dlq" => queen::redrive::list, Peek, "dead_letters",
         doc("List dead letters, newest first")
-            .query(&[QUEUE, GROUP, LIMIT, OFFSET]).json::<DeadLetterList<'_>>();
+            .query(DEAD_LETTERS).json::<DeadLetterList<'_>>();
     delete "/api/v1/dlq" => queen::redrive::purge, Purge, "dead_letters",
         doc("Delete the dead letters of a queue (required), optionally of one group")
             .query(&[QUEUE, GROUP]).json::<PurgeDeadLettersResponse<'_>>();

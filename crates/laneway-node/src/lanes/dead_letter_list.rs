@@ -1,0 +1,171 @@
+//! Listing dead letters, newest first.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use laneway_core::ids::{DeadLetterId, LaneId, PartitionId, QueueId};
+use laneway_core::reply::DeadLetter;
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use laneway_replica::partition::Running;
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+
+use super::Lanes;
+use super::dead_letters::{Named, named, read_some};
+use super::page::{Page, Row, candidates_for};
+use crate::api::{DeadLetterFilter, DeadLetterInfo, RequestError};
+use crate::routing::AtLeader;
+
+/// When a dead letter was filed, and where it is. The newest is the greatest.
+type Key = (WallTime, DeadLetterId, LaneId);
+
+/// Conditions beyond a [`DeadLetterFilter`]. Any but the default needs feature level 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetterScope {
+    /// Only lanes of this name.
+    pub lane: Option<Arc<str>>,
+    /// Failed at or after this time.
+    pub from: Option<WallTime>,
+    /// Failed at or before this time.
+    pub to: Option<WallTime>,
+}
+
+impl Lanes {
+    /// Fewer than asked for when their messages are over `pop_bytes_max` together.
+    pub(crate) async fn dead_letters(
+        &self,
+        filter: DeadLetterFilter,
+    ) -> Result<Vec<DeadLetterInfo>, RequestError> {
+        self.dead_letter_page(filter, DeadLetterScope::default())
+            .await?
+            .read()
+            .await
+    }
+
+    pub(crate) async fn dead_letter_page(
+        &self,
+        filter: DeadLetterFilter,
+        scope: DeadLetterScope,
+    ) -> Result<Page<DeadLetterInfo>, RequestError> {
+        let _memory = crate::budget::reserve_for_listing().await?;
+        self.router.catalog_up_to_date().await?;
+        let queue = match filter.queue.map(|name| self.known_queue(&name)) {
+            Some(None) => return Ok(Page::new(self, Vec::new(), filter.limit)),
+            row => row.flatten().map(|row| row.id),
+        };
+        let candidates = candidates_for(filter.limit);
+        let newest = DeadLetters {
+            queue,
+            group: filter.group,
+            wanted: filter.skip.saturating_add(candidates),
+        };
+        let parts = if scope == DeadLetterScope::default() {
+            self.router.ask_all(newest).await?
+        } else {
+            self.router.ask_all(DeadLettersIn(newest, scope)).await?
+        };
+        let mut keys: Vec<Key> = parts.into_iter().flat_map(At::noted).collect();
+        keys.sort_unstable_by(|one, other| other.cmp(one));
+        let keys = keys.iter().skip(filter.skip).take(candidates).copied();
+        Ok(Page::new(self, keys.collect(), filter.limit))
+    }
+}
+
+impl Row for DeadLetterInfo {
+    type Key = Key;
+    const AT_ONCE_MAX: usize = 8;
+
+    async fn load(lanes: &Lanes, keys: &[Key]) -> Result<Vec<Self>, RequestError> {
+        let reads = keys
+            .iter()
+            .map(|(_, id, lane)| lanes.router.at_slot(lane.slot(), ReadDeadLetter(*id)));
+        let mut infos: Vec<Self> = try_join_all(reads).await?.into_iter().flatten().collect();
+        for info in &mut infos {
+            lanes.keyring.show(&mut info.message);
+        }
+        Ok(infos)
+    }
+
+    fn bytes(&self) -> usize {
+        self.message.payload.len() + self.row.transaction_id.len() + self.row.reason.len()
+    }
+}
+
+/// The newest dead letters of a partition, by queue and group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeadLetters {
+    queue: Option<QueueId>,
+    group: Option<Arc<str>>,
+    wanted: usize,
+}
+
+impl AtLeader for DeadLetters {
+    const WRITES: bool = false;
+    type Answer = At<Vec<Key>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        DeadLettersIn(self, DeadLetterScope::default())
+            .run(replicas, group)
+            .await
+    }
+}
+
+/// The same within a scope.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeadLettersIn(DeadLetters, DeadLetterScope);
+
+impl AtLeader for DeadLettersIn {
+    const WRITES: bool = false;
+    type Answer = At<Vec<Key>>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let Self(newest, scope) = self;
+        let find = move |running: &Running| {
+            let matches = |row: &&DeadLetter| {
+                let is_lane = |name| {
+                    running
+                        .machine
+                        .lane(row.lane)
+                        .is_some_and(|lane| lane.name == name)
+                };
+                newest.group.as_deref().is_none_or(|group| row.group == group)
+                    && scope.from.is_none_or(|from| from <= row.filed)
+                    && scope.to.is_none_or(|to| row.filed <= to)
+                    && scope.lane.as_deref().is_none_or(is_lane)
+            };
+            let rows = running.machine.dead_letters(newest.queue).rev().filter(matches);
+            rows.take(newest.wanted)
+                .map(|row| (row.filed, row.id, row.lane))
+                .collect()
+        };
+        replicas.own_partition(group)?.look_linear_at(find).await
+    }
+}
+
+/// One dead letter with its message; `None` when it is gone.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadDeadLetter(DeadLetterId);
+
+impl AtLeader for ReadDeadLetter {
+    const WRITES: bool = false;
+    type Answer = Option<DeadLetterInfo>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.until_serving().await?;
+        let find = move |running: &Running| named(running, running.machine.dead_letter(self.0)?);
+        let Some(Named { row, queue, lane }) = partition.look(find).await? else {
+            return Ok(None);
+        };
+        let message = read_some(partition, row.lane, row.offset, row.offset.plus(1))
+            .await?
+            .pop();
+        Ok(message.map(|message| DeadLetterInfo {
+            row,
+            queue,
+            lane_name: lane,
+            message,
+        }))
+    }
+}

@@ -1,0 +1,51 @@
+//! Retries of a request that goes to several partitions and adds up their counts.
+//!
+//! A split copies the recorded replies to the new partition, so both halves would report the lanes that their parent had. Each
+//! partition therefore records its reply under a content hash of its own. A reply that is found under an ancestor's hash is a
+//! copy: the work is done, and the ancestor reports it.
+
+use laneway_core::command::RequestKey;
+use laneway_core::ids::PartitionId;
+use laneway_raft::FeatureLevel;
+use laneway_replica::position::At;
+
+use super::Lanes;
+use crate::api::{ErrorCode, RequestError};
+
+impl Lanes {
+    /// Sends `partition` its share of a request. `None`: an ancestor did it before the split.
+    pub(super) async fn once_per_partition<T, F>(
+        &self,
+        partition: PartitionId,
+        request: Option<&RequestKey>,
+        send: impl Fn(Option<RequestKey>) -> F,
+    ) -> Result<Option<T>, RequestError>
+    where
+        F: Future<Output = Result<At<T>, RequestError>>,
+    {
+        let Some(request) = request else {
+            return Ok(Some(send(None).await?.noted()));
+        };
+        let key_of = |origin: PartitionId| RequestKey {
+            content: request.content ^ u64::from(origin.0),
+            ..request.clone()
+        };
+        // The first key records a new request. The others can only find a retry, after the first was rejected as reused.
+        let table = self.router.slots();
+        let mut keys: Vec<_> = table
+            .lineage(partition)
+            .map(|origin| (key_of(origin), origin == partition))
+            .collect();
+        // Gateways of release 0.2 know only the plain hash.
+        let is_upgraded = self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+        keys.insert(if is_upgraded { keys.len() } else { 0 }, (request.clone(), true));
+        let mut keys = keys.into_iter();
+        loop {
+            let (key, is_own) = keys.next().expect("the last key ends the loop");
+            match send(Some(key)).await {
+                Err(error) if error.is(ErrorCode::RequestIdReused) && keys.len() > 0 => {}
+                result => return result.map(|reply| is_own.then(|| reply.noted())),
+            }
+        }
+    }
+}
