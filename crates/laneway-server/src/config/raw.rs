@@ -261,7 +261,7 @@ pub struct RawHttp {
     ///
     /// Unit: ms, from 1. Default: `30000`.
     pub body_read_timeout_ms: u64,
-    /// Grace period for running requests at shutdown. Long polls return at once.
+    /// Grace period for running requests and webhook deliveries at shutdown. Long polls return at once.
     ///
     /// Unit: ms, from 0. Default: `10000`.
     pub shutdown_timeout_ms: u64,

@@ -70,7 +70,7 @@ pub(super) struct RawSettings {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawWebhooks {
-    /// Addresses to permit even if they are blocked or denied.
+    /// Addresses to permit even if they are blocked or denied. The node's own listeners stay blocked.
     ///
     /// Unit: IP addresses or CIDR ranges. Default: `[]`.
     #[serde(deserialize_with = "one_or_many")]
@@ -148,7 +148,7 @@ pub(super) struct RawLimitSettings {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawHttpSettings {
-    /// Total size of responses in flight. Near the limit, batches shrink; at it, reads wait and then get 429.
+    /// Total size of responses and webhook requests in flight. Near the limit, batches shrink; at it, reads wait and then get 429.
     ///
     /// Unit: bytes, from 1048576. Default: `268435456`.
     pub responses_bytes_max: usize,
