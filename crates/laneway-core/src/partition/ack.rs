@@ -159,6 +159,20 @@ impl PartitionMachine {
                 verdict
             }
         };
+        // The cursor can already be beyond `end`: a group that starts in the future skips pushes while a transaction holds its lane.
+        assert!(
+            (state.cursor..=end.max(state.cursor)).contains(&verdict.cursor),
+            "lane {}: an ack moves cursor {} to {}, but may only advance it up to {end}",
+            ack.lane,
+            state.cursor,
+            verdict.cursor
+        );
+        assert!(
+            verdict.files.is_none_or(|signal| window.contains(&signal.offset)),
+            "lane {}: dead letter {:?} is outside the unsettled messages {window:?}",
+            ack.lane,
+            verdict.files
+        );
         let filed = verdict.files.is_some();
         let items = ack
             .items

@@ -94,7 +94,13 @@ impl PartitionMachine {
         }
         let lane = self.lane_mut(id);
         let name = lane.name.to_string();
+        let (head, tail) = (lane.head, lane.tail);
         let state = &mut lane.groups[group.at()];
+        assert!(
+            head.max(state.cursor) <= from && from < batch_end && batch_end <= tail,
+            "lane {id}: batch {from}..{batch_end} is not within {head}..{tail} from cursor {}",
+            state.cursor
+        );
         if from != state.cursor {
             // Retention has deleted what had failed.
             state.retries_used = 0;
@@ -105,6 +111,10 @@ impl PartitionMachine {
         state.attempt = attempt;
         state.attempt_at = from;
         let count = batch_end.0 - from.0;
+        assert!(
+            count <= messages_max,
+            "lane {id}: {count} messages are claimed, but only {messages_max} were asked for"
+        );
         if terms.auto_ack {
             state.cursor = batch_end;
             state.consumed += count;

@@ -20,19 +20,25 @@ impl PartitionMachine {
 
     /// Ends a lease that has lapsed, if there is one.
     pub(super) fn end_lapsed_lease(&mut self, lane: LaneId, group: GroupNumber) {
-        if self.tables.lanes[&lane].groups[group.at()].lease.is_some() {
+        if let Some(lease) = &self.tables.lanes[&lane].groups[group.at()].lease {
+            let now = self.now();
+            assert!(
+                lease.deadline <= now,
+                "lane {lane}: {lease:?} is still live at {now:?}"
+            );
             self.record_expiry(lane, group);
             self.meta_mut().leases_expired += 1;
             self.end_lease(lane, group);
         }
     }
 
-    /// Puts a lease in place of the one that is there, if any.
+    /// Starts a lease, or changes the deadline or batch end of the present one. A lease with another id must be ended first.
     pub(super) fn set_lease(&mut self, lane: LaneId, group: GroupNumber, lease: Lease) {
         let old = self.lane_mut(lane).groups[group.at()]
             .lease
             .replace(Box::new(lease));
         if let Some(old) = old {
+            assert_eq!(old.id, lease.id, "lane {lane}: {group:?} would have two leases");
             self.index.remove_lease(lane, group, *old);
         }
         self.index.insert_lease(lane, group, lease);
@@ -44,6 +50,10 @@ impl PartitionMachine {
         let range = (id, lanes.0, *GROUPS.start())..=(id, lanes.1, *GROUPS.end());
         let live = self.index.leases.range(range).filter_map(|&(_, lane, group)| {
             let lease = self.live_lane(lane)?.groups[group.at()].live_lease(self.now())?;
+            assert_eq!(
+                lease.id, id,
+                "lane {lane}: the lease index is stale for {group:?}"
+            );
             Some((lane, group, lease))
         });
         live.collect()

@@ -14,6 +14,8 @@ pub(super) struct PlannedPush {
     /// `None` if it is yet to be born.
     pub(super) lane: Option<LaneId>,
     pub(super) items: Vec<PushedItem>,
+    /// The lane's tail when the offsets in `items` were assigned.
+    tail: Offset,
 }
 
 impl PartitionMachine {
@@ -58,14 +60,14 @@ impl PartitionMachine {
         let lane = self.lane_id(push.queue, &push.lane);
         let tail = self.tail_or_floor(lane, push.queue, &push.lane);
         let items = plan(&push.items, tail, self.wall()).ok_or(Refusal::PlanOutdated)?;
-        Ok(PlannedPush { lane, items })
+        Ok(PlannedPush { lane, items, tail })
     }
 
     /// Carries a planned push out, whose frames are in `block` of the entry. There must be room if it needs a new lane.
     pub(super) fn store(
         &mut self,
         push: &Push,
-        PlannedPush { lane, items }: PlannedPush,
+        PlannedPush { lane, items, tail }: PlannedPush,
         block: Block,
         is_counted: bool,
         changes: &mut Vec<StoreChange>,
@@ -80,6 +82,10 @@ impl PartitionMachine {
         if stored > 0 {
             let count = u32::try_from(stored).expect("an entry holds fewer than 2^32 items");
             let offset_first = self.append(lane, count, effects);
+            assert_eq!(
+                offset_first, tail,
+                "lane {lane}: the reply names other offsets than were stored"
+            );
             if is_counted {
                 self.meta_mut().pushed += u64::from(count);
             }
@@ -133,7 +139,8 @@ impl PartitionMachine {
             unripe: None,
             groups: vec![GroupState::at(start); index.groups.len()].into(),
         };
-        self.tables.lanes.insert(id, lane);
+        let replaced = self.tables.lanes.insert(id, lane);
+        assert!(replaced.is_none(), "lane id {id} is reused: {replaced:?}");
         self.index.uncounted.insert(id);
         id
     }
@@ -144,10 +151,14 @@ impl PartitionMachine {
         let holds = self.holds(self.tables.lanes[&id].queue);
         let lane = self.lane_mut(id);
         let (queue, first) = (lane.queue, lane.tail);
+        let (head, cursors) = (lane.head, lane.groups.len());
+        assert!(head <= first, "lane {id}: head {head} is beyond tail {first}");
         holds.note(lane, wall);
         lane.tail = first.plus(u64::from(count));
         holds.prune(lane, wall);
-        for group in self.index.queues[&queue].order.clone().iter() {
+        let groups = self.index.queues[&queue].order.clone();
+        assert_eq!(cursors, groups.len(), "lane {id} needs one cursor per group");
+        for group in groups.iter() {
             self.pass_early(id, *group, first);
             self.refresh(id, *group, effects);
         }
