@@ -9,7 +9,7 @@ use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 pub use cluster::ClusterClock;
 
-/// How long a follower's reading of the leader's lease time counts when it takes office, in µs.
+/// How long a follower's reading of the leader's lease time counts when it becomes leader, in µs.
 const SKEW_WINDOW_US: u64 = 10_000_000;
 
 /// The wall clock may be so far from the stamps before the log says so, in µs.
@@ -66,13 +66,13 @@ fn micros(duration: Duration) -> u64 {
 
 /// Makes the stamps of one partition's entries (architecture §4).
 ///
-/// Lease time is anchored once, on taking office, and then follows the monotonic clock alone. A follower remembers how
+/// Lease time is anchored once, on becoming leader, and then follows the monotonic clock alone. A follower remembers how
 /// far the leader's stamps run from its own clock, so that it continues from there and is never ahead of the old
 /// leader. Wall time follows the wall clock, but never back and within 5 % of the monotonic clock's pace; also over a change of
 /// leader, so that one node with a wrong clock makes no jump.
 #[derive(Debug, Default)]
 pub(crate) struct TimeKeeper {
-    office: Option<Office>,
+    leader: Option<LeaderClock>,
     /// Of the newest leader that was seen to stamp an entry.
     skew: Option<Skew>,
 }
@@ -88,7 +88,7 @@ struct Skew {
 }
 
 #[derive(Debug)]
-struct Office {
+struct LeaderClock {
     lease_anchor: u64,
     mono_anchor: u64,
     last: Stamps,
@@ -99,7 +99,7 @@ struct Office {
     warned: bool,
 }
 
-impl Office {
+impl LeaderClock {
     /// Follows the wall clock, but within 5 % of the monotonic clock, so that what waits for a time of day neither comes all
     /// at once nor stands still when the wall clock jumps.
     fn wall(&self, clock: &dyn Clock, mono: u64) -> WallTime {
@@ -158,11 +158,11 @@ impl TimeKeeper {
         }
     }
 
-    /// Takes office after `last`, the stamps of the newest applied entry.
+    /// Starts stamping entries after `last`, the stamps of the newest applied entry.
     ///
     /// A process that has seen no leader at work since it started continues lease time from `last`, as the time while
     /// nobody ran does not count, and wall time from its wall clock.
-    pub(crate) fn take_office(&mut self, clock: &dyn Clock, last: Stamps) {
+    pub(crate) fn become_leader(&mut self, clock: &dyn Clock, last: Stamps) {
         let mono = clock.monotonic_us();
         let continued = |skew: i128| u64::try_from(skew + i128::from(mono)).unwrap_or(0);
         let recent = self
@@ -170,7 +170,7 @@ impl TimeKeeper {
             .filter(|skew| mono.saturating_sub(skew.at) < SKEW_WINDOW_US);
         let lease = recent.map_or(0, |skew| continued(skew.lease));
         let wall = self.skew.map(|skew| continued(skew.wall));
-        self.office = Some(Office {
+        self.leader = Some(LeaderClock {
             lease_anchor: lease.max(last.lease.0),
             mono_anchor: mono,
             last: Stamps {
@@ -183,41 +183,41 @@ impl TimeKeeper {
         });
     }
 
-    /// Leaves office.
-    pub(crate) fn leave_office(&mut self) {
-        self.office = None;
+    /// Stops stamping entries.
+    pub(crate) fn step_down(&mut self) {
+        self.leader = None;
     }
 
-    /// What the stamps of an entry made now would be; `None` out of office.
+    /// What the stamps of an entry made now would be; `None` unless this node leads.
     pub(crate) fn peek(&self, clock: &dyn Clock) -> Option<Stamps> {
-        let office = self.office.as_ref()?;
+        let leader = self.leader.as_ref()?;
         let mono = clock.monotonic_us();
-        let lease = office
+        let lease = leader
             .lease_anchor
-            .saturating_add(mono.saturating_sub(office.mono_anchor))
-            .max(office.last.lease.0);
+            .saturating_add(mono.saturating_sub(leader.mono_anchor))
+            .max(leader.last.lease.0);
         Some(Stamps {
             lease: LeaseTime(lease),
-            wall: office.wall(clock, mono),
+            wall: leader.wall(clock, mono),
         })
     }
 
-    /// The stamps of the next entry; `None` out of office.
+    /// The stamps of the next entry; `None` unless this node leads.
     pub(crate) fn next(&mut self, clock: &dyn Clock) -> Option<Stamps> {
         let stamps = self.peek(clock)?;
-        let office = self.office.as_mut()?;
+        let leader = self.leader.as_mut()?;
         let off = clock.wall_us().abs_diff(stamps.wall.0);
-        if off > CLOCK_OFF_MAX_US && !office.warned {
-            office.warned = true;
+        if off > CLOCK_OFF_MAX_US && !leader.warned {
+            leader.warned = true;
             tracing::warn!(
                 seconds = off / 1_000_000,
                 "the machine's clock differs from message timestamps, which converge on it by at most 5% of elapsed time: check the clock"
             );
         }
         let mono = clock.monotonic_us();
-        office.may_jump = office.may_jump && !office.jumps(clock, mono);
-        office.last = stamps;
-        office.last_mono = mono;
+        leader.may_jump = leader.may_jump && !leader.jumps(clock, mono);
+        leader.last = stamps;
+        leader.last_mono = mono;
         Some(stamps)
     }
 }
@@ -266,7 +266,7 @@ mod tests {
         let clock = HandClock::default();
         clock.set(1_000, 50_000_000);
         let mut keeper = TimeKeeper::default();
-        keeper.take_office(&clock, stamps(77, 5));
+        keeper.become_leader(&clock, stamps(77, 5));
         assert_eq!(keeper.next(&clock), Some(stamps(77, 50_000_000)));
         clock.set(2_001_000, 3_650_000_000);
         let jumped = keeper.next(&clock).unwrap();
@@ -284,7 +284,7 @@ mod tests {
         let hour = 3_600_000_000;
         clock.set(1_000_000, 5 * hour);
         let mut keeper = TimeKeeper::default();
-        keeper.take_office(&clock, stamps(0, 10 * hour));
+        keeper.become_leader(&clock, stamps(0, 10 * hour));
         clock.set(3_000_000, 5 * hour + 2_000_000);
         assert_eq!(keeper.peek(&clock).unwrap().wall, WallTime(10 * hour + 1_900_000));
         keeper.next(&clock).unwrap();
@@ -300,7 +300,7 @@ mod tests {
             clock.unsettled.store(true, Ordering::Relaxed);
             clock.set(1_000_000, 11 * hour);
             let mut keeper = TimeKeeper::default();
-            keeper.take_office(&clock, stamps(0, 10 * hour));
+            keeper.become_leader(&clock, stamps(0, 10 * hour));
             clock.set(1_100_000, 11 * hour + 100_000);
             assert_eq!(keeper.next(&clock).unwrap().wall, WallTime(10 * hour + 105_000));
             clock.set(1_200_000, 11 * hour + 200_000);
@@ -327,7 +327,7 @@ mod tests {
         let clock = HandClock::default();
         clock.set(1_000_000, 7);
         let mut keeper = TimeKeeper::default();
-        keeper.take_office(&clock, stamps(0, 9));
+        keeper.become_leader(&clock, stamps(0, 9));
         let walls: Vec<u64> = (0..3).map(|_| keeper.next(&clock).unwrap().wall.0).collect();
         assert_eq!(walls, [10, 11, 12]);
     }
@@ -342,7 +342,7 @@ mod tests {
         clock.set(4_000_000, 0);
         keeper.observe_late(&clock, 2, stamps(5_000_100, 2));
         clock.set(4_100_000, 0);
-        keeper.take_office(&clock, stamps(5_000_100, 2));
+        keeper.become_leader(&clock, stamps(5_000_100, 2));
         assert_eq!(keeper.next(&clock).unwrap().lease, LeaseTime(5_100_100));
     }
 
@@ -355,7 +355,7 @@ mod tests {
         clock.set(2_000_000, 0);
         keeper.observe(&clock, 1, stamps(1_400_000, 2));
         clock.set(3_000_000, 0);
-        keeper.take_office(&clock, stamps(1_400_000, 2));
+        keeper.become_leader(&clock, stamps(1_400_000, 2));
         assert_eq!(keeper.peek(&clock).unwrap().lease, LeaseTime(2_500_000));
     }
 
@@ -368,7 +368,7 @@ mod tests {
         clock.set(2_000_000, 0);
         keeper.observe(&clock, 2, stamps(1_900_000, 2));
         clock.set(3_000_000, 0);
-        keeper.take_office(&clock, stamps(1_900_000, 2));
+        keeper.become_leader(&clock, stamps(1_900_000, 2));
         assert_eq!(keeper.peek(&clock).unwrap().lease, LeaseTime(2_900_000));
     }
 
@@ -382,7 +382,7 @@ mod tests {
             keeper.observe(&clock, 1, stamps(0, 10 * hour));
             // Nothing happened for long: only leases have a reason not to trust that.
             clock.set(61_000_000, wrong + 60_000_000);
-            keeper.take_office(&clock, stamps(0, 10 * hour));
+            keeper.become_leader(&clock, stamps(0, 10 * hour));
             clock.set(62_000_000, wrong + 61_000_000);
             let wall = keeper.next(&clock).unwrap().wall.0;
             let off = wall.abs_diff(10 * hour + 61_000_000);
@@ -395,9 +395,9 @@ mod tests {
         let clock = HandClock::default();
         let mut keeper = TimeKeeper::default();
         clock.set(5_000_000, 0);
-        keeper.take_office(&clock, stamps(9_000_000, 1));
+        keeper.become_leader(&clock, stamps(9_000_000, 1));
         assert_eq!(keeper.peek(&clock).unwrap().lease, LeaseTime(9_000_000));
-        keeper.leave_office();
+        keeper.step_down();
         assert_eq!(keeper.next(&clock), None);
     }
 }

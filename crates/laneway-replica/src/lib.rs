@@ -1,7 +1,8 @@
 //! The replicas of one node: partition and catalog actors under a supervisor, their timers, snapshots and disk maintenance.
 //!
 //! A partition's actor plans each request into a command, batches queued commands into one entry and proposes it. When the entry
-//! is committed, the actor applies it to its machine, updates the stores and responds. Start reading at [`Replicas`].
+//! is committed, the actor applies it to its machine, updates the stores and responds. The catalog works the same way, and
+//! the `driver` module holds what both share. Start reading at [`Replicas`].
 //!
 //! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a rejection, rests on
 //! uncommitted state. A timeout before proposing is a definite rejection; after it, the outcome is unknown and reported as such.
@@ -13,10 +14,12 @@ mod admission;
 pub mod caller;
 pub mod catalog;
 pub mod clock;
+mod driver;
 pub mod error;
 pub mod journal;
 mod maintenance;
 pub mod metrics;
+mod open_error;
 pub mod options;
 pub mod partition;
 pub mod position;
@@ -28,7 +31,9 @@ pub mod seams;
 mod snapshot;
 pub mod span_cache;
 pub mod spans;
+mod stores;
 mod supervisor;
 
 pub use maintenance::{Disk, IDENTITY_FILE};
-pub use replicas::{Remote, Replicas, Setup, StartError};
+pub use partition::table::Remote;
+pub use replicas::{Replicas, Setup, StartError};

@@ -24,12 +24,12 @@ use tokio::time::Instant;
 
 use self::scrub::Scrubs;
 
-use crate::catalog::CatalogHandle;
+use crate::driver::{Handle, Msg};
 use crate::options::StorageOptions;
+use crate::partition::table::PartitionTable;
 use crate::partition::{PartitionHandle, PartitionMsg, Stores};
-use crate::replica::ReplicaContext;
-use crate::replicas::PartitionTable;
 use crate::snapshot::{MakeSnapshot, SnapshotHub};
+use crate::supervisor::AnyReplica;
 
 /// The file that marks a data directory. If it disappears, the directory was removed under the running node.
 pub const IDENTITY_FILE: &str = "identity";
@@ -115,10 +115,8 @@ pub(crate) struct Work {
     pub(crate) disk: Arc<Disk>,
     pub data_dir: std::path::PathBuf,
     pub storage: Arc<StorageOptions>,
-    pub catalog: (Arc<CatalogHandle>, ReplicaContext),
+    pub catalog: AnyReplica,
     pub(crate) table: Arc<PartitionTable>,
-    /// The hosted partitions, as of the start of the round.
-    pub partitions: Vec<(Arc<PartitionHandle>, ReplicaContext)>,
     pub runtime: tokio::runtime::Handle,
     /// Bytes of checkpoint files, for status.
     pub checkpoint_bytes: Arc<AtomicU64>,
@@ -128,12 +126,12 @@ pub(crate) struct Work {
 #[derive(Debug)]
 pub(crate) struct Maintenance {
     stop: Mutex<Option<mpsc::Sender<()>>>,
-    driver: Mutex<Option<Driver>>,
+    worker: Mutex<Option<Worker>>,
     snapshots: Arc<SnapshotHub>,
 }
 
 #[derive(Debug)]
-enum Driver {
+enum Worker {
     Thread(JoinHandle<()>),
     Task(tokio::task::AbortHandle),
 }
@@ -142,13 +140,13 @@ impl Maintenance {
     pub(crate) fn start(work: Work) -> std::io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let (maker, wanted) = unbounded_channel();
-        let snapshots = Arc::clone(&work.catalog.1.snapshots);
+        let snapshots = Arc::clone(&work.catalog.context().snapshots);
         snapshots.connect(maker);
-        let driver = if work.vfs.blocks() {
+        let worker = if work.vfs.blocks() {
             let runtime = work.runtime.clone();
             let run = move || Round::new(work, wanted).run(&runtime, &stopped);
             let thread = std::thread::Builder::new().name("maintenance".to_owned());
-            Driver::Thread(thread.spawn(run)?)
+            Worker::Thread(thread.spawn(run)?)
         } else {
             let mut round = Round::new(work, wanted);
             let run = async move {
@@ -157,11 +155,11 @@ impl Maintenance {
                     round.step().await;
                 }
             };
-            Driver::Task(tokio::spawn(run).abort_handle())
+            Worker::Task(tokio::spawn(run).abort_handle())
         };
         Ok(Self {
             stop: Mutex::new(Some(stop)),
-            driver: Mutex::new(Some(driver)),
+            worker: Mutex::new(Some(worker)),
             snapshots,
         })
     }
@@ -170,10 +168,10 @@ impl Maintenance {
     pub(crate) fn stop(&self) {
         self.snapshots.disconnect();
         drop(self.stop.lock().unwrap_or_else(PoisonError::into_inner).take());
-        let driver = self.driver.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let ended = match driver {
-            Some(Driver::Thread(thread)) => thread.join(),
-            Some(Driver::Task(task)) => {
+        let worker = self.worker.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let ended = match worker {
+            Some(Worker::Thread(thread)) => thread.join(),
+            Some(Worker::Task(task)) => {
                 task.abort();
                 Ok(())
             }
@@ -187,6 +185,8 @@ impl Maintenance {
 
 struct Round {
     work: Work,
+    /// The hosted partitions as of the start of the round, and then the catalog.
+    replicas: Vec<AnyReplica>,
     /// Snapshots asked for.
     wanted: UnboundedReceiver<MakeSnapshot>,
     last_checkpoint: HashMap<PartitionId, Instant>,
@@ -235,6 +235,7 @@ impl Round {
     fn new(work: Work, wanted: UnboundedReceiver<MakeSnapshot>) -> Self {
         Self {
             work,
+            replicas: Vec::new(),
             wanted,
             last_checkpoint: HashMap::new(),
             full_wanted: HashMap::new(),
@@ -255,19 +256,22 @@ impl Round {
         }
     }
 
-    fn refresh_partitions(&mut self) {
-        let work = &mut self.work;
-        let hosted = work.table.hosted();
-        if hosted
-            .iter()
-            .map(|handle| handle.id)
-            .eq(work.partitions.iter().map(|(handle, _)| handle.id))
+    fn refresh_replicas(&mut self, partitions: &[Arc<PartitionHandle>]) {
+        let work = &self.work;
+        let ids = partitions.iter().map(|handle| handle.id);
+        if ids
+            .chain([PartitionId::CATALOG])
+            .eq(self.replicas.iter().map(AnyReplica::id))
         {
             return;
         }
-        let with_context =
-            |handle: &Arc<PartitionHandle>| (Arc::clone(handle), work.catalog.1.for_partition(handle.id));
-        work.partitions = hosted.iter().map(with_context).collect();
+        let partitions = partitions.iter().map(|handle| {
+            AnyReplica::Partition(
+                Arc::clone(handle),
+                work.catalog.context().for_partition(handle.id),
+            )
+        });
+        self.replicas = partitions.chain([work.catalog.clone()]).collect();
         let is_hosted = |id| id == PartitionId::CATALOG || work.table.get(id).is_some();
         self.checkpoint_bytes.retain(|id, _| is_hosted(*id));
         self.scrubs.retain(is_hosted);
@@ -277,14 +281,15 @@ impl Round {
 
     /// One round.
     async fn step(&mut self) {
-        self.refresh_partitions();
+        let partitions = self.work.table.hosted();
+        self.refresh_replicas(&partitions);
         if self.last_retain.elapsed() >= RETAIN_EVERY {
             self.last_retain = Instant::now();
             self.work
                 .disk
                 .look(&*self.work.vfs, &self.work.data_dir, &self.work.wal);
-            for (partition, _) in &self.work.partitions {
-                partition.cast(PartitionMsg::Retain);
+            for partition in &partitions {
+                partition.cast(Msg::Custom(PartitionMsg::Retain));
             }
             self.purge_kept().await;
             self.work.wal.trim_spares();
@@ -297,44 +302,34 @@ impl Round {
         }
         self.checkpoints().await;
         self.recycle().await;
-        self.compact().await;
-        self.scrubs
-            .round(self.work.partitions.iter().map(|(partition, _)| partition));
+        self.compact(&partitions).await;
+        self.scrubs.round(partitions.iter());
     }
 
     async fn checkpoints(&mut self) {
         // While the log is held for a snapshot's receiver, more checkpoints would not make it shorter.
         let pressed = self.is_pressed() && !self.snapshots().holds_any();
-        for at in 0..self.work.partitions.len() {
-            let (partition, context) = self.work.partitions[at].clone();
-            let applied = partition.applied_index.load(Ordering::Acquire);
-            let written = partition.checkpoint_index.load(Ordering::Acquire);
-            let bytes = partition.bytes_since_checkpoint.load(Ordering::Relaxed);
-            let dedup_rows = partition
-                .stores()
-                .map_or(0, |stores| stores.dedup.stats().rows_in_memory);
-            let rows = dedup_rows >= self.work.storage.dedup_rows_in_memory_max / 4;
-            if applied > written && (pressed || rows || self.due(partition.id, bytes)) {
-                let outcome = self.checkpoint_partition(&partition, &context, None).await;
-                self.written(partition.id, outcome.map(|written| written.bytes));
+        for replica in self.replicas.clone() {
+            if self.needs_checkpoint(&replica, pressed) {
+                let outcome = self.checkpoint(&replica, None).await;
+                self.written(replica.id(), outcome.map(|written| written.bytes));
             }
-        }
-        let (catalog, context) = self.work.catalog.clone();
-        let applied = catalog.applied_index.load(Ordering::Acquire);
-        let written = catalog.checkpoint_index.load(Ordering::Acquire);
-        if applied > written && (pressed || self.due(PartitionId::CATALOG, 0)) {
-            let outcome = self.checkpoint_catalog(&catalog, &context, None).await;
-            self.written(PartitionId::CATALOG, outcome.map(|written| written.bytes));
         }
     }
 
-    fn due(&self, partition: PartitionId, bytes: u64) -> bool {
-        let pause = Duration::from_millis(self.work.storage.checkpoint_ms_max);
-        bytes >= CHECKPOINT_BYTES
-            || self
-                .last_checkpoint
-                .get(&partition)
-                .is_none_or(|last| last.elapsed() >= pause)
+    fn needs_checkpoint(&self, replica: &AnyReplica, pressed: bool) -> bool {
+        let (handle, storage) = (replica.handle(), &self.work.storage);
+        let mut has_grown = false;
+        if let AnyReplica::Partition(partition, _) = replica {
+            let stores = partition.stores();
+            let dedup_rows = stores.map_or(0, |stores| stores.dedup.stats().rows_in_memory);
+            has_grown = dedup_rows >= storage.dedup_rows_in_memory_max / 4
+                || partition.bytes_since_checkpoint.load(Ordering::Relaxed) >= CHECKPOINT_BYTES;
+        }
+        let interval = Duration::from_millis(storage.checkpoint_ms_max);
+        let last = self.last_checkpoint.get(&handle.id);
+        handle.applied_index.load(Ordering::Acquire) > handle.checkpoint_index.load(Ordering::Acquire)
+            && (pressed || has_grown || last.is_none_or(|last| last.elapsed() >= interval))
     }
 
     fn written(&mut self, partition: PartitionId, outcome: Result<u64, RoundError>) {
@@ -356,13 +351,13 @@ impl Round {
         }
     }
 
+    fn replica(&self, id: PartitionId) -> Option<&AnyReplica> {
+        self.replicas.iter().find(|replica| replica.id() == id)
+    }
+
     fn leads(&self, id: PartitionId) -> bool {
-        let partitions = self.work.partitions.iter();
-        let led = partitions.filter(|(partition, _)| partition.leadership.borrow().is_self);
-        match id {
-            PartitionId::CATALOG => self.work.catalog.0.leadership.borrow().is_self,
-            id => led.into_iter().any(|(partition, _)| partition.id == id),
-        }
+        let replica = self.replica(id);
+        replica.is_some_and(|replica| replica.handle().leadership.borrow().is_self)
     }
 
     /// The log has as many segments as it should.
@@ -376,12 +371,12 @@ impl Round {
 
     /// Moves what lives in the oldest segments to backlog files, until the log is small again.
     async fn recycle(&mut self) {
-        let forks = Arc::clone(&self.work.catalog.1.forks);
+        let forks = Arc::clone(&self.work.catalog.context().forks);
         let Some(forked) = forks.settled() else { return };
         let partitions = self.work.table.hosted();
         let mut disks = Vec::with_capacity(partitions.len());
         for partition in &partitions {
-            disks.push(partition.disk().lock().await);
+            disks.push(partition.link.disk.lock().await);
         }
         let stores: Vec<_> = partitions
             .iter()
@@ -427,10 +422,9 @@ impl Round {
         self.tell("recycle wal segments", PartitionId::CATALOG, hindrance);
     }
 
-    async fn compact(&mut self) {
-        for at in 0..self.work.partitions.len() {
-            let partition = Arc::clone(&self.work.partitions[at].0);
-            let _disk = partition.disk().lock().await;
+    async fn compact(&mut self, partitions: &[Arc<PartitionHandle>]) {
+        for partition in partitions {
+            let _disk = partition.link.disk.lock().await;
             let Ok(stores) = partition.stores() else { continue };
             let outcome = stores.payloads.compact();
             self.tell(

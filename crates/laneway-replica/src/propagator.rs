@@ -19,6 +19,7 @@ use laneway_raft::run_blocking;
 
 use crate::catalog::CatalogHandle;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::partition::table::PartitionTable;
 use crate::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 
 /// Changes in one entry.
@@ -51,7 +52,7 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
         tokio::select! {
             changed = wanted.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
-            // It takes office a little after it is elected.
+            // It starts serving a little after it is elected.
             () = tokio::time::sleep(RETRY_PAUSE), if leads && !serving() => {}
         }
     }
@@ -208,16 +209,15 @@ fn internal(error: impl std::fmt::Display) -> RequestError {
 }
 
 /// Has the catalog forget deleted incarnations that every partition has dropped. Bounds its memory.
-pub(crate) async fn forget_tombstones(replicas: Arc<crate::Replicas>) {
-    let catalog = &replicas.catalog;
+pub(crate) async fn forget_tombstones(catalog: Arc<CatalogHandle>, partitions: Arc<PartitionTable>) {
     let mut version = catalog.version.subscribe();
     while version.changed().await.is_ok() {
         if !catalog.serving.load(Ordering::Acquire) {
             continue;
         }
-        let count = replicas.partition_count();
+        let count = catalog.slots().count();
         let everywhere = (0..count)
-            .filter_map(|id| replicas.handle(PartitionId(id)))
+            .filter_map(|id| partitions.handle(PartitionId(id)))
             .map(|partition| partition.known_catalog_version())
             .min()
             .unwrap_or(0);

@@ -1,4 +1,6 @@
-//! What a replica of any group, partition or catalog, is opened with.
+//! What a replica shares with the rest of its node, and the checks of its files and log that the driver runs when it opens one.
+
+mod forks;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,10 +18,12 @@ use tokio::sync::mpsc;
 
 use crate::clock::ClusterClock;
 use crate::metrics::NodeCounters;
+use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
-use crate::partition::OpenError;
 use crate::ready::ReadySink;
 use crate::snapshot::{ReplicaDisk, ReplicaSnapshots, SnapshotHub};
+
+pub(crate) use forks::{Forks, Stage};
 
 /// Kept for a restart of the actor. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -44,7 +48,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) peers: Option<Peers>,
     /// Those that are sent; shared by all replicas.
     pub(crate) snapshots: Arc<SnapshotHub>,
-    pub(crate) forks: Arc<crate::replicas::Forks>,
+    pub(crate) forks: Arc<Forks>,
     /// Raft ids to found the group with, if this node founds it and it was never founded.
     pub(crate) voters: Vec<u64>,
 }
@@ -89,7 +93,16 @@ impl Found {
         let found = Self {
             dir: generation.dir.clone(),
             received: generation.id != 0,
-            snapshots: ReplicaSnapshots::new(context, partition, Arc::clone(disk)),
+            snapshots: ReplicaSnapshots {
+                hub: Arc::clone(&context.snapshots),
+                vfs: Arc::clone(&context.vfs),
+                base: context.dir.clone(),
+                partition,
+                disk: Arc::clone(disk),
+                opening: disk.opened(),
+                free_bytes_min: context.limits.disk_free_bytes_min,
+                making: Arc::default(),
+            },
         };
         Ok((found, generation))
     }
@@ -205,8 +218,6 @@ pub(crate) async fn open_group(
             .initialize(voters)
             .await
             .map_err(|error| start_error(error.to_string()))?;
-    }
-    if context.peers.is_none() {
         let members = group.members();
         let others = members.voters.iter().filter(|id| **id != context.raft_id);
         let nodes: Vec<u16> = others.map(|id| node_number(*id)).collect();

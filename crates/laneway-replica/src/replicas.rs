@@ -4,7 +4,6 @@ mod fence;
 mod forks;
 mod hosting;
 mod start;
-mod table;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +16,7 @@ use laneway_storage::DamagedFile;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::Wal;
 use ractor::ActorRef;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::catalog::CatalogHandle;
 use crate::clock::ClusterClock;
@@ -26,13 +25,11 @@ use crate::maintenance::{Disk, Maintenance};
 use crate::metrics::NodeCounters;
 use crate::options::{NodeLimits, NodeSettings};
 use crate::partition::PartitionHandle;
+use crate::partition::table::PartitionTable;
 use crate::replica::ReplicaContext;
 use crate::supervisor::{ACTOR_STOP_WAIT, SupervisorMsg, let_end};
 
-pub(crate) use forks::Forks;
 pub use start::{Setup, StartError};
-pub(crate) use table::PartitionTable;
-pub use table::Remote;
 
 /// The catalog and partition replicas of one node, and what they share.
 #[derive(Debug)]
@@ -71,6 +68,29 @@ impl Replicas {
     /// The partition's handle, with or without a replica here.
     pub fn handle(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
         self.table.handle(id)
+    }
+
+    /// Runs `task` once for every present and future handle, hosted or not. Aborting the result aborts them all.
+    pub fn spawn_per_partition<F>(
+        &self,
+        task: impl Fn(Arc<PartitionHandle>) -> F + Send + 'static,
+    ) -> JoinHandle<()>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let mut created = self.table.created.subscribe();
+        tokio::spawn(async move {
+            let mut tasks = JoinSet::new();
+            loop {
+                let new = created.borrow_and_update()[tasks.len()..].to_vec();
+                for handle in new {
+                    tasks.spawn(task(handle));
+                }
+                if created.changed().await.is_err() {
+                    return;
+                }
+            }
+        })
     }
 
     /// The number of partitions in the cluster. Their ids count from 0.

@@ -21,8 +21,7 @@ use laneway_storage::{DamagedFile, FileError};
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::partition::Stores;
-use crate::replica::ReplicaContext;
+use crate::stores::Stores;
 
 /// A snapshot of whose receivers nothing was heard for so long is given up. One may be opening a large machine on it.
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -63,7 +62,7 @@ impl ReplicaDisk {
     }
 
     /// The replica is being opened on what is in place now. Under the lock.
-    fn opened(&self) -> u64 {
+    pub(crate) fn opened(&self) -> u64 {
         self.superseded.store(false, Ordering::Release);
         self.openings.fetch_add(1, Ordering::AcqRel) + 1
     }
@@ -335,32 +334,18 @@ impl SnapshotHub {
 
 /// The snapshots of one replica.
 pub(crate) struct ReplicaSnapshots {
-    hub: Arc<SnapshotHub>,
-    vfs: Arc<dyn Vfs>,
-    base: PathBuf,
-    partition: PartitionId,
-    disk: Arc<ReplicaDisk>,
-    opening: u64,
-    free_bytes_min: u64,
+    pub(crate) hub: Arc<SnapshotHub>,
+    pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) base: PathBuf,
+    pub(crate) partition: PartitionId,
+    pub(crate) disk: Arc<ReplicaDisk>,
+    pub(crate) opening: u64,
+    pub(crate) free_bytes_min: u64,
     /// Held while one is made, so that several receivers share it.
-    making: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) making: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ReplicaSnapshots {
-    /// For a replica that is being opened, under the lock of its disk.
-    pub(crate) fn new(context: &ReplicaContext, partition: PartitionId, disk: Arc<ReplicaDisk>) -> Self {
-        Self {
-            hub: Arc::clone(&context.snapshots),
-            vfs: Arc::clone(&context.vfs),
-            base: context.dir.clone(),
-            partition,
-            opening: disk.opened(),
-            disk,
-            free_bytes_min: context.limits.disk_free_bytes_min,
-            making: Arc::default(),
-        }
-    }
-
     async fn offer_held_or_new(&self, index_min: u64) -> Result<SnapshotOffer, String> {
         let making = Arc::clone(&self.making).lock_owned().await;
         if let Some(held) = self.hub.held(self.partition)

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
-use laneway_raft::run_blocking;
 use ractor::rpc::CallResult;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
 
-use crate::catalog::{CatalogHandle, OpenedCatalog};
-use crate::partition::{OpenError, Opened, PartitionHandle};
+use crate::catalog::CatalogHandle;
+use crate::driver::{Common, Handle, SNAPSHOT_PLACED, Start, recover};
+use crate::partition::{OpenError, PartitionHandle};
 use crate::replica::ReplicaContext;
 
 /// Longest wait for actors to end at a stop.
@@ -29,41 +29,34 @@ const READ_AGAIN: Duration = Duration::from_millis(500);
 /// Longest such pause.
 const READ_AGAIN_MAX: Duration = Duration::from_secs(30);
 
-/// Why an actor ends whose replica is to be opened on the snapshot that was put in place.
-pub(crate) const SNAPSHOT_PLACED: &str = "a snapshot was put in place";
-
-/// A replica, with what it takes to open it again.
+/// A partition or the catalog, with what it takes to open it again.
 #[derive(Clone, Debug)]
-pub(crate) enum Replica {
+pub(crate) enum AnyReplica {
     Partition(Arc<PartitionHandle>, ReplicaContext),
     Catalog(Arc<CatalogHandle>, ReplicaContext),
 }
 
-impl Replica {
+impl AnyReplica {
     pub(crate) fn id(&self) -> PartitionId {
+        self.handle().id
+    }
+
+    pub(crate) fn handle(&self) -> Common<'_> {
         match self {
-            Self::Partition(handle, _) => handle.id,
-            Self::Catalog(..) => PartitionId::CATALOG,
+            Self::Partition(handle, _) => handle.common(),
+            Self::Catalog(handle, _) => handle.common(),
         }
     }
 
-    fn applied_index(&self) -> u64 {
-        match self {
-            Self::Partition(handle, _) => handle.applied_index.load(Ordering::Acquire),
-            Self::Catalog(handle, _) => handle.applied_index.load(Ordering::Acquire),
-        }
+    pub(crate) fn context(&self) -> &ReplicaContext {
+        let (Self::Partition(_, context) | Self::Catalog(_, context)) = self;
+        context
     }
 
-    fn detach(&self, stopped: Option<String>) -> Option<laneway_raft::Group> {
+    async fn recover(&self, supervisor: &ActorRef<SupervisorMsg>) -> Result<Start, OpenError> {
         match self {
-            Self::Partition(handle, _) => handle.detach(stopped),
-            Self::Catalog(handle, _) => handle.detach(stopped),
-        }
-    }
-
-    fn context(&self) -> &ReplicaContext {
-        match self {
-            Self::Partition(_, context) | Self::Catalog(_, context) => context,
+            Self::Partition(handle, context) => recover(handle, context, supervisor.get_cell()).await,
+            Self::Catalog(handle, context) => recover(handle, context, supervisor.get_cell()).await,
         }
     }
 }
@@ -71,9 +64,9 @@ impl Replica {
 /// What the supervisor is told.
 pub(crate) enum SupervisorMsg {
     /// Watch this actor.
-    Started(ActorId, Replica),
+    Started(ActorId, AnyReplica),
     /// Open this replica again now; so many attempts in a row have failed.
-    Restart(Replica, u32),
+    Restart(AnyReplica, u32),
     /// Stop watching a replica, so that the caller can close it. The reply is false unless it is fully open.
     Release(Arc<PartitionHandle>, RpcReplyPort<bool>),
     /// The node stops: let actors end. Answered when that holds.
@@ -95,7 +88,7 @@ pub(crate) struct NodeSupervisor;
 /// Its state.
 #[derive(Default)]
 pub(crate) struct Watch {
-    replicas: HashMap<ActorId, Replica>,
+    replicas: HashMap<ActorId, AnyReplica>,
     /// Why actors ended whose `Started` is still to come: supervision events overtake messages.
     ended_early: HashMap<ActorId, String>,
     /// Panics in a row at one applied index.
@@ -132,10 +125,8 @@ impl Actor for NodeSupervisor {
             }
             SupervisorMsg::Restart(..) => {}
             SupervisorMsg::Release(handle, reply) => {
-                let actor = handle
-                    .group()
-                    .and_then(|_| handle.actor())
-                    .map(|actor| actor.get_id());
+                let actor = handle.group().and_then(|_| handle.link.actor());
+                let actor = actor.map(|actor| actor.get_id());
                 let released = actor.filter(|actor| watch.replicas.remove(actor).is_some());
                 watch.released.extend(released);
                 drop(reply.send(released.is_some()));
@@ -178,7 +169,7 @@ impl Watch {
             return;
         };
         if self.stopping {
-            shut(replica.detach(None));
+            shut(replica.handle().detach(None));
             return;
         }
         if reason == SNAPSHOT_PLACED {
@@ -186,7 +177,7 @@ impl Watch {
             restart_after(Duration::ZERO, myself.clone(), replica);
             return;
         }
-        let index = replica.applied_index();
+        let index = replica.handle().applied_index.load(Ordering::Acquire);
         let (at, panics) = self.panics.entry(replica.id()).or_insert((index, 0));
         if *at != index {
             (*at, *panics) = (index, 0);
@@ -197,7 +188,7 @@ impl Watch {
         if panics >= PANICS_AT_ONE_INDEX_MAX {
             let why = format!("its actor ended {panics} times at index {index}: {reason}");
             tracing::error!(%partition, index, "partition stays down");
-            shut(replica.detach(Some(why)));
+            shut(replica.handle().detach(Some(why)));
             return;
         }
         let pause = RESTART_PAUSE * 2u32.saturating_pow(panics - 1);
@@ -206,8 +197,8 @@ impl Watch {
 }
 
 /// Opens a replica again once its old group has let go of the log.
-fn restart_after(pause: Duration, supervisor: ActorRef<SupervisorMsg>, replica: Replica) {
-    let group = replica.detach(None);
+fn restart_after(pause: Duration, supervisor: ActorRef<SupervisorMsg>, replica: AnyReplica) {
+    let group = replica.handle().detach(None);
     tokio::spawn(async move {
         if let Some(group) = group {
             group.shutdown().await;
@@ -224,19 +215,19 @@ fn shut(group: Option<laneway_raft::Group>) {
     }
 }
 
-async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: Replica, failures: u32) {
+async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: AnyReplica, failures: u32) {
     let partition = replica.id();
     if failures == 0 {
         tracing::info!(%partition, "partition restarts from disk");
     }
-    let recovered = match recover(&replica).await {
+    let recovered = match replica.recover(&supervisor).await {
         Ok(recovered) => recovered,
         // The disk may be full, and have room again by itself.
         Err(error) => {
             if failures == 0 {
                 tracing::error!(%partition, %error, "partition failed to restart, will retry");
             }
-            replica.detach(Some(error.to_string()));
+            replica.handle().detach(Some(error.to_string()));
             let pause = READ_AGAIN * 2u32.saturating_pow(failures);
             tokio::time::sleep(pause.min(READ_AGAIN_MAX)).await;
             drop(supervisor.cast(SupervisorMsg::Restart(replica, failures.saturating_add(1))));
@@ -245,69 +236,29 @@ async fn restart(supervisor: ActorRef<SupervisorMsg>, replica: Replica, failures
     };
     if let Err(error) = run(&supervisor, replica.clone(), recovered).await {
         tracing::error!(%partition, %error, "partition failed to restart");
-        replica.detach(Some(error.to_string()));
+        replica.handle().detach(Some(error.to_string()));
     }
 }
 
-/// A replica as its files have it.
-enum Recovered {
-    Partition(Box<Opened>),
-    Catalog(Box<OpenedCatalog>),
-}
-
-/// Reads a replica from the disk.
-async fn recover(replica: &Replica) -> Result<Recovered, OpenError> {
-    let context = replica.context().clone();
-    let vfs = Arc::clone(&context.vfs);
-    let recovered = match replica {
-        Replica::Partition(handle, _) => {
-            let (handle, lock) = (Arc::clone(handle), handle.disk().lock().await);
-            let recover = move || {
-                let _disk = lock;
-                Ok(Recovered::Partition(Box::new(Opened::recover(handle, context)?)))
-            };
-            run_blocking(&*vfs, recover).await
-        }
-        Replica::Catalog(handle, _) => {
-            let (handle, lock) = (Arc::clone(handle), handle.disk().lock().await);
-            let recover = move || {
-                let _disk = lock;
-                Ok(Recovered::Catalog(Box::new(OpenedCatalog::recover(
-                    context, &handle,
-                )?)))
-            };
-            run_blocking(&*vfs, recover).await
-        }
-    };
-    recovered.map_err(|error| OpenError::Start(replica.id(), error.to_string()))?
-}
-
-/// Starts the actor and group of a replica. Returns when its log is replayed.
+/// Starts a recovered replica and watches its actor. Returns when its log is replayed.
 async fn run(
     supervisor: &ActorRef<SupervisorMsg>,
-    replica: Replica,
-    recovered: Recovered,
+    replica: AnyReplica,
+    start: Start,
 ) -> Result<(), OpenError> {
     let id = replica.id();
-    let (actor, group) = match recovered {
-        Recovered::Partition(opened) => {
-            let (actor, group) = opened.start(supervisor.get_cell()).await?;
-            (actor.get_id(), group)
-        }
-        Recovered::Catalog(opened) => {
-            let (actor, group) = opened.start(supervisor.get_cell()).await?;
-            (actor.get_id(), group)
-        }
-    };
+    let (actor, replay) = start.await?;
     drop(supervisor.cast(SupervisorMsg::Started(actor, replica)));
-    group
-        .await
-        .map_err(|error| OpenError::Start(id, error.to_string()))?
+    let replayed = replay.await;
+    replayed.map_err(|error| OpenError::Start(id, error.to_string()))?
 }
 
 /// Recovers a replica and starts its actor and group. Returns when its log is replayed.
-pub(crate) async fn start(supervisor: &ActorRef<SupervisorMsg>, replica: Replica) -> Result<(), OpenError> {
-    let recovered = recover(&replica).await?;
+pub(crate) async fn start(
+    supervisor: &ActorRef<SupervisorMsg>,
+    replica: AnyReplica,
+) -> Result<(), OpenError> {
+    let recovered = replica.recover(supervisor).await?;
     run(supervisor, replica, recovered).await
 }
 
@@ -331,13 +282,14 @@ mod tests {
                 .term
         };
         let (supervisor, _) = Actor::spawn(None, NodeSupervisor, ()).await.unwrap();
-        let opened = Opened::recover(Arc::clone(&handle), context.clone()).unwrap();
-        let (actor, group) = opened.start(supervisor.get_cell()).await.unwrap();
-        group.await.unwrap().unwrap();
+        let recovered = recover(&handle, &context, supervisor.get_cell()).await.unwrap();
+        let (_, replay) = recovered.await.unwrap();
+        replay.await.unwrap().unwrap();
+        let actor = handle.link.actor().unwrap();
         let term = serves_after(0).await;
 
         actor.stop_and_wait(None, None).await.unwrap();
-        let replica = Replica::Partition(Arc::clone(&handle), context);
+        let replica = AnyReplica::Partition(Arc::clone(&handle), context);
         assert!(
             supervisor
                 .cast(SupervisorMsg::Started(actor.get_id(), replica))

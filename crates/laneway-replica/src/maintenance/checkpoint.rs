@@ -1,82 +1,36 @@
-//! Writing checkpoints, and along with them the rows of a snapshot.
+//! Writes checkpoints. A snapshot is a second copy of a full checkpoint's rows, plus links to the partition's files.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use laneway_core::ids::PartitionId;
 use laneway_raft::CheckpointName;
 use laneway_storage::checkpoint::{CheckpointStore, CheckpointWriter, Manifest};
 use laneway_storage::codec;
 use laneway_storage::dedup::DedupFileName;
 use laneway_storage::snapshot::{Generation, OutgoingSnapshot};
-use tokio::sync::OwnedMutexGuard;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::{ROWS_WAIT, Round, RoundError};
-use crate::catalog::{CatalogHandle, CatalogMsg, CatalogPart};
-use crate::partition::{CheckpointPart, LogPosition, PartitionHandle, PartitionMsg, Stores};
-use crate::replica::ReplicaContext;
-use crate::snapshot::ReplicaDisk;
+use crate::driver::{CheckpointMsg, CheckpointPart, Handle, Msg};
+use crate::partition::{PartitionHandle, Stores};
+use crate::supervisor::AnyReplica;
 
 /// A checkpoint that was written.
 pub(super) struct Written {
     /// Bytes of its files.
     pub(super) bytes: u64,
-    /// How it went with the snapshot, if one was wanted.
+    /// The result of exporting the snapshot, if one was requested.
     pub(super) exported: Result<(), RoundError>,
-}
-
-/// Where a replica's files are, with the right to change them.
-struct Files {
-    dir: PathBuf,
-    store: CheckpointStore,
-    _disk: OwnedMutexGuard<()>,
-}
-
-impl Files {
-    async fn lock(
-        context: &ReplicaContext,
-        partition: PartitionId,
-        disk: &ReplicaDisk,
-    ) -> Result<Self, RoundError> {
-        let lock = disk.lock().await;
-        if disk.is_superseded() {
-            return Err(RoundError::Superseded);
-        }
-        let dir = Generation::find(&*context.vfs, &context.dir)?.dir;
-        let (store, _) = CheckpointStore::open(Arc::clone(&context.vfs), dir.clone(), partition)?;
-        Ok(Self {
-            dir,
-            store,
-            _disk: lock,
-        })
-    }
 }
 
 /// A checkpoint being written, and the same rows for a snapshot.
 struct Writers {
     own: CheckpointWriter,
+    /// Always a full checkpoint. It omits payload locations, which mean nothing on another node.
     copy: Option<CheckpointWriter>,
 }
 
 impl Writers {
-    /// `export` is the snapshot's folder; its checkpoint is a full one without locations, which mean nothing elsewhere.
-    fn begin(
-        files: &Files,
-        context: &ReplicaContext,
-        partition: PartitionId,
-        full: bool,
-        export: Option<&Path>,
-    ) -> Result<Self, RoundError> {
-        let own = files.store.begin(full)?;
-        let mut copy = None;
-        if let Some(dir) = export {
-            let (store, _) = CheckpointStore::open(Arc::clone(&context.vfs), dir.to_owned(), partition)?;
-            copy = Some(store.begin(true)?);
-        }
-        Ok(Self { own, copy })
-    }
-
     fn row<K: serde::Serialize, R: serde::Serialize>(
         &mut self,
         key: &K,
@@ -90,13 +44,8 @@ impl Writers {
         Ok(())
     }
 
-    fn finish(
-        self,
-        applied: LogPosition,
-        membership: bytes::Bytes,
-        dedup: Vec<DedupFileName>,
-    ) -> Result<Manifest, RoundError> {
-        let applied = (applied.index, applied.term, applied.leader);
+    fn finish(self, name: &CheckpointName, dedup: Vec<DedupFileName>) -> Result<Manifest, RoundError> {
+        let (applied, membership) = ((name.index, name.term, name.leader), name.membership.clone());
         let manifest = self.own.finish(applied, membership.clone(), dedup.clone())?;
         if let Some(copy) = self.copy {
             copy.finish(applied, membership, dedup)?;
@@ -106,137 +55,97 @@ impl Writers {
 }
 
 impl Round {
-    pub(super) async fn checkpoint_partition(
+    /// Writes a checkpoint, holding the lock on the replica's files. With `export`, it also writes a snapshot to that directory.
+    pub(super) async fn checkpoint(
         &self,
-        partition: &Arc<PartitionHandle>,
-        context: &ReplicaContext,
+        replica: &AnyReplica,
         export: Option<&Path>,
     ) -> Result<Written, RoundError> {
-        let files = Files::lock(context, partition.id, partition.disk()).await?;
-        let full = export.is_some() || self.wants_full(&files.store, partition.id);
-        let (to, mut parts) = mpsc::unbounded_channel();
-        let stores = partition.stores().map_err(|_| RoundError::NoActor)?;
-        let epoch = partition.gate.epoch();
-        if !partition.cast(PartitionMsg::BeginCheckpoint { full, to }) {
-            return Err(RoundError::NoActor);
+        let (context, disk) = (replica.context(), &replica.handle().link.disk);
+        let _lock = disk.lock().await;
+        if disk.is_superseded() {
+            return Err(RoundError::Superseded);
         }
-        let write = async {
-            let CheckpointPart::Cut {
-                applied,
-                membership,
-                payloads,
-                dedup,
-                dedup_from,
-                wall,
-            } = next(&mut parts).await?
-            else {
-                return Err(RoundError::NoActor);
-            };
-            self.hold_for(export, partition.id, applied);
-            let mut writers = Writers::begin(&files, context, partition.id, full, export)?;
-            loop {
-                partition.cast(PartitionMsg::CheckpointStep);
-                let CheckpointPart::Rows { rows, done } = next(&mut parts).await? else {
-                    return Err(RoundError::NoActor);
-                };
-                for (key, row) in rows {
-                    writers.row(&key, row.as_ref())?;
-                }
-                if done {
-                    break;
-                }
+        let dir = Generation::find(&*context.vfs, &context.dir)?.dir;
+        let (store, _) = CheckpointStore::open(Arc::clone(&context.vfs), dir.clone(), replica.id())?;
+        let exported = match replica {
+            AnyReplica::Catalog(catalog, _) => {
+                self.write(&**catalog, &store, export).await?;
+                Ok(())
             }
-            writers.own.payload_cut(&payloads)?;
-            stores.dedup.expire(dedup_from, wall);
-            let dedup_files = stores.dedup.write(dedup)?;
-            let manifest = writers.finish(applied, membership, dedup_files)?;
-            stores.dedup.remove_unlisted(&manifest.dedup)?;
-            Ok(manifest)
-        };
-        let manifest = match write.await {
-            Ok(manifest) => manifest,
-            Err(error) => {
-                partition.cast(PartitionMsg::AbandonCheckpoint);
-                return Err(error);
+            AnyReplica::Partition(partition, _) => {
+                let stores = partition.stores().map_err(|_| RoundError::NoActor)?;
+                let epoch = partition.gate.epoch();
+                let manifest = self.write(&**partition, &store, export).await?;
+                export.map_or(Ok(()), |into| {
+                    for dedup in &manifest.dedup {
+                        OutgoingSnapshot::link(&*context.vfs, &dir, into, &dedup.to_string())?;
+                    }
+                    export_payloads(partition, &stores, epoch, into)
+                })
             }
         };
-        let name = name_of(&manifest);
-        partition.cast(PartitionMsg::CheckpointWritten(name.clone()));
-        let exported = export.map_or(Ok(()), |into| {
-            for dedup in &manifest.dedup {
-                OutgoingSnapshot::link(&*context.vfs, &files.dir, into, &dedup.to_string())?;
-            }
-            export_payloads(partition, &stores, epoch, into)
-        });
-        if export.is_none() {
-            self.purge(partition.group(), partition.id, name.index).await;
-        }
-        let bytes = files.store.bytes();
+        let bytes = store.bytes();
         Ok(Written { bytes, exported })
     }
 
-    pub(super) async fn checkpoint_catalog(
+    /// Fetches the rows from the actor and writes them. Unless they are exported too, it then purges the log before them.
+    async fn write(
         &self,
-        catalog: &Arc<CatalogHandle>,
-        context: &ReplicaContext,
+        handle: &impl Handle,
+        store: &CheckpointStore,
         export: Option<&Path>,
-    ) -> Result<Written, RoundError> {
-        let id = PartitionId::CATALOG;
-        let files = Files::lock(context, id, catalog.disk()).await?;
-        let full = export.is_some() || self.wants_full(&files.store, id);
-        let (to, mut parts) = mpsc::unbounded_channel();
-        if !catalog.cast(CatalogMsg::BeginCheckpoint { full, to }) {
+    ) -> Result<Manifest, RoundError> {
+        let id = handle.common().id;
+        let full = export.is_some() || store.wants_full() || self.full_wanted.get(&id) == Some(&true);
+        let send = |message| handle.cast(Msg::Checkpoint(message));
+        let (writer, mut parts) = mpsc::unbounded_channel();
+        if !send(CheckpointMsg::Begin { full, writer }) {
             return Err(RoundError::NoActor);
         }
         let write = async {
-            let CatalogPart::Cut { applied, membership } = next(&mut parts).await? else {
+            let CheckpointPart::Cut(name, stores) = next(&mut parts).await? else {
                 return Err(RoundError::NoActor);
             };
-            self.hold_for(export, id, applied);
-            let mut writers = Writers::begin(&files, context, id, full, export)?;
+            // The snapshot's receiver will need the log from here on.
+            if export.is_some() {
+                self.snapshots().making(id, Some(name.index));
+            }
+            let (own, mut copy) = (store.begin(full)?, None);
+            if let Some(dir) = export {
+                let (store, _) = CheckpointStore::open(Arc::clone(&self.work.vfs), dir.to_owned(), id)?;
+                copy = Some(store.begin(true)?);
+            }
+            let mut writers = Writers { own, copy };
             loop {
-                catalog.cast(CatalogMsg::CheckpointStep);
-                let CatalogPart::Rows { rows, done } = next(&mut parts).await? else {
+                send(CheckpointMsg::Step);
+                let CheckpointPart::Rows(step) = next(&mut parts).await? else {
                     return Err(RoundError::NoActor);
                 };
-                for (key, row) in rows {
+                for (key, row) in step.rows {
                     writers.row(&key, row.as_ref())?;
                 }
-                if done {
+                if step.done {
                     break;
                 }
             }
-            writers.finish(applied, membership, Vec::new())
+            let Some(cut) = stores else {
+                return Ok((writers.finish(&name, Vec::new())?, name));
+            };
+            writers.own.payload_cut(&cut.payloads)?;
+            let dedup = &cut.stores.dedup;
+            dedup.expire(cut.dedup_from, cut.wall);
+            let manifest = writers.finish(&name, dedup.write(cut.dedup)?)?;
+            dedup.remove_unlisted(&manifest.dedup)?;
+            Ok((manifest, name))
         };
-        match write.await {
-            Ok(manifest) => {
-                let name = name_of(&manifest);
-                catalog.cast(CatalogMsg::CheckpointWritten(name.clone()));
-                if export.is_none() {
-                    self.purge(catalog.group(), id, name.index).await;
-                }
-                let bytes = files.store.bytes();
-                Ok(Written {
-                    bytes,
-                    exported: Ok(()),
-                })
-            }
-            Err(error) => {
-                catalog.cast(CatalogMsg::AbandonCheckpoint);
-                Err(error)
-            }
+        let (manifest, name) = write.await.inspect_err(|_| _ = send(CheckpointMsg::Abandon))?;
+        send(CheckpointMsg::Written(name));
+        if export.is_none() {
+            self.purge(handle.common().link.group(), id, manifest.applied.0)
+                .await;
         }
-    }
-
-    fn wants_full(&self, store: &CheckpointStore, partition: PartitionId) -> bool {
-        store.wants_full() || self.full_wanted.get(&partition).copied().unwrap_or(false)
-    }
-
-    /// From the cut on, the log behind a snapshot must stay.
-    fn hold_for(&self, export: Option<&Path>, partition: PartitionId, applied: LogPosition) {
-        if export.is_some() {
-            self.snapshots().making(partition, Some(applied.index));
-        }
+        Ok(manifest)
     }
 }
 
@@ -259,14 +168,4 @@ fn export_payloads(
 async fn next<T>(parts: &mut UnboundedReceiver<T>) -> Result<T, RoundError> {
     let part = tokio::time::timeout(ROWS_WAIT, parts.recv()).await;
     part.ok().flatten().ok_or(RoundError::NoActor)
-}
-
-fn name_of(manifest: &Manifest) -> CheckpointName {
-    let (index, term, leader) = manifest.applied;
-    CheckpointName {
-        index,
-        term,
-        leader,
-        membership: manifest.membership.clone(),
-    }
 }

@@ -12,6 +12,7 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::Group;
 
 use super::Round;
+use crate::supervisor::AnyReplica;
 
 /// Longest wait for a group to purge its log; the next round asks again.
 const PURGE_MAX: Duration = Duration::from_secs(2);
@@ -23,15 +24,9 @@ impl Round {
     /// Purges what was kept when the last checkpoint was written and is kept no longer: a group in which nothing happens
     /// must not hold old segments.
     pub(super) async fn purge_kept(&self) {
-        let (catalog, _) = &self.work.catalog;
-        let index = catalog.checkpoint_index.load(Ordering::Acquire);
-        let mut all = vec![(PartitionId::CATALOG, catalog.group(), index)];
-        for (partition, _) in &self.work.partitions {
-            let index = partition.checkpoint_index.load(Ordering::Acquire);
-            all.push((partition.id, partition.group(), index));
-        }
-        for (id, group, index) in all {
-            if let Some(group) = group
+        for handle in self.replicas.iter().map(AnyReplica::handle) {
+            let (id, index) = (handle.id, handle.checkpoint_index.load(Ordering::Acquire));
+            if let Some(group) = handle.link.group()
                 && self.purgeable(&group, id, index).is_some()
             {
                 self.purge(Some(group), id, index).await;

@@ -9,10 +9,11 @@ use laneway_storage::snapshot::OutgoingSnapshot;
 use super::checkpoint::Written;
 use super::{Round, RoundError};
 use crate::snapshot::{MadeSnapshot, MakeSnapshot, SnapshotHub};
+use crate::supervisor::AnyReplica;
 
 impl Round {
     pub(super) fn snapshots(&self) -> &Arc<SnapshotHub> {
-        &self.work.catalog.1.snapshots
+        &self.work.catalog.context().snapshots
     }
 
     /// Makes one along with a full checkpoint.
@@ -31,20 +32,15 @@ impl Round {
     }
 
     async fn export(&mut self, id: PartitionId) -> Result<MadeSnapshot, String> {
-        let work = &self.work;
-        let catalog = (id == PartitionId::CATALOG).then_some(&work.catalog.1);
-        let partition = work.partitions.iter().find(|(partition, _)| partition.id == id);
-        let base = catalog
-            .or_else(|| partition.map(|(_, context)| context))
-            .map(|context| context.dir.clone())
-            .ok_or_else(|| format!("there is no partition {id} here"))?;
-        let stores = partition.and_then(|(partition, _)| partition.stores().ok());
+        let replica = self.replica(id).cloned();
+        let replica = replica.ok_or_else(|| format!("there is no partition {id} here"))?;
+        let stores = replica.handle().link.current().stores.clone();
         if let Some(stores) = &stores {
             self.snapshots().check_damage(id, &stores.damaged())?;
         }
-        let vfs = Arc::clone(&work.vfs);
-        let (number, dir) = OutgoingSnapshot::create(&*vfs, &base).map_err(|error| error.to_string())?;
-        match self.export_to(id, &dir).await {
+        let (vfs, base) = (Arc::clone(&self.work.vfs), &replica.context().dir);
+        let (number, dir) = OutgoingSnapshot::create(&*vfs, base).map_err(|error| error.to_string())?;
+        match self.export_to(&replica, &dir).await {
             Ok(()) => Ok(MadeSnapshot {
                 id: number,
                 dir,
@@ -59,20 +55,9 @@ impl Round {
         }
     }
 
-    async fn export_to(&mut self, id: PartitionId, dir: &Path) -> Result<(), RoundError> {
-        let found = self
-            .work
-            .partitions
-            .iter()
-            .find(|(partition, _)| partition.id == id);
-        let outcome = match found.cloned() {
-            Some((partition, context)) => self.checkpoint_partition(&partition, &context, Some(dir)).await,
-            None => {
-                let (catalog, context) = self.work.catalog.clone();
-                self.checkpoint_catalog(&catalog, &context, Some(dir)).await
-            }
-        };
-        match outcome {
+    async fn export_to(&mut self, replica: &AnyReplica, dir: &Path) -> Result<(), RoundError> {
+        let id = replica.id();
+        match self.checkpoint(replica, Some(dir)).await {
             Ok(Written { bytes, exported }) => {
                 self.written(id, Ok(bytes));
                 exported

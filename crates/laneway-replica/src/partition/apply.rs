@@ -1,4 +1,4 @@
-//! Applying committed entries: the machine, then the stores beside it, then the callers.
+//! Applying committed entries: first to the machine, then to the stores. Callers get their replies last.
 
 use std::sync::atomic::Ordering;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use laneway_core::command::{Command, Entry};
 use laneway_core::reply::{Outcome, Reply, StoreChange};
 use laneway_core::time::Stamps;
-use laneway_raft::{CommittedEntry, CommittedPayload};
+use laneway_raft::CommittedEntry;
 use laneway_storage::codec;
 use laneway_storage::dedup::{DedupKey, DedupStore};
 use laneway_storage::payload::WalBlock;
@@ -15,72 +15,40 @@ use tokio::sync::oneshot;
 
 use super::ask::{ANSWER_IS_KEPT, push_key};
 use super::plan::is_mixed;
-use super::running::{Filed, LogPosition, Running};
+use super::running::Running;
+use crate::driver::{LogPosition, Proposal, apply_entries};
 use crate::position::At;
 
-/// Where the blob of the entry being applied is.
-struct BlobPlace<'a> {
+/// The payloads of the entry being applied, and their location in the WAL.
+struct EntryBlob<'a> {
     blob: &'a Bytes,
     location: Option<EntryLocation>,
     blob_at: u64,
 }
 
 impl Running {
-    /// Applies a batch and signals `done`. Panics on an entry that cannot be decoded: a stopped partition is better
-    /// than a wrong one.
+    /// Applies a batch, publishes its effects and signals `done`. A split in it must have been prepared by `apply_with_splits`.
     pub(super) fn apply(&mut self, entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
-        for entry in entries {
-            let position = LogPosition {
-                index: entry.index,
-                term: entry.term,
-                leader: entry.leader,
-            };
-            let next = self.applied.map_or(0, |applied| applied.index + 1);
-            assert_eq!(
-                position.index, next,
-                "partition {}: the log has a hole or comes twice",
-                self.id
-            );
-            match entry.payload {
-                CommittedPayload::Blank => {}
-                CommittedPayload::Membership(membership) => self.membership = membership,
-                CommittedPayload::Normal(body) => self.apply_body(position, &body),
-            }
-            self.applied = Some(position);
-            if let Some(journal) = &mut self.journal {
-                journal.entry(position.in_partition(self.id), self.machine.stamps());
-            }
-            self.handle.applied_index.store(position.index, Ordering::Release);
-            self.take_office_at(position.term);
-        }
+        apply_entries(self, entries);
         if let Some(journal) = &mut self.journal {
             journal.flush();
         }
         self.publish_ready();
-        if self.leading.is_none()
+        if !self.driver.is_leader()
             && let Some(applied) = self.applied
         {
             // Only a leader reads payloads.
-            self.wal.evict_before(self.id, applied.index + 1);
+            self.context.wal.evict_before(self.id, applied.index + 1);
         }
         let open = self.machine.bundles().len();
         self.handle
             .open_bundles
             .send_if_modified(|known| std::mem::replace(known, open) != open);
-        // The group may have been shut down meanwhile; then nobody waits.
-        let _ = done.send(());
-        self.want_flush();
+        self.driver.finish_batch(done);
         self.arm_timer();
     }
 
-    /// The entry is of the leader of now, and did not wait in the log for this process to start.
-    fn is_fresh(&self, position: LogPosition) -> bool {
-        let leader = *self.handle.leadership.borrow();
-        let is_new = self.replay_end.is_none_or(|end| position.index > end);
-        is_new && leader.leader.is_some() && !leader.is_self && leader.term == position.term
-    }
-
-    fn apply_body(&mut self, position: LogPosition, body: &Bytes) {
+    pub(super) fn apply_body(&mut self, position: LogPosition, body: &Bytes) {
         let (origin, entry, blob_at) = codec::decode_entry(body)
             .unwrap_or_else(|error| panic!("entry {} of partition {}: {error}", position.index, self.id));
         let Entry {
@@ -88,50 +56,42 @@ impl Running {
             commands,
             blob,
         } = entry;
-        let filed = if origin.node == self.raft_id {
-            self.filed.take_if(|filed| filed.proposal == origin.proposal)
-        } else {
-            None
-        };
-        if self.is_fresh(position) {
-            self.keeper.observe(&*self.clock, position.term, stamps);
-        } else {
-            self.keeper.observe_late(&*self.clock, position.term, stamps);
-        }
+        let proposal = self.driver.commit(position, origin, stamps);
         self.handle
             .bytes_since_checkpoint
             .fetch_add(body.len() as u64, Ordering::Relaxed);
         let effects = self.machine.begin_entry(stamps);
         self.record_effects(effects);
         let stamps = self.machine.stamps();
-        let place = BlobPlace {
+        let place = EntryBlob {
             blob: &blob,
-            location: self.wal.locate(self.id, position.index),
+            location: self.context.wal.locate(self.id, position.index),
             blob_at: u64::from(blob_at),
         };
-        match filed {
-            Some(filed) => self.apply_filed(filed, position, commands, stamps, &place),
+        match proposal {
+            Some(proposal) => self.apply_and_reply(proposal, position, commands, stamps, &place),
             None => {
                 for command in commands {
                     self.apply_command(command, stamps, &place);
                 }
             }
         }
-        // Once per entry: everyone who waits for a version wakes each time.
+        // Published once per entry, because each change wakes everyone who waits for a version.
         let version = self.machine.catalog_version().0;
         self.handle
             .catalog_version
             .send_if_modified(|known| std::mem::replace(known, version) != version);
-        self.timers.entry_applied(&*self.clock);
+        self.timers.entry_applied(&*self.context.clock);
     }
 
-    fn apply_filed(
+    /// Applies an entry that this replica proposed, and replies to its callers.
+    fn apply_and_reply(
         &mut self,
-        filed: Filed,
+        proposal: Proposal<Self>,
         at: LogPosition,
         commands: Vec<Command>,
         stamps: Stamps,
-        place: &BlobPlace<'_>,
+        place: &EntryBlob<'_>,
     ) {
         let position = at.in_partition(self.id);
         // The new partition has no quorum until the followers have applied the split.
@@ -139,22 +99,23 @@ impl Running {
         let apply = |command| self.apply_command(command, stamps, place);
         let answers: Vec<_> = commands.into_iter().map(apply).collect();
         if (self.publish_ready() || is_split)
-            && let Some(group) = &self.group
+            && let Some(group) = self.driver.group()
         {
             group.announce_commit(at.index);
         }
-        for (answer, caller) in answers.into_iter().zip(filed.callers) {
+        for (answer, caller) in answers.into_iter().zip(proposal.callers) {
             let Some(caller) = caller else { continue };
-            if let Err(Ok(unheard)) = caller.answer(Ok(At { position, answer })) {
-                self.give_back(unheard.answer);
+            if let Err(Ok(undelivered)) = caller.answer(Ok(At { position, answer })) {
+                self.release_undelivered(undelivered.answer);
             }
         }
         self.overlay.clear();
-        self.commit_took(filed.at);
+        let elapsed = proposal.proposed_at.elapsed();
+        self.context.counters.commit_seconds.observe(elapsed);
     }
 
-    /// A claim whose asker has gone: nobody will ever read it.
-    fn give_back(&mut self, reply: Reply) {
+    /// Releases a claim whose caller is gone, so that its lanes do not stay leased until they expire.
+    fn release_undelivered(&mut self, reply: Reply) {
         if let Reply::Claimed(claimed) = reply
             && !claimed.lanes.is_empty()
         {
@@ -163,10 +124,10 @@ impl Running {
         }
     }
 
-    fn apply_command(&mut self, command: Command, stamps: Stamps, place: &BlobPlace<'_>) -> Reply {
+    fn apply_command(&mut self, command: Command, stamps: Stamps, place: &EntryBlob<'_>) -> Reply {
         self.touch_consumed_by(&command);
         self.record_group_deletion(&command);
-        let told = self.journal.is_some().then(|| command.clone());
+        let journaled = self.journal.is_some().then(|| command.clone());
         let push = match &command {
             Command::Push(push) => push_key(push.request.as_ref(), push.queue, &push.lane)
                 .map(|key| (key, is_mixed(&push.items))),
@@ -182,8 +143,8 @@ impl Running {
             self.handle.gate.epoch(),
             "a split must not drop payloads before its child is written"
         );
-        if let (Some(journal), Some(told)) = (&mut self.journal, told) {
-            journal.applied(told, reply.clone(), &changes, place.blob);
+        if let (Some(journal), Some(journaled)) = (&mut self.journal, journaled) {
+            journal.applied(journaled, reply.clone(), &changes, place.blob);
         }
         for change in changes {
             if let (
@@ -205,7 +166,7 @@ impl Running {
         reply
     }
 
-    fn store(&self, change: &StoreChange, stamps: Stamps, place: &BlobPlace<'_>) {
+    fn store(&self, change: &StoreChange, stamps: Stamps, place: &EntryBlob<'_>) {
         let payloads = &self.stores.payloads;
         match *change {
             StoreChange::Stored {

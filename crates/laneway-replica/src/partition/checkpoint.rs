@@ -1,66 +1,26 @@
-//! Cutting a checkpoint: the maintenance thread asks for rows bit by bit, so that `apply` never stalls.
+//! What a partition's checkpoint holds besides the rows of its machine.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use laneway_core::ids::QueueId;
 use laneway_core::messages::SendItem;
-use laneway_core::rows::{Row, RowKey};
 use laneway_core::time::WallTime;
-use laneway_raft::CheckpointName;
-use laneway_storage::dedup::FrozenDedup;
-use laneway_storage::payload::PayloadCut;
-use tokio::sync::mpsc::UnboundedSender;
 
-use super::running::{LogPosition, Running};
-
-/// Rows in one part.
-const ROWS_PER_STEP: usize = 4_000;
-
-/// A part of a checkpoint on its way to the file.
-pub(crate) enum CheckpointPart {
-    /// First: where it is cut, and what else belongs to it.
-    Cut {
-        applied: LogPosition,
-        membership: Bytes,
-        payloads: PayloadCut,
-        dedup: FrozenDedup,
-        /// Neither a queue's dedup window nor a push that is sent again reaches further back.
-        dedup_from: WallTime,
-        /// The stamp of the newest entry in it.
-        wall: WallTime,
-    },
-    /// Rows as of the cut; `done` with the last ones.
-    Rows {
-        rows: Vec<(RowKey, Option<Row>)>,
-        done: bool,
-    },
-}
+use super::running::Running;
+use crate::stores::StoresCut;
 
 impl Running {
-    pub(super) fn begin_checkpoint(&mut self, full: bool, to: UnboundedSender<CheckpointPart>) {
-        // Nothing is applied yet: `to` is dropped, and there is no checkpoint.
-        let Some(applied) = self.applied else { return };
-        if self.rows_wanted.take().is_some() {
-            self.machine.abandon_checkpoint();
-        }
-        self.machine.begin_checkpoint(full);
+    /// Captures the stores for a checkpoint, and starts counting bytes towards the next one.
+    pub(super) fn stores_cut(&self) -> StoresCut {
         self.handle.bytes_since_checkpoint.store(0, Ordering::Relaxed);
-        let cut = CheckpointPart::Cut {
-            applied,
-            membership: self.membership.clone(),
+        let queues = self.dedup_windows().map(|(queue, _)| queue);
+        StoresCut {
+            stores: Arc::clone(&self.stores),
             payloads: self.stores.payloads.cut(),
-            dedup: self
-                .stores
-                .dedup
-                .freeze_for(self.dedup_windows().map(|(queue, _)| queue)),
+            dedup: self.stores.dedup.freeze_for(queues),
             dedup_from: self.dedup_from(),
             wall: self.machine.stamps().wall,
-        };
-        if to.send(cut).is_ok() {
-            self.rows_wanted = Some(to);
-        } else {
-            self.machine.abandon_checkpoint();
         }
     }
 
@@ -90,32 +50,5 @@ impl Running {
                 .0
                 .saturating_sub(seconds.saturating_mul(1_000_000)),
         )
-    }
-
-    pub(super) fn checkpoint_step(&mut self) {
-        let Some(to) = self.rows_wanted.take() else { return };
-        let step = self.machine.checkpoint_step(ROWS_PER_STEP);
-        let done = step.done;
-        if to
-            .send(CheckpointPart::Rows {
-                rows: step.rows,
-                done,
-            })
-            .is_err()
-        {
-            self.machine.abandon_checkpoint();
-        } else if !done {
-            self.rows_wanted = Some(to);
-        }
-    }
-
-    pub(super) fn abandon_checkpoint(&mut self) {
-        self.rows_wanted = None;
-        self.machine.abandon_checkpoint();
-    }
-
-    pub(super) fn checkpoint_written(&mut self, name: CheckpointName) {
-        self.handle.checkpoint_index.store(name.index, Ordering::Release);
-        self.checkpoint = Some(name);
     }
 }

@@ -7,7 +7,8 @@ use laneway_core::command::Command;
 use laneway_core::messages::{MessageCommand, Operation};
 
 use super::ready::{group_key, messages_key};
-use super::{Ask, PartitionMsg, PushAsk, Running};
+use super::{Ask, PushAsk, Running};
+use crate::driver::Msg;
 use crate::ready::ReadyKey;
 
 /// Yields before one entry.
@@ -51,11 +52,11 @@ fn is_claim(ask: &Ask) -> bool {
 impl Running {
     /// Yields and returns true if the flush should come again, behind the requests that arrived meanwhile.
     pub(super) async fn gather(&mut self) -> bool {
-        let queued = self.queue.len();
+        let queued = self.driver.queued().len();
         if queued >= COMMANDS_ENOUGH || self.gathering.rounds >= ROUNDS_MAX {
             return false;
         }
-        let claims = self.queue.iter().filter(|(ask, _)| is_claim(ask)).count();
+        let claims = self.driver.queued().filter(|(ask, _)| is_claim(ask)).count();
         if queued <= self.gathering.seen && claims >= self.gathering.woken.len() {
             return false;
         }
@@ -63,12 +64,12 @@ impl Running {
         self.gathering.seen = queued;
         self.gathering.rounds += 1;
         tokio::task::yield_now().await;
-        self.myself.cast(PartitionMsg::Flush).is_ok()
+        self.driver.myself().cast(Msg::Flush).is_ok()
     }
 
     fn wake_long_polls(&mut self) {
         let mut keys = Vec::new();
-        for (ask, _) in self.queue.iter().skip(self.gathering.seen) {
+        for (ask, _) in self.driver.queued().skip(self.gathering.seen) {
             match ask {
                 Ask::Push(push) => keys.extend(self.made_ready_by(push)),
                 Ask::Command(

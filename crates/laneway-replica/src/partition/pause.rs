@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{PartitionHandle, PartitionMsg};
+use super::PartitionHandle;
+use crate::driver::{Handle, Msg};
 use crate::error::RequestError;
 
 const DRAIN_POLL: Duration = Duration::from_millis(1);
@@ -19,7 +20,7 @@ impl PartitionHandle {
             tokio::time::sleep(limit).await;
             handle.resume(id);
         });
-        while self.is_paused() && self.look(|running| running.filed.is_some()).await? {
+        while self.is_paused() && self.look(|running| running.driver.has_in_flight()).await? {
             tokio::time::sleep(DRAIN_POLL).await;
         }
         Ok(())
@@ -31,11 +32,7 @@ impl PartitionHandle {
             .compare_exchange(id.get(), 0, Ordering::AcqRel, Ordering::Acquire)
             .is_ok()
         {
-            self.cast(PartitionMsg::Flush);
+            self.cast(Msg::Flush);
         }
-    }
-
-    pub(super) fn is_paused(&self) -> bool {
-        self.pause_id.load(Ordering::Acquire) != 0
     }
 }

@@ -29,12 +29,12 @@ struct Pass {
 impl Running {
     /// Proposes the trims that are due. Cheap: looks only at locations in memory, at a bounded number of lanes.
     pub(super) fn retain(&mut self) {
-        if self.office.is_none() || self.has_own_queued() {
+        if !self.driver.is_serving() || self.driver.has_internal_queued() {
             return;
         }
         if self.stores.dedup.full() == Some(DedupBound::Bytes) {
             // Rows expire by the log's time, with a checkpoint: both stand still while pushes are refused.
-            self.propose_own(Command::Tick);
+            self.propose_internal(Command::Tick);
         }
         let (mut pass, mut scan) = (Pass::default(), self.retention_scan);
         scan.step(&self.machine, PASS_BUDGET, |lane, view| {
@@ -43,7 +43,7 @@ impl Running {
         self.retention_scan = if scan.is_done() { LaneScan::new(None) } else { scan };
         for ((queue, completed_only), heads) in pass.trims {
             for lanes in heads.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
-                self.propose_own(Command::Trim(Trim {
+                self.propose_internal(Command::Trim(Trim {
                     queue,
                     completed_only,
                     lanes,
@@ -51,7 +51,7 @@ impl Running {
             }
         }
         for lanes in pass.reclaimable.chunks(LANES_PER_COMMAND_MAX).map(Vec::from) {
-            self.propose_own(Command::ReclaimLanes(ReclaimLanes { lanes }));
+            self.propose_internal(Command::ReclaimLanes(ReclaimLanes { lanes }));
         }
     }
 

@@ -12,7 +12,8 @@ use laneway_storage::{codec, failpoint};
 use tokio::sync::oneshot;
 
 use super::plan::Plan;
-use super::{Ask, OpenError, PartitionMsg, Running};
+use super::{Ask, OpenError, Running};
+use crate::driver::Msg;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -55,9 +56,9 @@ impl Running {
             self.apply(entries.drain(..at).collect(), oneshot::channel().0);
             if let Err(error) = offload(usize::MAX, || self.fork(split)) {
                 tracing::warn!(partition = %self.id, child = %split.child, %error, "cannot write the new partition, will retry");
-                self.myself.send_after(RETRY_PAUSE, || {
-                    PartitionMsg::Raft(FsmMsg::Apply { entries, done })
-                });
+                self.driver
+                    .myself()
+                    .send_after(RETRY_PAUSE, || Msg::Raft(FsmMsg::Apply { entries, done }));
                 return;
             }
             offload(usize::MAX, || {
@@ -74,7 +75,7 @@ impl Running {
             return Ok(());
         }
         failpoint::hit("split-committed");
-        let start = CheckpointName::forked(&self.membership)
+        let start = CheckpointName::forked(self.driver.membership())
             .map_err(|error| OpenError::Start(split.child, error.to_string()))?;
         let fork = Fork {
             child: split.child,
@@ -88,7 +89,7 @@ impl Running {
             .create(&self.context, fork, self.machine.child_rows(split))?;
         self.handle.gate.set_epoch(split.count());
         // Their gateways route them again.
-        self.refuse_queued();
+        self.driver.reject_queued();
         tracing::info!(partition = %self.id, child = %split.child, "partition is split");
         Ok(())
     }

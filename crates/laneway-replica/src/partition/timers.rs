@@ -9,6 +9,7 @@ use ractor::concurrency::JoinHandle;
 use super::PartitionMsg;
 use super::running::Running;
 use crate::clock::Clock;
+use crate::driver::Msg;
 
 /// While a deadline is outstanding the log gets an entry at least this often, so that a successor knows the time.
 const TICK_US_MAX: u64 = 500_000;
@@ -30,7 +31,7 @@ pub(super) struct Timers {
 struct Armed {
     /// Monotonic time.
     at: u64,
-    sending: JoinHandle<Result<(), MessagingErr<PartitionMsg>>>,
+    sending: JoinHandle<Result<(), MessagingErr<Msg<Running>>>>,
 }
 
 impl Drop for Armed {
@@ -49,7 +50,7 @@ impl Running {
     /// Makes sure that a tick comes when the next deadline does.
     pub(super) fn arm_timer(&mut self) {
         let Some(wait) = self.next_due_us() else { return };
-        let now = self.clock.monotonic_us();
+        let now = self.context.clock.monotonic_us();
         let due = now + wait.max(TIMER_US_MIN);
         let armed = self.timers.armed.as_ref();
         if armed.is_some_and(|armed| armed.at <= due && armed.at + TICK_US_MAX > now) {
@@ -58,13 +59,18 @@ impl Running {
         let wait = Duration::from_micros(due - now);
         self.timers.armed = Some(Armed {
             at: due,
-            sending: self.myself.send_after(wait, || PartitionMsg::Tick),
+            sending: self
+                .driver
+                .myself()
+                .send_after(wait, || Msg::Custom(PartitionMsg::Tick)),
         });
     }
 
     /// µs until something is due on the leader; `None` when nothing is outstanding.
     fn next_due_us(&self) -> Option<u64> {
-        self.office?;
+        if !self.driver.is_serving() {
+            return None;
+        }
         if self.machine.sweepable() {
             return Some(0);
         }
@@ -82,7 +88,11 @@ impl Running {
             .next_ripening()
             .map(|ripe| ripe.0.saturating_sub(now.wall.0));
         let heartbeat = deadline.map(|_| {
-            let since = self.clock.monotonic_us().saturating_sub(self.timers.last_entry);
+            let since = self
+                .context
+                .clock
+                .monotonic_us()
+                .saturating_sub(self.timers.last_entry);
             TICK_US_MAX.saturating_sub(since)
         });
         [lease, ripe, heartbeat].into_iter().flatten().min()
@@ -92,9 +102,9 @@ impl Running {
         self.timers.armed = None;
         // Other entries bring the time along, but sweep nothing.
         let sweep = self.machine.sweepable();
-        let is_wanted = self.idle() || sweep && !self.has_own_queued();
+        let is_wanted = self.driver.is_idle() || sweep && !self.driver.has_internal_queued();
         if is_wanted && self.next_due_us().is_some_and(|wait| wait < TIMER_US_MIN) {
-            self.propose_own(if sweep {
+            self.propose_internal(if sweep {
                 Command::Sweep(Sweep {
                     rows_max: SWEEP_ROWS_MAX,
                 })

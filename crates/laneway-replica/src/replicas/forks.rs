@@ -1,112 +1,18 @@
-//! Creates and opens the replicas that splits add to this node.
+//! Opens the replicas that splits add to this node.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use laneway_core::ids::{PartitionId, SLOTS};
-use laneway_core::rows::{Row, RowKey};
-use laneway_core::slots::SlotTable;
+use laneway_core::ids::PartitionId;
 use laneway_storage::fork::Fork;
-use laneway_storage::{FileError, Tombstone, failpoint};
-use tokio::sync::watch;
+use laneway_storage::{FileError, failpoint};
 
 use super::Replicas;
 use super::hosting::on_disk;
-use crate::partition::OpenError;
-use crate::replica::ReplicaContext;
+use crate::open_error::OpenError;
+use crate::replica::Stage;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-pub(crate) struct Forks {
-    initial: u16,
-    state: watch::Sender<State>,
-    /// Held while the directory of a child is created, from its parent or empty.
-    creating: Mutex<()>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    changes: u64,
-    unopened: BTreeMap<PartitionId, Stage>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Writing,
-    Written,
-    /// The parent got a snapshot from after the split.
-    Skipped,
-}
-
-impl Forks {
-    pub(crate) fn new(initial: u16) -> Self {
-        Self {
-            initial,
-            state: watch::Sender::default(),
-            creating: Mutex::default(),
-        }
-    }
-
-    /// The partitions that `id` was split from, its parent first.
-    pub(crate) fn ancestors(&self, id: PartitionId) -> Vec<PartitionId> {
-        SlotTable::new(self.initial, id.0.saturating_add(1))
-            .lineage(id)
-            .skip(1)
-            .collect()
-    }
-
-    /// A number that changes with every fork, or `None` while a child that is not open may refer to WAL segments.
-    pub(crate) fn settled(&self) -> Option<u64> {
-        let state = self.state.borrow();
-        state.unopened.is_empty().then_some(state.changes)
-    }
-
-    /// Writes the child's directory and has it opened. Blocking.
-    pub(crate) fn create(
-        &self,
-        context: &ReplicaContext,
-        fork: Fork<'_>,
-        rows: impl Iterator<Item = (RowKey, Row)>,
-    ) -> Result<(), OpenError> {
-        let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
-        let (child, vfs) = (fork.child, &context.vfs);
-        let dir = context.for_partition(child).dir;
-        // Replaying the split must not reset a replica that has run, or revive one that was deleted. A deletion writes
-        // its tombstone before it removes the log, hence this order.
-        if context.wal.last(child).is_some() || Tombstone::read(&**vfs, &dir)?.is_some() {
-            return Ok(());
-        }
-        self.set(child, Some(Stage::Writing));
-        let written = fork.write(vfs, &dir, rows);
-        if written.is_ok() {
-            self.set(child, Some(Stage::Written));
-        } else if matches!(vfs.exists(&dir), Ok(false)) {
-            self.set(child, None);
-        }
-        Ok(written?)
-    }
-
-    /// Has the children opened that `parent` got between two split epochs. They may need this node's vote.
-    pub(crate) fn skipped(&self, parent: PartitionId, from: u16, to: u16) {
-        let table = SlotTable::new(self.initial, to);
-        for child in (from..to.min(SLOTS))
-            .map(PartitionId)
-            .filter(|id| table.parent(*id) == Some(parent))
-        {
-            self.set(child, Some(Stage::Skipped));
-        }
-    }
-
-    fn set(&self, child: PartitionId, stage: Option<Stage>) {
-        self.state.send_modify(|state| {
-            state.changes += 1;
-            state.unopened.remove(&child);
-            state.unopened.extend(stage.map(|stage| (child, stage)));
-        });
-    }
-}
 
 impl Replicas {
     /// Runs until aborted.

@@ -12,9 +12,11 @@ use laneway_storage::{FileError, Tombstone};
 use ractor::rpc::CallResult;
 
 use super::{Replicas, StartError};
+use crate::driver::Handle;
+use crate::partition::table::PARTITIONS_MAX;
 use crate::partition::{OpenError, PartitionHandle};
 use crate::replica::ReplicaContext;
-use crate::supervisor::{Replica, SupervisorMsg, start};
+use crate::supervisor::{AnyReplica, SupervisorMsg, start};
 
 impl Replicas {
     /// Opens the replica in the partition's directory, or an empty one. Does nothing if it is hosted already.
@@ -39,9 +41,9 @@ impl Replicas {
             .table
             .host(id)
             .ok_or_else(|| OpenError::Start(id, "its id is out of range".to_owned()))?;
-        let replica = Replica::Partition(Arc::clone(handle), context);
+        let replica = AnyReplica::Partition(Arc::clone(handle), context);
         let started = Box::pin(start(&self.supervisor, replica.clone())).await;
-        if started.is_err() && handle.actor().is_none() {
+        if started.is_err() && handle.link.actor().is_none() {
             drop(self.supervisor.cast(SupervisorMsg::Restart(replica, 0)));
         }
         started
@@ -72,17 +74,17 @@ impl Replicas {
         let context = self.context.for_partition(id);
         if !is_removed.await {
             drop(self.supervisor.cast(SupervisorMsg::Restart(
-                Replica::Partition(Arc::clone(handle), context),
+                AnyReplica::Partition(Arc::clone(handle), context),
                 0,
             )));
             return Ok(false);
         }
-        let _disk = handle.disk().lock().await;
-        handle.disk().supersede();
+        let _disk = handle.link.disk.lock().await;
+        handle.link.disk.supersede();
         // After an error the tombstone may exist, so the replica must stay closed until the next start.
         on_disk(&context, id, write_tombstone)
             .await
-            .inspect_err(|error| drop(handle.detach(Some(error.to_string()))))?;
+            .inspect_err(|error| drop(handle.common().detach(Some(error.to_string()))))?;
         handle.hosted.store(false, Ordering::Release);
         handle.open_bundles.send_replace(0);
         handle.take_gaps();
@@ -103,11 +105,11 @@ impl Replicas {
         if let Some(group) = handle.group() {
             group.shutdown().await;
         }
-        if let Some(actor) = handle.actor() {
+        if let Some(actor) = handle.link.actor() {
             // An error means that it has ended already.
             drop(actor.stop_and_wait(None, None).await);
         }
-        handle.detach(None);
+        handle.common().detach(None);
         true
     }
 }
@@ -125,7 +127,7 @@ pub(super) async fn find_hosted(
     let exists =
         |id: &PartitionId| id.0 < initial || on_file.contains(&id.0) || context.wal.last(*id).is_some();
     let mut hosted = Vec::new();
-    for id in (0..super::table::PARTITIONS_MAX).map(PartitionId).filter(exists) {
+    for id in (0..PARTITIONS_MAX).map(PartitionId).filter(exists) {
         let tombstone = on_disk(&context.for_partition(id), id, recover_tombstone).await;
         if tombstone
             .map_err(|error| StartError::Open(id, error))?

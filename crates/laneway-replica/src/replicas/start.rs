@@ -3,24 +3,25 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_raft::Peers;
 use laneway_storage::rows::RowStore;
 use laneway_storage::wal::Wal;
 use ractor::{Actor, ActorRef};
 
-use super::{Forks, PartitionTable, Replicas, hosting};
+use super::{Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::maintenance::{Disk, Maintenance, Work};
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
-use crate::partition::{OpenError, PartitionHandle};
+use crate::partition::OpenError;
+use crate::partition::table::PartitionTable;
 use crate::propagator;
 use crate::ready::ReadySink;
-use crate::replica::ReplicaContext;
+use crate::replica::{Forks, ReplicaContext};
 use crate::seams::Seams;
-use crate::supervisor::{ACTOR_STOP_WAIT, NodeSupervisor, Replica, SupervisorMsg, let_end, start};
+use crate::supervisor::{ACTOR_STOP_WAIT, AnyReplica, NodeSupervisor, SupervisorMsg, let_end, start};
 
 /// An opened data directory and the options to run it with.
 #[derive(Debug)]
@@ -54,9 +55,6 @@ pub enum StartError {
     /// The named step failed in the operating system.
     Io(&'static str, std::io::Error),
 }
-
-type CatalogReplica = (Arc<CatalogHandle>, ReplicaContext);
-type PartitionReplica = (Arc<PartitionHandle>, ReplicaContext);
 
 impl Setup {
     pub(crate) fn into_context(self) -> ReplicaContext {
@@ -93,26 +91,21 @@ impl Replicas {
     async fn open(setup: Setup) -> Result<Arc<Self>, StartError> {
         let count = setup.partitions;
         let context = setup.into_context();
-        let in_dir = |dir: PathBuf| ReplicaContext {
-            dir,
-            ..context.clone()
-        };
         let (limits, data_dir) = (&context.limits, &context.data_dir);
-        let catalog = (
-            CatalogHandle::new(limits, count),
-            in_dir(data_dir.join("catalog")),
-        );
+        let catalog_handle = CatalogHandle::new(limits, count);
+        let mut catalog_context = context.clone();
+        catalog_context.dir = data_dir.join("catalog");
+        let catalog = AnyReplica::Catalog(Arc::clone(&catalog_handle), catalog_context);
         let table = Arc::new(PartitionTable::new(Arc::clone(limits)));
         let ids = hosting::find_hosted(&context, count).await?;
         let handles = ids.into_iter().filter_map(|id| table.host(id));
-        let partitions: Vec<_> = handles
-            .map(|handle| (Arc::clone(handle), context.for_partition(handle.id)))
-            .collect();
-        let supervisor = bring_up(&catalog, &partitions).await?;
+        let partitions =
+            handles.map(|handle| AnyReplica::Partition(Arc::clone(handle), context.for_partition(handle.id)));
+        let all: Vec<_> = [catalog.clone()].into_iter().chain(partitions).collect();
+        let supervisor = start_all(&all).await?;
         let disk = Arc::new(Disk::new(limits.disk_free_bytes_min));
         disk.look(&*context.vfs, data_dir, &context.wal);
         let checkpoint_bytes = Arc::default();
-        let catalog_handle = Arc::clone(&catalog.0);
         let maintenance = Maintenance::start(Work {
             vfs: Arc::clone(&context.vfs),
             wal: context.wal.clone(),
@@ -121,7 +114,6 @@ impl Replicas {
             storage: Arc::clone(&context.storage),
             table: Arc::clone(&table),
             catalog,
-            partitions,
             runtime: tokio::runtime::Handle::current(),
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })
@@ -150,48 +142,32 @@ impl Replicas {
     }
 }
 
-/// Starts the supervisor and all replicas, or leaves nothing running.
-async fn bring_up(
-    catalog: &CatalogReplica,
-    partitions: &[PartitionReplica],
-) -> Result<ActorRef<SupervisorMsg>, StartError> {
+/// Starts the supervisor and all replicas, or leaves nothing running. Returns when each has replayed its log.
+async fn start_all(replicas: &[AnyReplica]) -> Result<ActorRef<SupervisorMsg>, StartError> {
     let (supervisor, _) = Actor::spawn(None, NodeSupervisor, ())
         .await
         .map_err(|error| StartError::Io("starting the supervisor", std::io::Error::other(error)))?;
-    let mut started = start_replicas(&supervisor, catalog, partitions).await;
-    if started.is_ok() && catalog.1.peers.is_none() {
-        started = check_messages(partitions).await;
+    let starts = replicas.iter().map(|replica| async {
+        let started = start(&supervisor, replica.clone()).await;
+        started.map_err(|error| StartError::Open(replica.id(), error))
+    });
+    let mut started: Result<(), _> = join_all(starts).await.into_iter().collect();
+    if started.is_ok() && replicas.iter().all(|replica| replica.context().peers.is_none()) {
+        started = check_messages(replicas).await;
     }
     if let Err(error) = started {
-        abandon(&supervisor, &catalog.0, partitions).await;
+        abandon(&supervisor, replicas).await;
         return Err(error);
     }
     Ok(supervisor)
 }
 
-/// Starts all replicas; returns when each has replayed its log.
-async fn start_replicas(
-    supervisor: &ActorRef<SupervisorMsg>,
-    catalog: &CatalogReplica,
-    partitions: &[PartitionReplica],
-) -> Result<(), StartError> {
-    let mut replicas = vec![Replica::Catalog(Arc::clone(&catalog.0), catalog.1.clone())];
-    for (handle, context) in partitions {
-        replicas.push(Replica::Partition(Arc::clone(handle), context.clone()));
-    }
-    let starts = replicas.into_iter().map(|replica| {
-        let supervisor = supervisor.clone();
-        async move { (replica.id(), start(&supervisor, replica).await) }
-    });
-    for (partition, outcome) in futures_util::future::join_all(starts).await {
-        outcome.map_err(|error| StartError::Open(partition, error))?;
-    }
-    Ok(())
-}
-
-/// Refuses data from which a file with messages was removed.
-async fn check_messages(partitions: &[PartitionReplica]) -> Result<(), StartError> {
-    for (handle, context) in partitions {
+/// A node without peers refuses to start if a file with messages was removed.
+async fn check_messages(replicas: &[AnyReplica]) -> Result<(), StartError> {
+    for replica in replicas {
+        let AnyReplica::Partition(handle, context) = replica else {
+            continue;
+        };
         let missing = handle.missing_message().await;
         let missing = missing
             .map_err(|error| StartError::Open(handle.id, OpenError::Start(handle.id, error.to_string())))?;
@@ -207,15 +183,11 @@ async fn check_messages(partitions: &[PartitionReplica]) -> Result<(), StartErro
     Ok(())
 }
 
-/// Ends what was started.
-async fn abandon(
-    supervisor: &ActorRef<SupervisorMsg>,
-    catalog: &CatalogHandle,
-    partitions: &[PartitionReplica],
-) {
+/// Stops what a failed start left running.
+async fn abandon(supervisor: &ActorRef<SupervisorMsg>, replicas: &[AnyReplica]) {
     let_end(supervisor).await;
-    let groups = partitions.iter().map(|(handle, _)| handle.group());
-    let groups: Vec<_> = groups.chain([catalog.group()]).flatten().collect();
+    let groups = replicas.iter().map(|replica| replica.handle().link.group());
+    let groups: Vec<_> = groups.flatten().collect();
     for group in groups {
         group.shutdown().await;
     }
@@ -230,7 +202,10 @@ fn background(replicas: &Arc<Replicas>) -> Vec<tokio::task::JoinHandle<()>> {
     vec![
         replicas.spawn_per_partition(move |partition| propagator::propagate(Arc::clone(&catalog), partition)),
         tokio::spawn(Arc::clone(replicas).open_forks()),
-        tokio::spawn(propagator::forget_tombstones(Arc::clone(replicas))),
+        tokio::spawn(propagator::forget_tombstones(
+            Arc::clone(&replicas.catalog),
+            Arc::clone(&replicas.table),
+        )),
         tokio::spawn(expiry::run(
             Arc::clone(&replicas.catalog),
             Arc::clone(&replicas.clock),

@@ -14,6 +14,19 @@ type Layers = &'static [&'static [&'static str]];
 
 const CRATES: &[(&str, Layers)] = &[
     (
+        "crates/laneway-replica/src",
+        &[
+            &["open_error", "stores"],
+            &["snapshot"],
+            &["replica"],
+            &["driver"],
+            &["catalog", "partition"],
+            &["propagator", "supervisor"],
+            &["maintenance"],
+            &["replicas"],
+        ],
+    ),
+    (
         "crates/laneway-node/src",
         &[
             &["api"],

@@ -6,20 +6,18 @@ use std::sync::{Arc, OnceLock};
 use laneway_core::ids::PartitionId;
 use laneway_raft::Leadership;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
 
-use super::Replicas;
+use super::PartitionHandle;
 use crate::options::NodeLimits;
-use crate::partition::PartitionHandle;
 
 /// One partition per slot.
-pub(super) const PARTITIONS_MAX: u16 = 1024;
+pub(crate) const PARTITIONS_MAX: u16 = 1024;
 
 #[derive(Debug)]
 pub(crate) struct PartitionTable {
     handles: Box<[OnceLock<Arc<PartitionHandle>>]>,
     /// In order of creation.
-    created: watch::Sender<Vec<Arc<PartitionHandle>>>,
+    pub(crate) created: watch::Sender<Vec<Arc<PartitionHandle>>>,
     limits: Arc<NodeLimits>,
 }
 
@@ -45,7 +43,7 @@ impl PartitionHandle {
 }
 
 impl PartitionTable {
-    pub(super) fn new(limits: Arc<NodeLimits>) -> Self {
+    pub(crate) fn new(limits: Arc<NodeLimits>) -> Self {
         Self {
             handles: vec![OnceLock::new(); PARTITIONS_MAX.into()].into(),
             created: watch::Sender::default(),
@@ -53,7 +51,7 @@ impl PartitionTable {
         }
     }
 
-    pub(super) fn handle(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+    pub(crate) fn handle(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
         Some(self.handles.get(usize::from(id.0))?.get_or_init(|| {
             let handle = PartitionHandle::new(id, &self.limits);
             self.created
@@ -62,7 +60,7 @@ impl PartitionTable {
         }))
     }
 
-    pub(super) fn host(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
+    pub(crate) fn host(&self, id: PartitionId) -> Option<&Arc<PartitionHandle>> {
         self.handle(id)
             .inspect(|handle| handle.hosted.store(true, Ordering::Release))
     }
@@ -85,30 +83,5 @@ impl PartitionTable {
             .collect();
         hosted.sort_by_key(|handle| handle.id);
         hosted
-    }
-}
-
-impl Replicas {
-    /// Runs `task` once for every present and future handle, hosted or not. Aborting the result aborts them all.
-    pub fn spawn_per_partition<F>(
-        &self,
-        task: impl Fn(Arc<PartitionHandle>) -> F + Send + 'static,
-    ) -> JoinHandle<()>
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let mut created = self.table.created.subscribe();
-        tokio::spawn(async move {
-            let mut tasks = JoinSet::new();
-            loop {
-                let new = created.borrow_and_update()[tasks.len()..].to_vec();
-                for handle in new {
-                    tasks.spawn(task(handle));
-                }
-                if created.changed().await.is_err() {
-                    return;
-                }
-            }
-        })
     }
 }

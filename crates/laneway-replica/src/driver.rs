@@ -1,0 +1,267 @@
+//! The driver connects a state machine to its Raft group. Partitions and the catalog share it.
+//!
+//! A request is queued by [`Handle::submit`], batched into an entry and proposed (`proposals.rs`), and answered when the committed
+//! entry is applied (`apply.rs`). Only a *serving* leader proposes: one that has applied the first entry of its term
+//! (`leadership.rs`). What differs between partitions and the catalog is behind the [`Replica`] trait.
+
+mod apply;
+mod checkpoint;
+mod handle;
+mod leadership;
+mod open;
+mod proposals;
+
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+use std::ops::DerefMut;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_raft::{CheckpointName, CommittedEntry, FsmMsg, Group, offload};
+use laneway_storage::checkpoint::Manifest;
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+
+use crate::clock::{ClusterClock, TimeKeeper};
+use crate::open_error::OpenError;
+use crate::position::At;
+use crate::replica::ReplicaContext;
+use crate::stores::{Stores, StoresCut};
+
+pub use apply::LogPosition;
+pub(crate) use apply::apply_entries;
+pub(crate) use checkpoint::{CheckpointMsg, CheckpointPart, Machine};
+pub(crate) use handle::{Common, Handle, Link};
+pub(crate) use open::{Recovery, Start, recover};
+pub(crate) use proposals::Proposal;
+
+/// The reason an actor stops with after a snapshot was installed. The supervisor reopens such a replica at once.
+pub(crate) const SNAPSHOT_PLACED: &str = "a snapshot was put in place";
+
+/// Waits for the reply to one request.
+pub(crate) type Caller<R> = crate::caller::Caller<At<<R as Replica>::Reply>>;
+
+/// The actor state of a partition or of the catalog. It holds a [`Driver`], which calls these methods.
+pub(crate) trait Replica: Sized + Send + 'static {
+    type Handle: Handle<Replica = Self>;
+    type Machine: Machine;
+    type Request: Send;
+    type Reply: Send;
+    /// Actor messages that only this kind of replica has.
+    type Msg: Send;
+
+    /// Entries that may be proposed and not yet applied.
+    const ENTRIES_IN_FLIGHT_MAX: usize;
+
+    /// Loads the replica as of its checkpoint, by calling [`Recovery::load`] and then [`Recovery::finish`]. Blocking.
+    fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError>;
+
+    fn driver(&mut self) -> &mut Driver<Self>;
+
+    fn machine(&mut self) -> impl DerefMut<Target = Self::Machine>;
+
+    /// Passes a request on to [`Driver::enqueue`], or rejects it.
+    fn on_request(&mut self, request: Self::Request, caller: Caller<Self>) {
+        self.driver().enqueue(request, Some(caller));
+    }
+
+    /// May send [`Msg::Flush`] again and return true, so that more requests join the next entry.
+    fn postpone_flush(&mut self) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
+
+    /// Builds and proposes entries for as long as [`Driver::next_stamps`] allows.
+    fn flush(&mut self);
+
+    /// Applies a batch by calling [`apply_entries`] and then [`Driver::finish_batch`].
+    fn apply_batch(&mut self, entries: Vec<CommittedEntry>, done: oneshot::Sender<()>);
+
+    /// Decodes one entry, calls [`Driver::commit`], applies the commands and replies to their callers.
+    fn apply_commands(&mut self, position: LogPosition, body: &Bytes);
+
+    /// The stores that request tasks may read. The catalog has none.
+    fn stores(&self) -> Option<Arc<Stores>> {
+        None
+    }
+
+    /// Captures the stores for the checkpoint that begins now.
+    fn cut_stores(&self) -> Option<StoresCut> {
+        None
+    }
+
+    fn on_event(&mut self, event: Event<'_>);
+
+    fn on_message(&mut self, message: Self::Msg);
+}
+
+/// What the driver reports to its [`Replica`].
+#[derive(Clone, Copy)]
+pub(crate) enum Event<'a> {
+    ActorStarted,
+    /// The log is replayed.
+    GroupOpened,
+    /// An entry of any kind was applied, also one without commands.
+    Applied(LogPosition),
+    StartedServing {
+        term: u64,
+    },
+    StoppedServing,
+    /// Another node is known to lead.
+    Following,
+    /// Proposed entries may never be applied, so nothing may be planned on top of them.
+    ProposalsFailed,
+    /// The Raft group failed, and the actor is about to stop.
+    GroupStopped {
+        reason: &'a str,
+    },
+}
+
+/// A message to a replica's actor.
+pub(crate) enum Msg<R: Replica> {
+    Request(R::Request, Caller<R>),
+    /// Propose the queued requests.
+    Flush,
+    Raft(FsmMsg),
+    GroupOpened(Group),
+    Checkpoint(CheckpointMsg<R::Machine>),
+    Custom(R::Msg),
+}
+
+/// The replication state of one replica.
+pub(crate) struct Driver<R: Replica> {
+    pub(crate) handle: Arc<R::Handle>,
+    /// `None` until the actor starts.
+    myself: Option<ActorRef<Msg<R>>>,
+    raft_id: u64,
+    /// `None` until the log is replayed.
+    group: Option<Group>,
+    clock: Arc<ClusterClock>,
+    time: TimeKeeper,
+
+    /// The term in which this node leads, whether or not it serves yet.
+    leader_term: Option<u64>,
+    /// The same term, once its first entry is applied.
+    serving_term: Option<u64>,
+
+    /// Requests that are not proposed yet. Those that the leader makes itself have no caller.
+    queue: VecDeque<(R::Request, Option<Caller<R>>)>,
+    /// How many queued requests have no caller.
+    internal_queued: usize,
+    /// A [`Msg::Flush`] is in the mailbox.
+    flush_scheduled: bool,
+    /// Oldest first.
+    in_flight: Vec<Proposal<R>>,
+    /// A proposal failed. Nothing more is proposed until all others in flight are resolved.
+    draining: bool,
+    next_proposal: u64,
+
+    /// The last applied entry; `None` before the group's first.
+    applied: Option<LogPosition>,
+    /// Raft's membership as of `applied`, opaque to this crate.
+    membership: Bytes,
+    /// The index of the last entry that was in the log when the replica was loaded.
+    replay_end: Option<u64>,
+
+    /// The newest checkpoint on disk.
+    checkpoint: Option<CheckpointName>,
+    /// Receives the rows of the checkpoint in progress.
+    checkpoint_writer: Option<UnboundedSender<CheckpointPart<R::Machine>>>,
+}
+
+impl<R: Replica> Driver<R> {
+    fn new(handle: Arc<R::Handle>, context: &ReplicaContext, manifest: Option<&Manifest>) -> Self {
+        let applied = manifest.map(|manifest| manifest.applied);
+        let membership = manifest.map_or_else(Bytes::new, |manifest| manifest.membership.clone());
+        Self {
+            handle,
+            myself: None,
+            raft_id: context.raft_id,
+            group: None,
+            clock: Arc::clone(&context.clock),
+            time: TimeKeeper::default(),
+            leader_term: None,
+            serving_term: None,
+            queue: VecDeque::new(),
+            internal_queued: 0,
+            flush_scheduled: false,
+            in_flight: Vec::with_capacity(R::ENTRIES_IN_FLIGHT_MAX),
+            draining: false,
+            // Random, so that an entry which an earlier process left in the log is not mistaken for a new proposal.
+            next_proposal: rand::random::<u64>() >> 1,
+            applied: applied.map(|(index, term, leader)| LogPosition { index, term, leader }),
+            membership: membership.clone(),
+            replay_end: None,
+            checkpoint: applied.map(|(index, term, leader)| CheckpointName {
+                index,
+                term,
+                leader,
+                membership,
+            }),
+            checkpoint_writer: None,
+        }
+    }
+
+    pub(crate) fn myself(&self) -> &ActorRef<Msg<R>> {
+        self.myself.as_ref().expect("the actor has started")
+    }
+
+    pub(crate) fn group(&self) -> Option<&Group> {
+        self.group.as_ref()
+    }
+}
+
+/// The actor of a partition or of the catalog.
+struct ReplicaActor<R>(PhantomData<fn() -> R>);
+
+impl<R: Replica> Actor for ReplicaActor<R> {
+    type Msg = Msg<R>;
+    type State = R;
+    type Arguments = Box<R>;
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Msg<R>>,
+        mut replica: Box<R>,
+    ) -> Result<R, ActorProcessingErr> {
+        replica.driver().myself = Some(myself);
+        replica.on_event(Event::ActorStarted);
+        Ok(*replica)
+    }
+
+    async fn handle(
+        &self,
+        _myself: ActorRef<Msg<R>>,
+        message: Msg<R>,
+        replica: &mut R,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            Msg::Request(request, caller) => proposals::receive(replica, request, caller),
+            Msg::Flush => {
+                if !replica.postpone_flush().await {
+                    replica.driver().flush_scheduled = false;
+                    replica.flush();
+                }
+            }
+            Msg::Raft(message) => offload(message.bytes(), || on_raft(replica, message)),
+            Msg::GroupOpened(group) => open::group_opened(replica, group),
+            Msg::Checkpoint(message) => checkpoint::handle(replica, message),
+            Msg::Custom(message) => replica.on_message(message),
+        }
+        Ok(())
+    }
+}
+
+fn on_raft<R: Replica>(replica: &mut R, message: FsmMsg) {
+    match message {
+        FsmMsg::Apply { entries, done } => replica.apply_batch(entries, done),
+        FsmMsg::ProposalFailed { proposal, definite } => proposals::failed(replica, proposal, definite),
+        FsmMsg::LeadershipChanged(leadership) => leadership::changed(replica, leadership),
+        FsmMsg::Checkpoint { reply } => drop(reply.send(replica.driver().checkpoint.clone())),
+        FsmMsg::SnapshotPlaced => leadership::stop(replica, SNAPSHOT_PLACED.to_owned()),
+        FsmMsg::Stopped { reason } => {
+            replica.on_event(Event::GroupStopped { reason: &reason });
+            leadership::stop(replica, format!("raft group stopped: {reason}"));
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! What the handles of partitions and of the catalog share. A handle outlives restarts of its actor.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Group, Leadership};
+use ractor::ActorCell;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Msg, Replica};
+use crate::admission::Admission;
+use crate::caller::{Waiting, Waits, WhoseOutcome, caller};
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::options::NodeLimits;
+use crate::position::At;
+use crate::snapshot::ReplicaDisk;
+use crate::stores::Stores;
+
+/// How often a request checks whether a new leader serves yet.
+const SERVING_POLL: Duration = Duration::from_millis(10);
+
+/// The fields that both handle types have. Most are public API of those types, so they are borrowed rather than moved here.
+pub(crate) struct Common<'a> {
+    pub(crate) id: PartitionId,
+    pub(crate) leadership: &'a watch::Sender<Leadership>,
+    pub(crate) serving: &'a AtomicBool,
+    pub(crate) applied_index: &'a AtomicU64,
+    pub(crate) checkpoint_index: &'a AtomicU64,
+    pub(crate) link: &'a Link,
+}
+
+impl Common<'_> {
+    /// Forgets an actor that has ended, and returns its group for the caller to shut down. `stopped` says why it stays down.
+    pub(crate) fn detach(&self, stopped: Option<String>) -> Option<Group> {
+        self.serving.store(false, Ordering::Release);
+        self.leadership.send_replace(Leadership::default());
+        let mut current = self.link.current_mut();
+        (current.actor, current.stores, current.stopped) = (None, None, stopped);
+        current.group.take()
+    }
+}
+
+/// A handle's connection to its current actor.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) admission: Admission,
+    pub(crate) waits: Waits,
+    /// Locked by whoever changes the replica's files: maintenance, recovery or the installation of a snapshot.
+    pub(crate) disk: Arc<ReplicaDisk>,
+    current: RwLock<Current>,
+}
+
+/// What a restart replaces.
+#[derive(Debug, Default)]
+pub(crate) struct Current {
+    pub(crate) actor: Option<ActorCell>,
+    pub(crate) group: Option<Group>,
+    pub(crate) stores: Option<Arc<Stores>>,
+    /// Why the replica is down, unless it is only restarting.
+    pub(crate) stopped: Option<String>,
+}
+
+impl Link {
+    pub(crate) fn new(limits: &NodeLimits) -> Self {
+        Self {
+            admission: Admission::new(limits),
+            waits: Waits::new(limits),
+            disk: Arc::default(),
+            current: RwLock::default(),
+        }
+    }
+
+    pub(crate) fn actor(&self) -> Option<ActorCell> {
+        self.current().actor.clone()
+    }
+
+    pub(crate) fn group(&self) -> Option<Group> {
+        self.current().group.clone()
+    }
+
+    pub(crate) fn current(&self) -> RwLockReadGuard<'_, Current> {
+        self.current.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn current_mut(&self) -> RwLockWriteGuard<'_, Current> {
+        self.current.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The error for a request that no leader accepted. `name` is the subject of its message.
+    pub(crate) fn no_leader(&self, name: impl fmt::Display) -> RequestError {
+        let message = match &self.current().stopped {
+            Some(why) => format!("{name} is stopped ({why}); see the node's log"),
+            None => format!("{name} has no leader yet; retry after a moment"),
+        };
+        RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
+    }
+}
+
+/// How the rest of the node reaches a replica.
+pub(crate) trait Handle: WhoseOutcome + Send + 'static {
+    type Replica: Replica<Handle = Self>;
+
+    fn common(&self) -> Common<'_>;
+
+    /// Whether the leader must hold back its proposals.
+    fn is_paused(&self) -> bool {
+        false
+    }
+
+    /// Returns false if no actor is running.
+    fn cast(&self, message: Msg<Self::Replica>) -> bool {
+        let actor = self.common().link.actor();
+        actor.is_some_and(|actor| actor.send_message(message).is_ok())
+    }
+
+    /// Takes a permit for `bytes` of payload and sends the request to the actor. After an error nothing was proposed.
+    fn submit(
+        &self,
+        request: <Self::Replica as Replica>::Request,
+        bytes: usize,
+    ) -> Result<Waiting<At<<Self::Replica as Replica>::Reply>>, RequestError> {
+        let (caller, waiting) = caller(Some(self.common().link.admission.admit(bytes)?));
+        if !self.cast(Msg::Request(request, caller)) {
+            return Err(self.not_taken_up());
+        }
+        Ok(waiting)
+    }
+
+    /// Raft's read index: has a quorum confirm that this node leads, and waits until all that was committed is applied here.
+    async fn confirm_read(&self) -> Result<u64, RequestError> {
+        let Common { serving, link, .. } = self.common();
+        let deadline = Instant::now() + link.waits.leader;
+        loop {
+            if serving.load(Ordering::Acquire)
+                && let Some(group) = link.group()
+                && let Ok(Ok(index)) = tokio::time::timeout_at(deadline, group.read_index()).await
+            {
+                return Ok(index);
+            }
+            self.wait_to_retry(deadline).await?;
+        }
+    }
+
+    /// Sleeps briefly, or fails if this replica cannot be expected to serve by `deadline`.
+    async fn wait_to_retry(&self, deadline: Instant) -> Result<(), RequestError> {
+        let Common { leadership, link, .. } = self.common();
+        let is_follower = leadership.borrow().is_elsewhere();
+        if is_follower || Instant::now() >= deadline || link.current().stopped.is_some() {
+            return Err(self.not_taken_up());
+        }
+        tokio::time::sleep(SERVING_POLL).await;
+        Ok(())
+    }
+}

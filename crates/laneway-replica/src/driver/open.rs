@@ -1,0 +1,135 @@
+//! Opens a replica: loads its newest checkpoint, starts its actor, and then starts its Raft group, which replays the log.
+
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Group, run_blocking};
+use laneway_storage::checkpoint::{CheckpointStore, Manifest};
+use laneway_storage::codec;
+use laneway_storage::payload::PayloadCut;
+use laneway_storage::snapshot::Generation;
+use ractor::{Actor, ActorCell, ActorId};
+use tokio::task::JoinHandle;
+
+use super::handle::Current;
+use super::{Driver, Event, Handle, Machine, Msg, Replica, ReplicaActor};
+use crate::open_error::OpenError;
+use crate::replica::{Found, ReplicaContext, open_group, settle};
+
+/// The files that a replica recovers from.
+pub(crate) struct Recovery<'a> {
+    pub(crate) context: &'a ReplicaContext,
+    pub(crate) dir: &'a Path,
+    /// Names the newest checkpoint, if there is one.
+    pub(crate) manifest: Option<Manifest>,
+    id: PartitionId,
+    checkpoints: CheckpointStore,
+    generation: Generation,
+}
+
+impl Recovery<'_> {
+    /// Loads the checkpoint, if there is one, into a new machine. Returns the payload locations that were saved with it.
+    pub(crate) fn load(&self, machine: &mut impl Machine) -> Result<Option<PayloadCut>, OpenError> {
+        let Some(manifest) = &self.manifest else {
+            return Ok(None);
+        };
+        let payloads = self.checkpoints.load(manifest, &mut |key, row| {
+            machine.load_row(codec::decode(key)?, row.map(codec::decode).transpose()?);
+            Ok(())
+        })?;
+        machine.finish_load().map_err(|what| OpenError::Rows {
+            dir: self.dir.to_owned(),
+            what,
+        })?;
+        Ok(Some(payloads))
+    }
+
+    /// Completes the switch to a received snapshot and deletes the files that it replaces, so call it only after all has loaded.
+    pub(crate) fn finish(self) -> Result<(), OpenError> {
+        let applied = self.manifest.map(|manifest| manifest.applied.0);
+        settle(self.context, self.id, self.generation, applied)
+    }
+}
+
+/// Starts a loaded replica when awaited. Yields its actor's id, and a task that ends when the log is replayed.
+pub(crate) type Start = BoxFuture<'static, Result<(ActorId, JoinHandle<Result<(), OpenError>>), OpenError>>;
+
+/// Loads a replica on a blocking thread, holding the lock on its files.
+pub(crate) async fn recover<H: Handle>(
+    handle: &Arc<H>,
+    context: &ReplicaContext,
+    supervisor: ActorCell,
+) -> Result<Start, OpenError> {
+    let lock = handle.common().link.disk.lock().await;
+    let (id, vfs) = (handle.common().id, &context.vfs);
+    let (handle, context) = (Arc::clone(handle), context.clone());
+    let work = move || {
+        let _lock = lock;
+        let (replica, found) = load::<H::Replica>(&handle, &context)?;
+        Ok(start(replica, found, context, supervisor).boxed())
+    };
+    let loaded = run_blocking(&**vfs, work).await;
+    loaded.map_err(|error| OpenError::Start(id, error.to_string()))?
+}
+
+fn load<R: Replica>(handle: &Arc<R::Handle>, context: &ReplicaContext) -> Result<(Box<R>, Found), OpenError> {
+    let common = handle.common();
+    let id = common.id;
+    let (found, generation) = Found::look(context, id, &common.link.disk)?;
+    let (checkpoints, manifest) = CheckpointStore::open(Arc::clone(&context.vfs), found.dir.clone(), id)?;
+    let index = manifest.as_ref().map_or(0, |manifest| manifest.applied.0);
+    let driver = Driver::new(Arc::clone(handle), context, manifest.as_ref());
+    let recovery = Recovery {
+        context,
+        dir: &found.dir,
+        manifest,
+        id,
+        checkpoints,
+        generation,
+    };
+    let mut replica = Box::new(R::recover(driver, recovery)?);
+    // Only now, because switching to a snapshot resets the log.
+    replica.driver().replay_end = context.wal.last(id).map(|(index, ..)| index);
+    common.applied_index.store(index, Ordering::Release);
+    common.checkpoint_index.store(index, Ordering::Release);
+    Ok((replica, found))
+}
+
+async fn start<R: Replica>(
+    mut replica: Box<R>,
+    found: Found,
+    context: ReplicaContext,
+    supervisor: ActorCell,
+) -> <Start as Future>::Output {
+    let (handle, stores) = (Arc::clone(&replica.driver().handle), replica.stores());
+    let (id, checkpoint) = (handle.common().id, replica.driver().checkpoint.clone());
+    let (actor, _) = Actor::spawn_linked(None, ReplicaActor::<R>(PhantomData), replica, supervisor)
+        .await
+        .map_err(|error| OpenError::Start(id, error.to_string()))?;
+    *handle.common().link.current_mut() = Current {
+        actor: Some(actor.get_cell()),
+        stores,
+        ..Current::default()
+    };
+    let (actor_id, target) = (actor.get_id(), actor.clone());
+    let replay = tokio::spawn(async move {
+        let forward = move |message| target.cast(Msg::Raft(message)).is_ok();
+        let group = open_group(&context, id, checkpoint, found, forward).await?;
+        // If the actor has ended, the supervisor restarts it.
+        drop(actor.cast(Msg::GroupOpened(group)));
+        Ok(())
+    });
+    Ok((actor_id, replay))
+}
+
+pub(super) fn group_opened<R: Replica>(replica: &mut R, group: Group) {
+    let driver = replica.driver();
+    driver.handle.common().link.current_mut().group = Some(group.clone());
+    driver.group = Some(group);
+    driver.schedule_flush();
+    replica.on_event(Event::GroupOpened);
+}

@@ -1,0 +1,177 @@
+//! Queued requests, and the entries that are proposed but not yet applied.
+//!
+//! A request that fails while it is queued was definitely not applied. Once it is in a proposed entry, its outcome is unknown
+//! unless Raft says that the entry was never appended.
+
+use bytes::Bytes;
+use laneway_core::ids::PartitionId;
+use laneway_core::time::Stamps;
+use laneway_storage::codec::Origin;
+use tokio::time::Instant;
+
+use super::{Caller, Driver, Event, Handle, Msg, Replica};
+use crate::caller::{REPEAT_ADVICE, outcome_unknown};
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+
+/// An entry in flight.
+pub(crate) struct Proposal<R: Replica> {
+    number: u64,
+    /// One for each command of the entry.
+    pub(crate) callers: Vec<Option<Caller<R>>>,
+    pub(crate) proposed_at: Instant,
+}
+
+impl<R: Replica> Driver<R> {
+    /// Queues a request. All that are queued when the flush arrives share one entry.
+    pub(crate) fn enqueue(&mut self, request: R::Request, caller: Option<Caller<R>>) {
+        self.internal_queued += usize::from(caller.is_none());
+        self.queue.push_back((request, caller));
+        self.schedule_flush();
+    }
+
+    /// Takes the oldest request. Before using it, check with `take_up` that its caller has not timed out.
+    pub(crate) fn dequeue(&mut self) -> Option<(R::Request, Option<Caller<R>>)> {
+        let (request, caller) = self.queue.pop_front()?;
+        self.internal_queued -= usize::from(caller.is_none());
+        Some((request, caller))
+    }
+
+    /// Oldest first.
+    pub(crate) fn queued(&self) -> std::collections::vec_deque::Iter<'_, (R::Request, Option<Caller<R>>)> {
+        self.queue.iter()
+    }
+
+    /// Whether a request that the leader made itself is still queued.
+    pub(crate) fn has_internal_queued(&self) -> bool {
+        self.internal_queued > 0
+    }
+
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && self.queue.is_empty()
+    }
+
+    /// The stamps that an entry would get now; `None` unless this replica serves.
+    pub(crate) fn peek_stamps(&self) -> Option<Stamps> {
+        self.time.peek(&*self.clock)
+    }
+
+    /// The stamps for the next entry; `None` if nothing is queued or no entry may be proposed now.
+    pub(crate) fn next_stamps(&mut self) -> Option<Stamps> {
+        if !self.can_propose() {
+            return None;
+        }
+        self.time.next(&*self.clock)
+    }
+
+    /// Proposes the entry that `encode` returns, with one caller per command. Without commands it does nothing.
+    pub(crate) fn propose(&mut self, callers: Vec<Option<Caller<R>>>, encode: impl FnOnce(Origin) -> Bytes) {
+        let (Some(term), Some(group)) = (self.serving_term, &self.group) else {
+            return;
+        };
+        if callers.is_empty() {
+            return;
+        }
+        let number = self.next_proposal;
+        self.next_proposal += 1;
+        let origin = Origin {
+            node: self.raft_id,
+            proposal: number,
+        };
+        group.propose(term, number, encode(origin));
+        self.in_flight.push(Proposal {
+            number,
+            callers,
+            proposed_at: Instant::now(),
+        });
+    }
+
+    /// Fails queued requests with `no_leader`, so that their gateways retry.
+    pub(crate) fn reject_queued(&mut self) {
+        self.internal_queued = 0;
+        let callers = std::mem::take(&mut self.queue).into_iter();
+        fail::<R>(callers.map(|(_, caller)| caller), &self.leader_changed());
+    }
+
+    pub(super) fn fail_in_flight(&mut self) {
+        self.draining = false;
+        let error = self.unknown_outcome("leadership changed while it was in the log");
+        let callers = self.in_flight.drain(..).flat_map(|proposal| proposal.callers);
+        fail::<R>(callers, &error);
+    }
+
+    pub(super) fn take_in_flight(&mut self, number: u64) -> Option<Proposal<R>> {
+        let at = self.in_flight.iter().position(|entry| entry.number == number)?;
+        Some(self.in_flight.remove(at))
+    }
+
+    pub(super) fn schedule_flush(&mut self) {
+        if !self.flush_scheduled && self.can_propose() {
+            self.flush_scheduled = self.myself().cast(Msg::Flush).is_ok();
+        }
+    }
+
+    fn can_propose(&self) -> bool {
+        !self.queue.is_empty()
+            && self.is_serving()
+            && self.group.is_some()
+            && self.in_flight.len() < R::ENTRIES_IN_FLIGHT_MAX
+            && !self.draining
+            && !self.handle.is_paused()
+    }
+
+    fn is_catalog(&self) -> bool {
+        self.handle.common().id == PartitionId::CATALOG
+    }
+
+    fn leader_changed(&self) -> RequestError {
+        let kind = if self.is_catalog() { "catalog" } else { "partition" };
+        let message =
+            format_args!("the {kind}'s leader changed before the request was accepted; retry after a moment");
+        RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, message)
+    }
+
+    fn unknown_outcome(&self, why: &str) -> RequestError {
+        if self.is_catalog() {
+            return outcome_unknown(why, &*self.handle);
+        }
+        let message = format_args!("{why}; {REPEAT_ADVICE}");
+        RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, message)
+    }
+}
+
+/// While no leader is known, a request waits in the queue in case this node is elected. A follower rejects it at once.
+pub(super) fn receive<R: Replica>(replica: &mut R, request: R::Request, caller: Caller<R>) {
+    let driver = replica.driver();
+    if driver.handle.common().leadership.borrow().is_elsewhere() {
+        drop(caller.answer(Err(driver.leader_changed())));
+    } else {
+        replica.on_request(request, caller);
+    }
+}
+
+/// Raft gave up on a proposal. `definite` means that the entry is not in the log and never will be.
+pub(super) fn failed<R: Replica>(replica: &mut R, number: u64, definite: bool) {
+    let driver = replica.driver();
+    let Some(proposal) = driver.take_in_flight(number) else {
+        return;
+    };
+    let error = if definite {
+        driver.leader_changed()
+    } else {
+        driver.unknown_outcome("the entry was proposed, but its outcome is not known")
+    };
+    fail::<R>(proposal.callers, &error);
+    driver.draining = driver.has_in_flight();
+    driver.schedule_flush();
+    replica.on_event(Event::ProposalsFailed);
+}
+
+fn fail<R: Replica>(callers: impl IntoIterator<Item = Option<Caller<R>>>, error: &RequestError) {
+    for caller in callers.into_iter().flatten() {
+        drop(caller.answer(Err(error.clone())));
+    }
+}

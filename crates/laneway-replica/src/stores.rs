@@ -1,0 +1,47 @@
+//! What a partition keeps outside its state machine: payloads, dedup keys and trace spans.
+
+use std::sync::Arc;
+
+use laneway_core::time::WallTime;
+use laneway_storage::DamagedFile;
+use laneway_storage::dedup::{DedupStore, FrozenDedup};
+use laneway_storage::payload::{PayloadCut, PayloadStore};
+use laneway_storage::vfs::Vfs;
+
+use crate::span_cache::SpanCache;
+
+/// The stores beside the machine, shared with request tasks.
+#[derive(Debug)]
+pub struct Stores {
+    /// The file system that they are on.
+    pub vfs: Arc<dyn Vfs>,
+    pub payloads: PayloadStore,
+    pub dedup: DedupStore,
+    pub spans: SpanCache,
+}
+
+impl Stores {
+    /// Reads every sealed file in use once; [`Self::damaged`] tells what was found. Blocking.
+    pub(crate) fn scrub(&self) {
+        self.payloads.scrub(&mut self.payloads.begin_scrub(), u64::MAX);
+        self.dedup.scrub(&mut self.dedup.begin_scrub(), u64::MAX);
+    }
+
+    /// Files found damaged that are still needed.
+    pub fn damaged(&self) -> Vec<DamagedFile> {
+        let mut damaged = self.payloads.damaged();
+        damaged.extend(self.dedup.damaged());
+        damaged
+    }
+}
+
+/// The stores as of the entry at which a checkpoint begins.
+pub(crate) struct StoresCut {
+    pub(crate) stores: Arc<Stores>,
+    pub(crate) payloads: PayloadCut,
+    pub(crate) dedup: FrozenDedup,
+    /// Older dedup rows can expire: no dedup window and no retried push reaches further back.
+    pub(crate) dedup_from: WallTime,
+    /// The wall time of that entry.
+    pub(crate) wall: WallTime,
+}
