@@ -52,6 +52,31 @@ impl Registry {
             .collect()
     }
 
+    /// The keys that changed after revision `from`, up to revision `to`. On `None`, read the whole table.
+    #[doc(hidden)]
+    pub fn changes(&self, table: Table, from: u64, to: u64) -> Option<Vec<u128>> {
+        self.router.replicas.catalog.registry_changes(table, from, to)
+    }
+
+    /// Why this node cannot store anything now: it reaches no leader of the catalog, or of any partition.
+    #[doc(hidden)]
+    pub fn outage(&self) -> Option<String> {
+        let router = &self.router;
+        router
+            .apart()
+            .or_else(|| router.lack_of(PartitionId::CATALOG))
+            .or_else(|| {
+                let reasons: Option<Vec<_>> = router.partition_ids().map(|id| router.lack_of(id)).collect();
+                reasons?.pop()
+            })
+    }
+
+    /// Whether this node is outside the cluster, so that waiting will not end its outage.
+    #[doc(hidden)]
+    pub fn is_outside_cluster(&self) -> bool {
+        self.router.outsider_refusal().is_some()
+    }
+
     /// Waits until reads on this node reflect every write that was committed before the call.
     pub async fn sync(&self, table: Table) -> Result<(), RequestError> {
         let revision = Box::pin(self.router.at_leader(PartitionId::CATALOG, Revision(table))).await?;

@@ -69,6 +69,7 @@ impl Interest {
             (Consumer::Group(group) | Consumer::Lane { group, .. }, Some(queue), Some(version)) => catalog
                 .group(queue, group)
                 .is_some_and(|row| row.version == version),
+            (Consumer::Messages, Some(queue), _) => catalog.messages().queue(queue).is_some(),
             _ => false,
         }
     }
@@ -161,12 +162,22 @@ impl Waiters {
     async fn watch_catalog(self: Arc<Self>) {
         let catalog = &self.replicas.catalog;
         let mut version = catalog.version.subscribe();
+        let mut seen = None;
         loop {
             {
                 let machine = catalog.machine();
-                self.board
-                    .lock()
-                    .interrupt(|interest| !interest.is_unchanged_in(&machine));
+                // Creating a message queue raises the version and the count by one, and concerns no waiter.
+                let other_changes = Some(
+                    machine
+                        .version()
+                        .0
+                        .wrapping_sub(machine.messages().queue_count() as u64),
+                );
+                if std::mem::replace(&mut seen, other_changes) != other_changes {
+                    self.board
+                        .lock()
+                        .interrupt(|interest| !interest.is_unchanged_in(&machine));
+                }
             }
             tokio::time::sleep(CATALOG_PAUSE).await;
             if version.changed().await.is_err() {

@@ -5,6 +5,7 @@
 mod actor;
 pub(crate) mod expiry;
 mod growth;
+mod registry_log;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -37,6 +38,7 @@ pub struct CatalogHandle {
     pub applied_index: AtomicU64,
     pub checkpoint_index: AtomicU64,
     link: Link,
+    registry_log: registry_log::RegistryLog,
 }
 
 impl CatalogHandle {
@@ -51,6 +53,7 @@ impl CatalogHandle {
             applied_index: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
             link: Link::new(limits),
+            registry_log: registry_log::RegistryLog::default(),
         })
     }
 

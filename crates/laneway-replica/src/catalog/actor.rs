@@ -80,7 +80,15 @@ impl Replica for RunningCatalog {
             let mut machine = self.handle.machine_mut();
             machine.begin_entry(entry.stamps);
             for command in entry.commands {
-                replies.push(machine.apply(command));
+                let written = match &command {
+                    CatalogCommand::Registry(write) => Some((write.table, write.key)),
+                    _ => None,
+                };
+                let reply = machine.apply(command);
+                if let (Some((table, key)), CatalogReply::Registry(Ok(revision))) = (written, &reply) {
+                    self.handle.registry_log.record(table, *revision, key);
+                }
+                replies.push(reply);
             }
             machine.version().0
         };
