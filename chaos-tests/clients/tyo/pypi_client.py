@@ -90,7 +90,9 @@ def retry_replay_and_discard() -> None:
 def kills() -> None:
     """Each node dies once with the consumer's socket, while another takes messages. So leaders die too."""
     attempts: dict[int, int] = {}
-    consumer, sent = Consumer(A, "crash", manual_ack=True, ack_timeout=600), 0
+    # Nothing is acknowledged, so a last attempt would be sent alone and hold up the rest until it times out.
+    patient, impatient = {"ack_timeout": 600, "retry": {"max_attempts": 10}}, {"ack_timeout": 0.05, "retry": {"max_attempts": 1}}
+    consumer, sent = Consumer(A, "crash", manual_ack=True, **patient), 0
 
     def receive_all() -> None:
         missing = set(range(sent))
@@ -111,8 +113,7 @@ def kills() -> None:
                 source.produce("Shop", sent, "crash")
                 sent += 1
             until(lambda: not consumer.client.socket.connected)
-            timeout = 600 if victim < 3 else 0.1
-            consumer = Consumer(PORTS[victim % 3], "crash", manual_ack=True, ack_timeout=timeout, retry={"max_attempts": 1})
+            consumer = Consumer(PORTS[victim % 3], "crash", manual_ack=True, **(patient if victim < 3 else impatient))
             restarted.result()
     receive_all()
     assert attempts[0] >= 4

@@ -36,6 +36,10 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
         HttpSettings::default().responses_bytes_max,
         bytes,
     );
+    if let Some(tyo) = &mut setup.tyo {
+        let default = laneway_tyo::Options::default().buffers_bytes_max;
+        shrink(&mut tyo.options.buffers_bytes_max, default, limit / 8);
+    }
     tracing::debug!(limit, "sized caches from the memory limit");
 }
 

@@ -134,7 +134,7 @@ async fn serve(
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let webhooks = start_webhooks(&mut setup, &node, address, webhook_requests);
-    let stop_tyo = tyo.start(node.clone());
+    let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
     setup.http.security_warnings = crate::exposure::report(&setup);
     let authentication = setup.authentication();
     let (stop, stopped) = oneshot::channel::<()>();

@@ -1,5 +1,7 @@
 //! Runs the tyo-mq listener beside the HTTP gateway.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use laneway_node::Node;
 use laneway_tyo::Options;
@@ -27,13 +29,14 @@ impl TyoListener {
     }
 
     /// Starts serving. Awaiting the result stops it.
-    pub(crate) fn start(self, node: Node) -> impl Future<Output = ()> {
+    pub(crate) fn start(self, node: Node, shutdown_timeout: Duration) -> impl Future<Output = ()> {
         laneway_tyo::register_realms(&node);
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async move { stopped.await.unwrap_or_default() };
-        let task = self
-            .0
-            .map(|(listener, options)| tokio::spawn(laneway_tyo::serve(listener, node, options, stopped)));
+        let task = self.0.map(|(listener, mut options)| {
+            options.shutdown_timeout = shutdown_timeout;
+            tokio::spawn(laneway_tyo::serve(listener, node, options, stopped))
+        });
         async move {
             drop(stop);
             if let Some(task) = task

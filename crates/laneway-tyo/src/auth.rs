@@ -8,6 +8,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use crate::admission::Credential;
 use crate::error::{Error, Result};
 use crate::fields::Fields;
 use crate::ids::{hash, hex};
@@ -23,7 +24,10 @@ pub struct AuthSettings {
     pub(crate) enabled: bool,
     pub(crate) realms: BTreeMap<String, Realm>,
     pub(crate) tokens: Vec<Token>,
-    jwt_secret: Option<String>,
+    pub(crate) jwt_secret: Option<String>,
+    /// The registry revision that these settings reflect.
+    #[serde(skip)]
+    pub(crate) revision: u64,
     /// How often each realm was removed.
     #[serde(skip)]
     pub(crate) removals: BTreeMap<String, u64>,
@@ -53,7 +57,7 @@ pub(crate) struct Token {
     pub(crate) client_name: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Grant {
     pub(crate) realm: String,
     pub(crate) role: Role,
@@ -90,7 +94,7 @@ impl AuthSettings {
         struct File {
             auth: AuthSettings,
         }
-        let File { mut auth } = serde_json::from_str(text)?;
+        let File { mut auth } = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
         for entry in &mut auth.tokens {
             if entry.token.is_empty() {
                 return Err(serde::de::Error::missing_field("token"));
@@ -142,7 +146,7 @@ impl AuthSettings {
                 .is_some_and(|realm| realm.allow_anonymous == Some(true))
     }
 
-    pub(crate) fn authenticate(&self, fields: &Fields, realm: &str) -> Result<Grant> {
+    pub(crate) fn authenticate(&self, fields: &Fields, realm: &str) -> Result<(Grant, Credential)> {
         if let Some(token) = fields
             .get::<String>(&["token"], "a string")?
             .filter(|token| !token.is_empty())
@@ -153,7 +157,7 @@ impl AuthSettings {
                 .iter()
                 .find(|entry| entry.token_hash.as_bytes().ct_eq(given.as_bytes()).into());
             return listed
-                .map(|entry| entry.grant.clone())
+                .map(|entry| (entry.grant.clone(), Credential::Token(given)))
                 .or_else(|| self.verify_jwt(&token))
                 .ok_or_else(|| Error::new(401, "Invalid authentication token"));
         }
@@ -169,7 +173,12 @@ impl AuthSettings {
             None if key.is_none() && !is_open => return Err(Error::new(401, "Missing authentication token")),
             _ => Role::Both,
         };
-        self.admit(realm, role, key.as_deref())
+        Ok((self.admit(realm, role, key.as_deref())?, Credential::Key(key)))
+    }
+
+    /// Whether a socket can produce without authenticating.
+    pub(crate) fn admits_any_producer(&self) -> bool {
+        !self.enabled || self.admit(DEFAULT_REALM, Role::Producer, None).is_ok()
     }
 
     /// Admission without a token.
@@ -207,19 +216,26 @@ impl AuthSettings {
     }
 
     /// A realm's manager key signs tokens for that realm only.
-    fn verify_jwt(&self, token: &str) -> Option<Grant> {
+    fn verify_jwt(&self, token: &str) -> Option<(Grant, Credential)> {
+        #[derive(Deserialize)]
+        struct Claims {
+            realm: String,
+            role: Role,
+            exp: Option<f64>,
+        }
         let mut rules = Validation::new(Algorithm::HS256);
         rules.required_spec_claims.clear();
         (rules.validate_nbf, rules.validate_aud, rules.leeway) = (true, false, 0);
         let verify = |secret: &Option<String>| {
-            let key =
-                DecodingKey::from_secret(secret.as_ref().filter(|secret| !secret.is_empty())?.as_bytes());
-            Some(jsonwebtoken::decode::<Grant>(token, &key, &rules).ok()?.claims)
+            let secret = secret.clone().filter(|secret| !secret.is_empty())?;
+            let key = DecodingKey::from_secret(secret.as_bytes());
+            let Claims { realm, role, exp } = jsonwebtoken::decode(token, &key, &rules).ok()?.claims;
+            Some((Grant { realm, role }, Credential::Jwt { secret, expires: exp }))
         };
         verify(&self.jwt_secret).or_else(|| {
-            self.realms
-                .iter()
-                .find_map(|(name, realm)| verify(&realm.manager_key).filter(|grant| grant.realm == *name))
+            self.realms.iter().find_map(|(name, realm)| {
+                verify(&realm.manager_key).filter(|(grant, _)| grant.realm == *name)
+            })
         })
     }
 }

@@ -8,9 +8,11 @@ use laneway_node::Node;
 use laneway_tls::Acceptor;
 
 use crate::auth::AuthSettings;
+use crate::budget::Budget;
 use crate::client::Client;
 use crate::delivery::Commands;
 use crate::directory::Directory;
+use crate::health::Health;
 use crate::metrics::Metrics;
 use crate::peers::Outbox;
 use crate::store::Store;
@@ -23,6 +25,11 @@ pub struct Options {
     pub connections_max: usize,
     pub auth: AuthSettings,
     pub tls: Acceptor,
+    /// Memory for frames, events and chunks that are not yet stored.
+    #[doc(hidden)]
+    pub buffers_bytes_max: usize,
+    #[doc(hidden)]
+    pub shutdown_timeout: Duration,
 }
 
 impl Default for Options {
@@ -32,6 +39,8 @@ impl Default for Options {
             connections_max: 20_000,
             auth: AuthSettings::default(),
             tls: Acceptor::default(),
+            buffers_bytes_max: 256 << 20,
+            shutdown_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -41,8 +50,10 @@ pub(crate) struct Broker {
     pub(crate) node: Node,
     pub(crate) node_id: u16,
     pub(crate) options: Options,
-    /// The settings in force, and the registry revision that they reflect.
-    pub(crate) auth: Mutex<(u64, Arc<AuthSettings>)>,
+    /// The settings in force.
+    pub(crate) auth: Mutex<Arc<AuthSettings>>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) health: Mutex<Health>,
     pub(crate) store: Store,
     pub(crate) metrics: Metrics,
     pub(crate) started: Instant,
@@ -62,7 +73,9 @@ impl Broker {
     pub(crate) fn new(node: Node, options: Options) -> Self {
         Self {
             node_id: node.relay().node_id(),
-            auth: Mutex::new((0, Arc::new(options.auth.clone()))),
+            auth: Mutex::new(Arc::new(options.auth.clone())),
+            budget: Budget::new(options.buffers_bytes_max),
+            health: Mutex::default(),
             store: Store::new(&node),
             outboxes: Mutex::default(),
             node,
@@ -80,12 +93,20 @@ impl Broker {
         let mut directory = lock(&self.directory);
         let revision = self.store.revision();
         if directory.stored_revision != revision {
-            directory.set_stored(revision, self.store.subscriptions());
+            let ids = self.store.changes(directory.stored_revision, revision);
+            for id in ids.unwrap_or_else(|| directory.stored_ids().chain(self.store.ids()).collect()) {
+                directory.set_stored(id, self.store.subscription(id));
+            }
+            directory.stored_revision = revision;
         }
         directory
     }
 
     pub(crate) fn client(&self, id: &str) -> Option<Arc<Client>> {
         lock(&self.clients).get(id).cloned()
+    }
+
+    pub(crate) fn all_clients(&self) -> Vec<Arc<Client>> {
+        lock(&self.clients).values().cloned().collect()
     }
 }

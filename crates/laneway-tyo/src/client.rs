@@ -1,22 +1,29 @@
 //! The sending side of a socket.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use futures_util::task::AtomicWaker;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use socketioxide::extract::{AckSender, SocketRef};
 use socketioxide::{ProtocolVersion, SendError, SocketError, TransportType};
 use tokio::sync::Notify;
 
+use crate::admission::Admission;
 use crate::auth::AuthSettings;
+use crate::broker::lock;
+use crate::delivery::Isolation;
 use crate::error::Error;
 use crate::fields::{Fields, to_json};
 use crate::ids::{hash, random_id};
+use crate::session::CONTROL_BYTES_MAX;
 
 /// Bytes that may wait for one socket, in each direction.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 20;
+/// What any socket may have in a frame, unprocessed or unsent: one event other than a message, with its framing.
+pub(crate) const SMALL_BYTES: usize = CONTROL_BYTES_MAX + 1_024;
 const CHUNK_BYTES: usize = 262_144;
 
 /// Counts a socket's bytes. The library bounds its queue by packets only.
@@ -27,9 +34,27 @@ pub(crate) struct Flow {
     pub(crate) written: AtomicUsize,
     /// Breaks the connection. Unlike a Socket.IO disconnect, that makes clients reconnect.
     pub(crate) aborted: AtomicBool,
+    /// Ends the connection's sending half only.
+    pub(crate) draining: AtomicBool,
+    /// Whether the socket may exceed [`SMALL_BYTES`]. See [`Admission::is_trusted`].
+    pub(crate) trusted: AtomicBool,
+    /// The reading task of each of its connections.
+    readers: Mutex<Vec<Weak<AtomicWaker>>>,
 }
 
 impl Flow {
+    pub(crate) fn add_reader(&self, reader: &Arc<AtomicWaker>) {
+        let (mut readers, new) = (lock(&self.readers), Arc::downgrade(reader));
+        readers.retain(|old| old.strong_count() > 0 && !old.ptr_eq(&new));
+        readers.push(new);
+    }
+
+    fn wake_readers(&self) {
+        for reader in lock(&self.readers).iter().filter_map(Weak::upgrade) {
+            reader.wake();
+        }
+    }
+
     /// `bytes` includes pings and HTTP headers, which `queued` does not.
     pub(crate) fn record_write(&self, bytes: usize) {
         self.written.fetch_max(
@@ -52,8 +77,10 @@ pub(crate) struct Client {
     pub(crate) socket: SocketRef,
     pub(crate) flow: Arc<Flow>,
     pub(crate) closing: Notify,
-    /// Its realm, and that realm's removal count when it was admitted.
-    pub(crate) admission: OnceLock<(String, u64)>,
+    pub(crate) admission: OnceLock<Admission>,
+    pub(crate) isolation: Mutex<Isolation>,
+    /// Whether the node, and not the client, ended the socket.
+    evicted: AtomicBool,
     closed: AtomicBool,
 }
 
@@ -70,14 +97,54 @@ impl Client {
             flow: Arc::default(),
             closing: Notify::new(),
             admission: OnceLock::new(),
+            isolation: Mutex::default(),
+            evicted: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         }
     }
 
-    pub(crate) fn realm_was_removed(&self, auth: &AuthSettings) -> bool {
+    pub(crate) fn check_access(&self, auth: &AuthSettings) -> Result<(), Error> {
         self.admission
             .get()
-            .is_some_and(|(realm, count)| auth.removal_count(realm) > *count)
+            .map_or(Ok(()), |admission| admission.check(auth))
+    }
+
+    /// Tells a client that has lost its access why, and closes its socket. Returns false if it was closed already.
+    pub(crate) fn revoke(&self, auth: &AuthSettings) -> bool {
+        let (Err(error), false) = (self.check_access(auth), self.is_closed()) else {
+            return false;
+        };
+        self.evicted.store(true, SeqCst);
+        self.emit_error("AUTH_FAIL", &error);
+        self.close();
+        // The others should reconnect, perhaps with a new token. These should not.
+        if self
+            .admission
+            .get()
+            .is_some_and(|admission| admission.realm_was_removed(auth))
+        {
+            let _ = self.socket.clone().disconnect();
+        }
+        true
+    }
+
+    /// Closes the connection at once, but goes on handling what the client sent before it noticed.
+    pub(crate) fn drain(&self) {
+        if self.is_open() {
+            self.evicted.store(true, SeqCst);
+            self.flow.draining.store(true, SeqCst);
+            self.flow.wake_readers();
+            self.closing.notify_one();
+        }
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.evicted.load(SeqCst)
+    }
+
+    /// Whether anything can be sent.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.is_closed() && !self.flow.draining.load(SeqCst)
     }
 
     pub(crate) fn close(&self) {
@@ -90,7 +157,8 @@ impl Client {
     }
 
     pub(crate) fn abort(&self) {
-        self.flow.aborted.store(true, Relaxed);
+        self.flow.aborted.store(true, SeqCst);
+        self.flow.wake_readers();
         self.close();
     }
 
@@ -115,7 +183,7 @@ impl Client {
     }
 
     fn send(&self, bytes: usize, send: impl FnOnce() -> Result<(), SendError>) {
-        if self.is_closed() {
+        if !self.is_open() {
             return;
         }
         // Uncounted framing would add up, and durable messages that still wait would pass for written.

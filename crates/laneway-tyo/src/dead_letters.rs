@@ -49,16 +49,16 @@ struct Listing<'a> {
 }
 
 impl Broker {
-    /// Takes each message with its receipt and its last attempt. Idempotent.
+    /// Takes each message with its receipt, its last attempt and how that ended. Idempotent.
     pub(crate) async fn dead_letter(
         &self,
         subscription: &Subscription,
         source: &Queue,
-        messages: Vec<(Receipt, &Record, u32)>,
+        messages: Vec<(Receipt, &Record, u32, &str)>,
     ) -> Result<()> {
         let queue = self.store.dead_letter_queue(&subscription.realm).await?;
         let mut transfers = Vec::new();
-        for (receipt, record, attempt) in messages {
+        for (receipt, record, attempt, cause) in messages {
             let entry = Entry {
                 id: record.id.clone(),
                 realm: subscription.realm.clone(),
@@ -70,7 +70,7 @@ impl Broker {
                 expires_at: record
                     .ttl_ms
                     .map(|ttl_ms| record.created_ms.saturating_add(ttl_ms)),
-                reason: format!("ack timeout after {attempt} attempt(s)"),
+                reason: format!("{cause} after {attempt} attempt(s)"),
                 dead_lettered_at: iso_time(now_ms()),
             };
             let info = DeadLetterInfo {

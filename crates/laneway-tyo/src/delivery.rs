@@ -2,8 +2,13 @@
 //!
 //! A message stays in flight during its ACK timeout and its retry delay, so a late ACK still counts. It is then returned and
 //! received again, which raises the replicated attempt count.
+//!
+//! A last attempt that follows a disconnect is sent alone, and a further disconnect dead-letters it. So a message that crashes
+//! its consumer stops, and its neighbours do not.
 
-use std::collections::HashMap;
+mod isolation;
+
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,10 +28,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::broker::{Broker, lock};
 use crate::client::Client;
-use crate::error::{Error, Result, UNAVAILABLE};
+use crate::error::{Error, QUEUE_GONE, Result, UNAVAILABLE};
 use crate::fields::to_json;
-use crate::store::{RETRY_PAUSE, Record, decode};
+use crate::store::{FAILOVER_WAIT, RETRY_PAUSE, Record, decode};
 use crate::subscription::Subscription;
+pub(crate) use isolation::Isolation;
 
 const IN_FLIGHT_MAX: usize = 10_000;
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
@@ -53,9 +59,27 @@ enum Phase {
     Writing(usize),
     AwaitingAck,
     Delayed,
-    Exhausted,
+    /// To be dead-lettered, for this cause.
+    Exhausted(&'static str),
+    /// To be returned without counting the attempt.
+    Withheld,
     Acked,
     Written,
+}
+
+impl Phase {
+    /// Whether the message waits for the client, and not for a log entry.
+    fn is_outstanding(self) -> bool {
+        matches!(self, Self::Writing(_) | Self::AwaitingAck | Self::Delayed)
+    }
+
+    fn action(self) -> SettleAction {
+        match self {
+            Self::Delayed => NACK,
+            Self::Withheld => SettleAction::Release,
+            _ => SettleAction::Ack,
+        }
+    }
 }
 
 struct Pending {
@@ -74,6 +98,14 @@ struct Delivery {
     queue: Arc<Queue>,
     commands: Commands,
     pending: HashMap<String, Pending>,
+    /// The subscription's id.
+    id: u128,
+    /// Whether messages are sent one at a time.
+    is_isolating: bool,
+    /// Whether the message that awaits an ACK, if any, was sent that way.
+    is_alone: bool,
+    /// Messages whose last attempt but one timed out here. They did not crash the consumer.
+    timed_out: HashSet<String>,
 }
 
 pub(crate) fn spawn(
@@ -86,6 +118,10 @@ pub(crate) fn spawn(
     let delivery = Delivery {
         broker,
         client,
+        id: subscription.id(),
+        is_isolating: false,
+        is_alone: false,
+        timed_out: HashSet::new(),
         subscription,
         queue,
         commands: commands.clone(),
@@ -119,7 +155,7 @@ impl Delivery {
             {
                 reclaim = None;
             }
-            if receiving.is_none() && reclaim.is_none() && self.has_room() {
+            if receiving.is_none() && reclaim.is_none() && self.has_room() && self.has_turn() {
                 receiving = Some(self.receive());
             }
             let idle = Instant::now()
@@ -151,7 +187,44 @@ impl Delivery {
                 receiving = None;
             }
             Box::pin(self.process_due()).await;
+            let is_busy = self
+                .pending
+                .values()
+                .any(|pending| pending.phase == Phase::AwaitingAck);
+            lock(&self.client.isolation).set_busy(self.id, is_busy);
         }
+        Box::pin(self.finish()).await;
+    }
+
+    /// What stays in flight after this counts as a failed attempt.
+    async fn finish(&mut self) {
+        let phase = if self.client.is_evicted() {
+            Phase::Withheld
+        } else if self.client.is_closed() && self.is_alone {
+            Phase::Exhausted("consumer disconnected")
+        } else {
+            Phase::AwaitingAck
+        };
+        for pending in self.pending.values_mut() {
+            if pending.phase == Phase::AwaitingAck && phase != Phase::AwaitingAck {
+                (pending.phase, pending.due) = (phase, Instant::now());
+            }
+        }
+        // After an UNSUBSCRIBE the queue is deleted anyway.
+        let deadline = Instant::now() + FAILOVER_WAIT;
+        while self.client.is_closed() && Instant::now() < deadline {
+            self.process_due().await;
+            if self
+                .pending
+                .values()
+                .all(|pending| pending.phase.is_outstanding())
+            {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        self.end_isolation();
+        lock(&self.client.isolation).set_busy(self.id, false);
         for id in self.pending.keys().cloned().collect::<Vec<_>>() {
             self.remove(&id);
         }
@@ -193,7 +266,34 @@ impl Delivery {
         self.pending.len() < IN_FLIGHT_MAX
             && bytes < IN_FLIGHT_BYTES_MAX
             && self.client.flow.unsent() < 4 * BATCH_BYTES
-            && !self.client.is_closed()
+            && self.client.is_open()
+            && self
+                .pending
+                .values()
+                .all(|pending| pending.phase != Phase::Withheld)
+    }
+
+    fn has_turn(&self) -> bool {
+        let mut isolation = lock(&self.client.isolation);
+        if self.is_isolating {
+            isolation.try_begin(self.id)
+        } else {
+            isolation.allows(self.id)
+        }
+    }
+
+    fn end_isolation(&mut self) {
+        (self.is_isolating, self.is_alone) = (false, false);
+        lock(&self.client.isolation).end(self.id);
+    }
+
+    /// Whether this is a last attempt, and the one before may have crashed the consumer.
+    fn is_suspect(&self, id: &str, attempt: u32) -> bool {
+        let is_last = self
+            .subscription
+            .ack
+            .is_some_and(|policy| attempt >= policy.attempts_max);
+        is_last && attempt > 1 && !self.timed_out.contains(id)
     }
 
     fn receive(&self) -> BoxFuture<'static, Result<Vec<ReceivedMessage>>> {
@@ -201,8 +301,8 @@ impl Delivery {
             policy.timeout + policy.delay_after(policy.attempts_max)
         });
         let request = ReceiveRequest {
-            messages_max: BATCH_MESSAGES_MAX,
-            wait_seconds: Some(20),
+            messages_max: if self.is_isolating { 1 } else { BATCH_MESSAGES_MAX },
+            wait_seconds: Some(if self.is_isolating { 0 } else { 20 }),
             visibility_seconds: (held + LEASE_MARGIN).as_secs().try_into().ok(),
             bytes_max: Some(BATCH_BYTES as u64),
         };
@@ -243,29 +343,30 @@ impl Delivery {
     }
 
     fn send(&mut self, batch: Vec<ReceivedMessage>) -> Result<()> {
-        let events = self.subscription.delivery_events();
+        let (events, was_isolating) = (self.subscription.delivery_events(), self.is_isolating);
+        if batch.is_empty() {
+            self.timed_out.clear();
+            self.end_isolation();
+            return Ok(());
+        }
+        let mut may_send = {
+            let mut isolation = lock(&self.client.isolation);
+            isolation.set_busy(self.id, true);
+            isolation.allows(self.id)
+        };
         for ReceivedMessage { message, receipt, .. } in batch {
             let (record, attempt) = (decode::<Record>(&message.body)?, message.receive_count);
-            let (phase, wait) = if let Some(policy) = self.subscription.ack {
-                let (id, members) = (&record.id, &record.envelope.get()[1..]);
-                let envelope =
-                    format!(r#"{{"msgId":"{id}","msg_id":"{id}","delivery_attempt":{attempt},{members}"#);
-                lock(&self.broker.unacked)
-                    .insert(id.clone(), (self.client.id.clone(), self.commands.clone()));
-                self.client
-                    .deliver(&events, &decode::<Box<RawValue>>(envelope.as_bytes())?);
-                (Phase::AwaitingAck, policy.timeout)
+            match (self.is_suspect(&record.id, attempt), was_isolating) {
+                (true, true) => self.is_alone = true,
+                (true, false) => (self.is_isolating, may_send) = (true, false),
+                (false, true) => self.end_isolation(),
+                (false, false) => {}
+            }
+            let (phase, wait) = if may_send && self.client.is_open() {
+                self.emit(&events, &record, attempt)?
             } else {
-                self.client.deliver(&events, &record.envelope);
-                if self.client.is_closed() {
-                    break;
-                }
-                (Phase::Writing(self.client.flow.queued.load(Relaxed)), WRITE_POLL)
+                (Phase::Withheld, Duration::ZERO)
             };
-            self.broker
-                .metrics
-                .delivered
-                .count_event(&self.subscription.realm, &self.subscription.key());
             self.pending.insert(
                 record.id.clone(),
                 Pending {
@@ -281,6 +382,31 @@ impl Delivery {
         Ok(())
     }
 
+    /// Returns the message's phase, and when that is due.
+    fn emit(&mut self, events: &[String], record: &Record, attempt: u32) -> Result<(Phase, Duration)> {
+        let next = if let Some(policy) = self.subscription.ack {
+            let (id, members) = (&record.id, &record.envelope.get()[1..]);
+            let envelope =
+                format!(r#"{{"msgId":"{id}","msg_id":"{id}","delivery_attempt":{attempt},{members}"#);
+            lock(&self.broker.unacked).insert(id.clone(), (self.client.id.clone(), self.commands.clone()));
+            self.timed_out.remove(id);
+            self.client
+                .deliver(events, &decode::<Box<RawValue>>(envelope.as_bytes())?);
+            (Phase::AwaitingAck, policy.timeout)
+        } else {
+            self.client.deliver(events, &record.envelope);
+            (Phase::Writing(self.client.flow.queued.load(Relaxed)), WRITE_POLL)
+        };
+        if !self.client.is_open() {
+            return Ok((Phase::Withheld, Duration::ZERO));
+        }
+        self.broker
+            .metrics
+            .delivered
+            .count_event(&self.subscription.realm, &self.subscription.key());
+        Ok(next)
+    }
+
     /// Advances the timers, and returns the messages that need a log entry, oldest first.
     fn take_due(&mut self) -> Vec<String> {
         let (now, written) = (Instant::now(), self.client.flow.written.load(Relaxed));
@@ -289,12 +415,14 @@ impl Delivery {
             match pending.phase {
                 Phase::Writing(end) if written >= end => (pending.phase, pending.due) = (Phase::Written, now),
                 Phase::Writing(_) => pending.due = now + WRITE_POLL,
+                // No ACK can be expected any more. `finish` decides what that means.
+                Phase::AwaitingAck if !self.client.is_open() => pending.due = now + RETRY_PAUSE,
                 Phase::AwaitingAck if pending.due <= now => {
                     self.broker.metrics.ack_timeouts.count(&self.subscription.realm);
                     pending.phase = Phase::Delayed;
                     match self.subscription.ack {
                         Some(policy) if pending.attempt >= policy.attempts_max => {
-                            pending.phase = Phase::Exhausted
+                            pending.phase = Phase::Exhausted("ack timeout")
                         }
                         Some(policy) => pending.due += policy.delay_after(pending.attempt),
                         None => {}
@@ -316,7 +444,7 @@ impl Delivery {
         let (exhausted, others): (Vec<_>, Vec<_>) = self
             .take_due()
             .into_iter()
-            .partition(|id| self.pending[id].phase == Phase::Exhausted);
+            .partition(|id| matches!(self.pending[id].phase, Phase::Exhausted(_)));
         let batches = others.chunks(BATCH_MESSAGES_MAX as usize);
         let mut calls = Vec::new();
         for ids in batches.clone() {
@@ -324,45 +452,53 @@ impl Delivery {
             calls.push(
                 self.settle(
                     pending
-                        .map(|pending| {
-                            (
-                                pending.receipt.to_string(),
-                                if pending.phase == Phase::Delayed {
-                                    NACK
-                                } else {
-                                    SettleAction::Ack
-                                },
-                            )
-                        })
+                        .map(|pending| (pending.receipt.to_string(), pending.phase.action()))
                         .collect(),
                 ),
             );
         }
         for (ids, results) in batches.zip(join_all(calls).await) {
-            for (id, result) in ids.iter().zip(results.unwrap_or_default()) {
+            let results = match results {
+                Err(error) if error.code == QUEUE_GONE => vec![Ok(()); ids.len()],
+                results => results.unwrap_or_default(),
+            };
+            for (id, result) in ids.iter().zip(results) {
                 let result = match result {
                     Ok(()) | Err(SettleError::Rejected(ReceiptError::Gone)) => Ok(id.as_str()),
                     Err(SettleError::Failed(_)) => continue,
                     Err(_) => Err(ack_not_found()),
                 };
-                if let Some(pending) = self.remove(id).filter(|pending| pending.phase == Phase::Acked) {
+                let Some(pending) = self.remove(id) else { continue };
+                let attempts_max = self.subscription.ack.map(|policy| policy.attempts_max);
+                if pending.phase == Phase::Acked {
                     respond_to_ack(&self.client, pending.callback, result);
+                } else if pending.phase == Phase::Delayed && Some(pending.attempt + 1) == attempts_max {
+                    self.timed_out.insert(pending.record.id);
                 }
             }
         }
+        self.dead_letter(&exhausted).await;
+    }
+
+    async fn dead_letter(&mut self, exhausted: &[String]) {
         for ids in exhausted.chunks(BATCH_MESSAGES_MAX as usize) {
             let messages = ids
                 .iter()
                 .map(|id| &self.pending[id])
-                .map(|pending| (pending.receipt, &pending.record, pending.attempt))
+                .filter_map(|pending| match pending.phase {
+                    Phase::Exhausted(cause) => {
+                        Some((pending.receipt, &pending.record, pending.attempt, cause))
+                    }
+                    _ => None,
+                })
                 .collect();
             match self
                 .broker
                 .dead_letter(&self.subscription, &self.queue, messages)
                 .await
             {
-                Ok(()) => ids.iter().for_each(|id| drop(self.remove(id))),
-                Err(error) => return self.pause_after(&error).await,
+                Err(error) if error.code != QUEUE_GONE => return self.pause_after(&error).await,
+                _ => ids.iter().for_each(|id| drop(self.remove(id))),
             }
         }
     }

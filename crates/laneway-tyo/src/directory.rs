@@ -44,8 +44,13 @@ pub(crate) struct Route {
 /// For each name, its sockets and their notification ids.
 pub(crate) type Names = BTreeMap<String, BTreeMap<Address, String>>;
 
-/// By `Subscription::index_key`, then by subscription id and consumer name.
-type Routes = BTreeMap<String, BTreeMap<(u128, String), Route>>;
+#[derive(Debug, Default)]
+struct Routes {
+    /// By `Subscription::index_key`, then by subscription id and consumer name.
+    by_event: BTreeMap<String, BTreeMap<(u128, String), Route>>,
+    /// Consumer name, index key and subscription id.
+    by_consumer: BTreeSet<(String, String, u128)>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct RealmView {
@@ -64,6 +69,8 @@ pub(crate) struct Directory {
     pub(crate) sockets: BTreeMap<Address, Vec<Registration>>,
     /// When each peer last reported, and its connection count.
     pub(crate) peers: BTreeMap<u16, (Instant, usize)>,
+    /// The durable subscriptions as of `stored_revision`.
+    stored: HashMap<u128, Arc<Subscription>>,
     pub(crate) stored_revision: u64,
 }
 
@@ -76,9 +83,7 @@ impl Directory {
         match &registration {
             Registration::Producer(name) => add_name(&mut self.realm(&name.realm).producers, name, address),
             Registration::Consumer(name) => add_name(&mut self.realm(&name.realm).consumers, name, address),
-            Registration::Subscription(new) => {
-                add_route(&mut self.realm(&new.realm).live, new, Some(address.clone()))
-            }
+            Registration::Subscription(new) => self.realm(&new.realm).live.insert(new, Some(address.clone())),
         }
         self.sockets
             .entry(address.clone())
@@ -87,9 +92,7 @@ impl Directory {
     }
 
     pub(crate) fn unsubscribe(&mut self, address: &Address, old: &Arc<Subscription>) {
-        if let Some(routes) = self.realm(&old.realm).live.get_mut(old.index_key()) {
-            routes.remove(&(old.id(), old.consumer.clone()));
-        }
+        self.realm(&old.realm).live.remove(old);
         if let Some(registrations) = self.sockets.get_mut(address) {
             registrations.retain(|entry| !matches!(entry, Registration::Subscription(other) if other == old));
         }
@@ -105,19 +108,16 @@ impl Directory {
                     remove_name(&mut self.realm(&name.realm).consumers, &name, address)
                 }
                 Registration::Subscription(old) => {
-                    let Some(routes) = self.realm(&old.realm).live.get_mut(old.index_key()) else {
-                        continue;
-                    };
-                    let key = (old.id(), old.consumer.clone());
+                    let routes = &mut self.realm(&old.realm).live;
                     let Some(route) = routes
-                        .get_mut(&key)
+                        .get_mut(&old)
                         .filter(|route| route.socket.as_ref() == Some(address))
                     else {
                         continue;
                     };
                     (route.socket, route.changed) = (None, Instant::now());
                     if old.durable {
-                        routes.remove(&key);
+                        routes.remove(&old);
                     }
                 }
             }
@@ -137,33 +137,35 @@ impl Directory {
         }
     }
 
-    pub(crate) fn set_stored(&mut self, revision: u64, subscriptions: Vec<Subscription>) {
-        self.stored_revision = revision;
-        self.realms.values_mut().for_each(|realm| realm.stored.clear());
-        for subscription in subscriptions
-            .into_iter()
-            .filter(|subscription| subscription.durable)
-        {
-            add_route(
-                &mut self.realm(&subscription.realm).stored,
-                &Arc::new(subscription),
-                None,
-            );
+    pub(crate) fn stored_ids(&self) -> impl Iterator<Item = u128> {
+        self.stored.keys().copied()
+    }
+
+    pub(crate) fn set_stored(&mut self, id: u128, subscription: Option<Subscription>) {
+        if let Some(old) = self.stored.remove(&id) {
+            self.realm(&old.realm).stored.remove(&old);
+        }
+        if let Some(new) = subscription.filter(|new| new.durable).map(Arc::new) {
+            self.realm(&new.realm).stored.insert(&new, None);
+            self.stored.insert(id, new);
         }
     }
 
     pub(crate) fn evict_idle(&mut self) {
         self.realms.retain(|_, realm| {
-            realm.live.retain(|_, routes| {
-                routes.retain(|_, route| route.socket.is_some() || route.changed.elapsed() < IDLE_MAX);
-                !routes.is_empty()
-            });
+            let idle: Vec<_> = realm
+                .live
+                .all()
+                .filter(|route| route.socket.is_none() && route.changed.elapsed() >= IDLE_MAX)
+                .map(|route| Arc::clone(&route.subscription))
+                .collect();
+            idle.iter().for_each(|old| realm.live.remove(old));
             let groups: BTreeSet<_> = realm
                 .routes()
                 .filter_map(|route| route.subscription.group.clone())
                 .collect();
             realm.group_turns.retain(|group, _| groups.contains(group));
-            realm.live.len() + realm.stored.len() + realm.producers.len() + realm.consumers.len() > 0
+            realm.routes().next().is_some() || realm.producers.len() + realm.consumers.len() > 0
         });
     }
 }
@@ -180,10 +182,12 @@ impl RealmView {
 
     /// An online durable subscription appears twice, online first.
     pub(crate) fn routes(&self) -> impl Iterator<Item = &Route> {
-        self.live
-            .values()
-            .chain(self.stored.values())
-            .flat_map(BTreeMap::values)
+        self.live.all().chain(self.stored.all())
+    }
+
+    /// The part of [`Self::routes`] that belongs to one consumer.
+    pub(crate) fn routes_of<'a>(&'a self, consumer: &'a str) -> impl Iterator<Item = &'a Route> {
+        self.live.of(consumer).chain(self.stored.of(consumer))
     }
 
     /// The matching subscriptions, with one member of each group. `event` is in lower case.
@@ -191,10 +195,10 @@ impl RealmView {
         let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
         let mut groups: BTreeMap<&String, Vec<&Route>> = BTreeMap::new();
         let candidates = [
-            self.live.get(event),
-            self.live.get(""),
-            self.stored.get(event),
-            self.stored.get(""),
+            self.live.by_event.get(event),
+            self.live.by_event.get(""),
+            self.stored.by_event.get(event),
+            self.stored.by_event.get(""),
         ];
         for route in candidates.into_iter().flatten().flat_map(BTreeMap::values) {
             let subscription = &route.subscription;
@@ -235,15 +239,55 @@ fn remove_name(names: &mut Names, name: &Name, address: &Address) {
     }
 }
 
-fn add_route(routes: &mut Routes, subscription: &Arc<Subscription>, socket: Option<Address>) {
-    let route = Route {
-        id: subscription.id(),
-        subscription: Arc::clone(subscription),
-        socket,
-        changed: Instant::now(),
-    };
-    routes
-        .entry(subscription.index_key().to_owned())
-        .or_default()
-        .insert((route.id, subscription.consumer.clone()), route);
+impl Routes {
+    fn all(&self) -> impl Iterator<Item = &Route> {
+        self.by_event.values().flat_map(BTreeMap::values)
+    }
+
+    fn of<'a>(&'a self, consumer: &'a str) -> impl Iterator<Item = &'a Route> {
+        self.by_consumer
+            .range((consumer.to_owned(), String::new(), 0)..)
+            .take_while(move |(name, ..)| name == consumer)
+            .filter_map(|(name, event, id)| self.by_event.get(event)?.get(&(*id, name.clone())))
+    }
+
+    fn get_mut(&mut self, subscription: &Subscription) -> Option<&mut Route> {
+        self.by_event
+            .get_mut(subscription.index_key())?
+            .get_mut(&(subscription.id(), subscription.consumer.clone()))
+    }
+
+    fn insert(&mut self, subscription: &Arc<Subscription>, socket: Option<Address>) {
+        let (id, event, consumer) = (
+            subscription.id(),
+            subscription.index_key(),
+            &subscription.consumer,
+        );
+        let route = Route {
+            id,
+            subscription: Arc::clone(subscription),
+            socket,
+            changed: Instant::now(),
+        };
+        self.by_consumer.insert((consumer.clone(), event.to_owned(), id));
+        self.by_event
+            .entry(event.to_owned())
+            .or_default()
+            .insert((id, consumer.clone()), route);
+    }
+
+    fn remove(&mut self, subscription: &Subscription) {
+        let (id, event, consumer) = (
+            subscription.id(),
+            subscription.index_key(),
+            &subscription.consumer,
+        );
+        self.by_consumer.remove(&(consumer.clone(), event.to_owned(), id));
+        if let Some(routes) = self.by_event.get_mut(event) {
+            routes.remove(&(id, consumer.clone()));
+            if routes.is_empty() {
+                self.by_event.remove(event);
+            }
+        }
+    }
 }

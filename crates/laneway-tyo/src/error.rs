@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 pub(crate) const BAD_NAME: i32 = -1;
 pub(crate) const DUPLICATE_CONSUMER: i32 = -3;
 pub(crate) const ANONYMOUS_REJECTED: i32 = -4;
+pub(crate) const QUEUE_GONE: i32 = 410;
 pub(crate) const UNAVAILABLE: i32 = 503;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -42,7 +43,7 @@ impl From<messages::Error> for Error {
         };
         let code = match error.code {
             NoLeader | OutcomeUnknown | RateLimited | InFlightLimit => UNAVAILABLE,
-            QueueNotFound => return Self::new(410, "The subscription was removed"),
+            QueueNotFound => return Self::new(QUEUE_GONE, "The subscription was removed"),
             LimitReached => 429,
             StorageFull => 507,
             _ => 500,

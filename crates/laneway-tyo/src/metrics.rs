@@ -21,7 +21,9 @@ pub(crate) struct Metrics {
     pub(crate) queued: Counter,
     pub(crate) dead_lettered: Counter,
     pub(crate) ack_timeouts: Counter,
+    pub(crate) store_failures: Counter,
     pub(crate) connections: AtomicU64,
+    pub(crate) oversized_frames: AtomicU64,
 }
 
 impl Counter {
@@ -74,6 +76,7 @@ impl Broker {
             ("messages_queued_total", &metrics.queued),
             ("messages_dead_lettered_total", &metrics.dead_lettered),
             ("ack_timeout_total", &metrics.ack_timeouts),
+            ("store_failures_total", &metrics.store_failures),
         ] {
             write(name, "counter", &lock(&counter.0));
         }
@@ -85,16 +88,22 @@ impl Broker {
                 .map(|(name, stats)| (realm_label(name), stats.dlq))
                 .collect(),
         );
-        write(
-            "connections_total",
-            "counter",
-            &[(String::new(), metrics.connections.load(Ordering::Relaxed))].into(),
-        );
-        write(
-            "connections_current",
-            "gauge",
-            &[(String::new(), lock(&self.clients).len() as u64)].into(),
-        );
+        for (name, kind, value) in [
+            (
+                "connections_total",
+                "counter",
+                metrics.connections.load(Ordering::Relaxed),
+            ),
+            ("connections_current", "gauge", lock(&self.clients).len() as u64),
+            (
+                "oversized_frames_total",
+                "counter",
+                metrics.oversized_frames.load(Ordering::Relaxed),
+            ),
+            ("buffered_bytes", "gauge", self.budget.used() as u64),
+        ] {
+            write(name, kind, &[(String::new(), value)].into());
+        }
         text
     }
 }

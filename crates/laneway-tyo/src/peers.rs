@@ -2,6 +2,8 @@
 //!
 //! A failed call is not repeated, so plain messages arrive at most once. The next call carries all of this node's registrations.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,6 +21,7 @@ use crate::subscription::Subscription;
 const HEARTBEAT: Duration = Duration::from_millis(200);
 /// A peer that is silent for this long is forgotten with its sockets.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
 /// Above this, producers wait.
 const OUTBOX_BYTES_HIGH: usize = 4 << 20;
 /// Above this, plain messages are dropped.
@@ -55,6 +58,8 @@ pub(crate) struct Outbox {
     /// Encoded updates and their total size.
     queue: Mutex<(Vec<Json>, usize)>,
     filled: Notify,
+    /// Whether a call is under way.
+    sending: AtomicBool,
 }
 
 impl Outbox {
@@ -108,6 +113,15 @@ impl Broker {
         }
     }
 
+    /// Gives the last plain messages and disconnects a moment to reach the other nodes.
+    pub(crate) async fn flush_outboxes(&self) {
+        let is_busy = |outbox: &Arc<Outbox>| lock(&outbox.queue).1 > 0 || outbox.sending.load(SeqCst);
+        let started = Instant::now();
+        while lock(&self.outboxes).values().any(is_busy) && started.elapsed() < FLUSH_WAIT {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     fn send_to(&self, node: u16, update: Update) {
         if node == self.node_id {
             self.apply(update);
@@ -150,8 +164,10 @@ impl Broker {
         let _forget = ForgetPeer(&self, peer);
         let mut in_sync = false;
         loop {
+            outbox.sending.store(true, SeqCst);
             let request = self.next_batch(peer, &outbox, in_sync);
             in_sync = self.node.relay().call(peer, PEER_TIMEOUT, request).await.is_ok();
+            outbox.sending.store(false, SeqCst);
             if in_sync {
                 let _ = timeout(HEARTBEAT, outbox.filled.notified()).await;
             } else {

@@ -7,16 +7,21 @@ mod produce;
 mod subscribe;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
+use futures_util::future::{OptionFuture, join_all};
 use serde_json::json;
 use socketioxide::extract::AckSender;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::auth::{DEFAULT_REALM, Role};
 use crate::broker::{Broker, lock};
-use crate::client::Client;
+use crate::budget::Charge;
+use crate::client::{Client, SMALL_BYTES};
 use crate::delivery::{Command, ack_not_found, respond_to_ack};
 use crate::directory::Address;
 use crate::error::{ANONYMOUS_REJECTED, DUPLICATE_CONSUMER, Error, Result};
@@ -25,11 +30,17 @@ use crate::ids::{iso_time, now_ms};
 
 /// The limit on every payload but a message.
 pub(crate) const CONTROL_BYTES_MAX: usize = 64 << 10;
+/// A draining socket is closed after this long without an event, unless its client closes it first.
+const LINGER: Duration = Duration::from_millis(500);
+/// The time that an evicted client gets to read why.
+const FAREWELL: Duration = Duration::from_millis(200);
+const ROOM_POLL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Event {
     /// The JSON array of name and arguments. `None` if it came with binary attachments.
     pub(crate) packet: Option<String>,
     pub(crate) callback: Option<AckSender>,
+    pub(crate) charge: Charge,
 }
 
 impl Event {
@@ -63,6 +74,7 @@ pub(crate) struct Session {
     broker: Arc<Broker>,
     client: Arc<Client>,
     address: Address,
+    ip: IpAddr,
     /// Until there is a role, the realm that the socket asked for.
     realm: String,
     role: Option<Role>,
@@ -71,13 +83,15 @@ pub(crate) struct Session {
     consumers: Vec<String>,
     subscriptions: BTreeMap<u128, subscribe::Active>,
     chunks: chunks::Assembler,
+    chunks_charge: Charge,
     batch: produce::Batch,
+    batch_charge: Charge,
     /// Set when the socket's remaining events must be dropped.
     rejected: bool,
 }
 
 impl Session {
-    pub(crate) fn new(broker: Arc<Broker>, client: Arc<Client>) -> Self {
+    pub(crate) fn new(broker: Arc<Broker>, client: Arc<Client>, ip: IpAddr) -> Self {
         Self {
             address: Address {
                 node: broker.node_id,
@@ -85,6 +99,9 @@ impl Session {
             },
             realm: DEFAULT_REALM.to_owned(),
             role: None,
+            chunks_charge: broker.budget.charge(0),
+            batch_charge: broker.budget.charge(0),
+            ip,
             broker,
             client,
             producers: BTreeMap::new(),
@@ -99,25 +116,56 @@ impl Session {
     /// Events that arrived before a disconnect are still handled. The boxes keep an idle session small.
     pub(crate) async fn run(mut self, mut events: UnboundedReceiver<Event>) {
         while !self.rejected {
+            let linger = (!self.client.is_open()).then(|| Instant::now() + LINGER);
             let event = tokio::select! {
                 biased;
-                () = self.client.closing.notified() => { events.close(); continue; }
+                () = self.client.closing.notified() => {
+                    if self.client.is_closed() {
+                        events.close();
+                    }
+                    continue;
+                }
                 event = events.recv() => event,
+                Some(()) = OptionFuture::from(linger.map(sleep_until)) => { self.client.abort(); continue; }
+                Some(()) = OptionFuture::from(self.chunks.deadline().map(sleep_until)) => { self.expire_chunks(); continue; }
             };
             let Some(mut event) = event else { break };
-            self.client.flow.unprocessed.fetch_sub(event.bytes(), Relaxed);
+            Box::pin(self.wait_for_reader()).await;
             let result = Box::pin(self.handle(&mut event)).await;
-            self.finish(event.callback, result);
+            self.client.flow.unprocessed.fetch_sub(event.bytes(), SeqCst);
+            self.finish(event.callback.take(), result);
+            drop(event);
             if events.is_empty() {
                 Box::pin(self.flush()).await;
             }
         }
+        drop(events);
+        Box::pin(self.end()).await;
+    }
+
+    /// Keeps a stranger that does not read from piling up responses.
+    async fn wait_for_reader(&self) {
+        let flow = &self.client.flow;
+        while !flow.trusted.load(SeqCst) && flow.unsent() > SMALL_BYTES && self.client.is_open() {
+            sleep(ROOM_POLL).await;
+        }
+    }
+
+    async fn end(&mut self) {
         self.client.close();
-        Box::pin(self.flush()).await;
-        Box::pin(self.leave()).await;
+        self.flush().await;
+        let deliveries = self.leave().await;
+        // Clients reconnect after a broken connection, but not after a Socket.IO disconnect.
+        if self.client.is_evicted() {
+            if !self.client.flow.draining.load(SeqCst) {
+                sleep(FAREWELL).await;
+            }
+            self.client.abort();
+        }
         if self.client.socket.connected() {
             let _ = self.client.socket.clone().disconnect();
         }
+        join_all(deliveries).await;
         lock(&self.broker.clients).remove(&self.client.id);
     }
 
@@ -156,7 +204,7 @@ impl Session {
             "UNSUBSCRIBE" => self.unsubscribe(payload).await?,
             "PRODUCE" => self.produce(payload, callback).await?,
             "PRODUCE_CHUNK" => {
-                if let Some(whole) = self.chunks.add(&Fields::parse(payload)?)? {
+                if let Some(whole) = self.add_chunk(&Fields::parse(payload)?).await? {
                     self.produce(&whole, callback).await?;
                 }
             }

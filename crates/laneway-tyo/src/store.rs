@@ -25,7 +25,7 @@ const DEAD_LETTER_PREFIX: &str = "dlq-";
 const RETENTION_SECONDS: u32 = 14 * 86_400;
 /// A proof is valid for ten minutes. The rest allows for the nodes' clocks.
 const NONCE_SECONDS: u32 = 900;
-const FAILOVER_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const FAILOVER_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const TTL_MS_DEFAULT: u64 = 86_400_000;
 
@@ -93,6 +93,9 @@ pub(crate) struct Store {
     pub(crate) messages: Messages,
     pub(crate) registry: Registry,
     pub(crate) access: laneway_node::access::Access,
+    /// How many subscriptions were decoded.
+    #[cfg(test)]
+    pub(crate) reads: std::sync::atomic::AtomicUsize,
 }
 
 impl Store {
@@ -101,6 +104,8 @@ impl Store {
             messages: node.message_queues().clone(),
             registry: node.registry(),
             access: node.access().clone(),
+            #[cfg(test)]
+            reads: 0.into(),
         }
     }
 
@@ -112,12 +117,23 @@ impl Store {
         Ok(self.registry.sync(SUBSCRIPTIONS).await?)
     }
 
+    /// The subscriptions that changed between two revisions, if that is known.
+    pub(crate) fn changes(&self, from: u64, to: u64) -> Option<Vec<u128>> {
+        self.registry.changes(SUBSCRIPTIONS, from, to)
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u128> {
+        self.registry.entries(SUBSCRIPTIONS).into_iter().map(|(id, _)| id)
+    }
+
+    pub(crate) fn subscription(&self, id: u128) -> Option<Subscription> {
+        #[cfg(test)]
+        self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        decode(&self.registry.get(SUBSCRIPTIONS, id)?.value).ok()
+    }
+
     pub(crate) fn subscriptions(&self) -> Vec<Subscription> {
-        self.registry
-            .entries(SUBSCRIPTIONS)
-            .iter()
-            .filter_map(|(_, entry)| decode(&entry.value).ok())
-            .collect()
+        self.ids().filter_map(|id| self.subscription(id)).collect()
     }
 
     pub(crate) fn contains(&self, subscription: u128) -> bool {

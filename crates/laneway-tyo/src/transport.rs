@@ -1,11 +1,13 @@
 //! The listener, and the Socket.IO layer.
 
+mod connection;
+mod frames;
 mod http;
 mod stream;
 
 use std::future::ready;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use socketioxide::adapter::LocalAdapter;
 use socketioxide::extract::{AckSender, SocketRef};
 use socketioxide::handler::{ConnectHandler, FromMessageParts, MessageHandler, Value};
 use socketioxide::socket::Socket;
-use socketioxide::{SocketIo, TransportType};
+use socketioxide::{ParserConfig, SocketIo, TransportType};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -25,25 +27,33 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
 use crate::broker::{Broker, Options, lock};
-use crate::client::{BUFFER_BYTES_MAX, Client};
+use crate::budget::Budget;
+use crate::client::{BUFFER_BYTES_MAX, Client, SMALL_BYTES};
 use crate::error::Error;
 use crate::session::{Event, Session};
-use stream::{Binding, MeteredStream};
+use connection::{Connection, FRAME_BYTES_MAX};
+use frames::FrameScanner;
+use stream::MeteredStream;
 
-const FRAME_BYTES_MAX: usize = 50 << 20;
 const BUFFER_PACKETS_MAX: usize = 262_144;
+/// Unprocessed bytes of a socket that is not trusted. Reading pauses far earlier, but polling can open more connections.
+const UNTRUSTED_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 
-/// Serves tyo-mq clients until `shutdown`, then gives the events that have arrived five seconds to finish.
+/// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have arrived.
 pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown: impl Future<Output = ()>) {
+    run(listener, Arc::new(Broker::new(node, options)), shutdown).await;
+}
+
+pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, shutdown: impl Future<Output = ()>) {
     let permits = Arc::new(Semaphore::new(
-        options.connections_max.min(Semaphore::MAX_PERMITS),
+        broker.options.connections_max.min(Semaphore::MAX_PERMITS),
     ));
-    let broker = Arc::new(Broker::new(node, options));
     broker.node.relay().set_handler(Arc::<Broker>::downgrade(&broker));
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&broker).stream_to_peers());
+    tasks.spawn(Arc::clone(&broker).watch_sockets());
     let (sockets, io) = SocketIo::builder()
         .ping_interval(Duration::from_secs(5))
         .ping_timeout(Duration::from_secs(10))
@@ -52,6 +62,7 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
         .max_payload(FRAME_BYTES_MAX as u64)
         .ws_max_message_size(FRAME_BYTES_MAX)
         .ws_max_frame_size(FRAME_BYTES_MAX)
+        .with_parser(ParserConfig::common().max_incoming_binary_buf_size(SMALL_BYTES))
         .build_with_inner_svc(http::NoRoute);
     // Middleware runs before the client hears that it is connected, so no event arrives before its handler.
     let shared = Arc::clone(&broker);
@@ -60,16 +71,14 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
         (|| ready(())).with(move |socket: SocketRef| ready(open_session(&shared, socket))),
     );
     let (mut shutdown, mut evictions) = (pin!(shutdown), interval(Duration::from_secs(60)));
-    let mut realm_checks = interval(Duration::from_millis(200));
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
             Some(_) = tasks.join_next() => continue,
             _ = evictions.tick() => { broker.directory().evict_idle(); continue; }
-            _ = realm_checks.tick() => { broker.disconnect_removed_realms(); continue; }
             accepted = listener.accept() => accepted,
         };
-        let Ok((stream, _)) =
+        let Ok((stream, peer)) =
             accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept a tyo-mq connection"))
         else {
             sleep(Duration::from_millis(500)).await;
@@ -78,32 +87,62 @@ pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             continue;
         };
-        let (broker, sockets, binding) = (Arc::clone(&broker), sockets.clone(), Binding::default());
-        let stream = MeteredStream::new(stream, Arc::clone(&broker), binding.clone(), permit);
+        let (broker, sockets) = (Arc::clone(&broker), sockets.clone());
+        let connection = Connection::new(Arc::clone(&broker), peer.ip());
+        let stream = MeteredStream::new(stream, Arc::clone(&connection), permit);
         tasks.spawn(async move {
             let stream = match broker.options.tls.accept(stream).await {
-                Ok((stream, _)) => TokioIo::new(stream),
+                Ok((stream, _)) => TokioIo::new(FrameScanner::new(stream, Arc::clone(&connection))),
                 Err(error) => return tracing::debug!(%error, "tyo-mq handshake failed"),
             };
             let service = service_fn(move |request| {
-                http::respond(Arc::clone(&broker), sockets.clone(), binding.clone(), request)
+                http::respond(
+                    Arc::clone(&broker),
+                    sockets.clone(),
+                    Arc::clone(&connection),
+                    request,
+                )
             });
-            let connection = http1::Builder::new()
+            let serving = http1::Builder::new()
+                .max_buf_size(SMALL_BYTES)
                 .timer(TokioTimer::new())
                 .serve_connection(stream, service);
-            drop(connection.with_upgrades().await);
+            drop(serving.with_upgrades().await);
         });
     }
     drop(listener);
-    lock(&broker.clients).values().for_each(|client| client.abort());
-    let deadline = Instant::now() + DRAIN_TIMEOUT;
-    while !lock(&broker.clients).is_empty() && Instant::now() < deadline {
-        sleep(Duration::from_millis(10)).await;
+    drain(&broker).await;
+}
+
+/// Reads for up to half of the shutdown timeout, which leaves the rest for storing.
+async fn drain(broker: &Broker) {
+    broker.begin_shutdown();
+    let (started, timeout) = (Instant::now(), broker.options.shutdown_timeout);
+    loop {
+        broker.check_sockets();
+        let clients = broker.all_clients();
+        if clients.is_empty() {
+            break;
+        }
+        if started.elapsed() >= timeout / 2 {
+            clients.iter().for_each(|client| client.abort());
+        }
+        if started.elapsed() >= timeout {
+            let sockets = clients.len();
+            return tracing::warn!(sockets, "stopping before all tyo-mq events were stored");
+        }
+        sleep(SHUTDOWN_POLL).await;
     }
+    broker.flush_outboxes().await;
 }
 
 fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static str> {
+    let connection = socket.req_parts().extensions.get::<Arc<Connection>>();
+    let connection = connection.ok_or("The handshake must not have a body")?;
     let client = Arc::new(Client::new(socket.clone()));
+    // Such a socket's first event may be a large PRODUCE.
+    let is_open = broker.local_auth().is_ok_and(|auth| auth.admits_any_producer());
+    client.flow.trusted.store(is_open, SeqCst);
     let mut clients = lock(&broker.clients);
     if clients.len() >= broker.options.connections_max {
         return Err("Too many connections");
@@ -114,15 +153,17 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
     clients.insert(client.id.clone(), Arc::clone(&client));
     drop(clients);
     broker.metrics.connections.fetch_add(1, Relaxed);
-    if socket.transport_type() == TransportType::Websocket
-        && let Some(binding) = socket.req_parts().extensions.get::<Binding>()
-    {
-        binding.set(Some(socket.id.as_str()));
+    if socket.transport_type() == TransportType::Websocket {
+        connection.bind(Some(socket.id.as_str()));
+    }
+    if broker.is_rejecting() {
+        client.drain();
     }
     let (events, receiver) = unbounded_channel();
     let weak = Arc::downgrade(&client);
     socket.on_fallback(Inbox {
         client: weak.clone(),
+        budget: Arc::clone(&broker.budget),
         events,
     });
     let close_if_gone = move || {
@@ -137,7 +178,7 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
         sleep(HANDSHAKE_TIMEOUT).await;
         close_if_gone().await;
     });
-    let session = Session::new(Arc::clone(broker), Arc::clone(&client));
+    let session = Session::new(Arc::clone(broker), Arc::clone(&client), connection.ip);
     tokio::spawn(async move {
         // The library drops what is emitted before it has marked the socket as connected.
         while !client.socket.connected() && !client.is_closed() {
@@ -151,6 +192,7 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
 /// Queues events on the reading task. The library's usual handlers run concurrently and would reorder them.
 struct Inbox {
     client: Weak<Client>,
+    budget: Arc<Budget>,
     events: UnboundedSender<Event>,
 }
 
@@ -164,8 +206,18 @@ impl MessageHandler<LocalAdapter, Self> for Inbox {
             Value::Str(text, None) => Some(text.as_str().to_owned()),
             _ => None,
         };
-        let event = Event { packet, callback };
-        if client.flow.unprocessed.fetch_add(event.bytes(), Relaxed) > BUFFER_BYTES_MAX {
+        let mut event = Event {
+            packet,
+            callback,
+            charge: self.budget.charge(0),
+        };
+        // Strangers must not use up the budget of the others.
+        let mut bytes_max = UNTRUSTED_BYTES_MAX;
+        if client.flow.trusted.load(SeqCst) {
+            event.charge.resize(event.bytes());
+            bytes_max = BUFFER_BYTES_MAX;
+        }
+        if client.flow.unprocessed.fetch_add(event.bytes(), SeqCst) > bytes_max {
             client.emit_error(
                 "ERROR",
                 &Error::new(429, "Too many events are waiting; later ones were dropped"),

@@ -293,6 +293,10 @@ pub(super) struct RawTyo {
     ///
     /// Unit: path. Default: `""`.
     pub settings_file: String,
+    /// Memory for large frames, chunks and events that have arrived and are not yet stored. When it is full, reading pauses.
+    ///
+    /// Unit: bytes, from 67108864. Default: `268435456`.
+    pub buffers_bytes_max: usize,
 }
 
 impl Default for RawTyo {
@@ -302,6 +306,7 @@ impl Default for RawTyo {
             ack_timeout_ms: 30_000,
             connections_max: laneway_tyo::Options::default().connections_max,
             settings_file: String::new(),
+            buffers_bytes_max: laneway_tyo::Options::default().buffers_bytes_max,
         }
     }
 }

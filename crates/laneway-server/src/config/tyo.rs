@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use laneway_tyo::internal::BUFFERS_BYTES_MIN;
 use laneway_tyo::{ACK_TIMEOUT_RANGE, AuthSettings, Options};
 
 use super::check::{Checker, count, quoted};
@@ -36,6 +37,12 @@ impl TyoSetup {
         }
         checker.at_least("tyo.connections_max", count(raw.connections_max), 1)?;
         options.connections_max = raw.connections_max;
+        checker.at_least(
+            "tyo.buffers_bytes_max",
+            count(raw.buffers_bytes_max),
+            count(BUFFERS_BYTES_MIN),
+        )?;
+        options.buffers_bytes_max = raw.buffers_bytes_max;
         let (key, file) = match variable(SETTINGS_FILE_VARIABLE).filter(|_| raw.settings_file.is_empty()) {
             Some(file) => (
                 SETTINGS_FILE_VARIABLE,

@@ -29,6 +29,7 @@ mod restart;
 mod rolling;
 mod security;
 mod tls;
+mod tyo;
 mod upgrade;
 mod webhooks;
 mod zones;

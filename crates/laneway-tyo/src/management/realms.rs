@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::auth::{ADMIN_REALM, DEFAULT_REALM};
-use crate::broker::{Broker, lock};
+use crate::broker::Broker;
 use crate::error::{Error, Result};
 use crate::fields::Fields;
 use crate::store::retry;
@@ -59,17 +59,6 @@ impl Broker {
             Ok(())
         })
         .await
-    }
-
-    pub(crate) fn disconnect_removed_realms(&self) {
-        let Some(auth) = self.local_auth().ok().filter(|auth| !auth.removals.is_empty()) else {
-            return;
-        };
-        for client in lock(&self.clients).values() {
-            if client.realm_was_removed(&auth) {
-                client.close();
-            }
-        }
     }
 }
 

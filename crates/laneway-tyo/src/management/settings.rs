@@ -56,11 +56,13 @@ impl Broker {
     /// The settings as this node's replica has them.
     pub(crate) fn local_auth(&self) -> Result<Arc<AuthSettings>> {
         let mut cached = lock(&self.auth);
-        if cached.0 != self.store.registry.revision(AUTH_CHANGES) {
+        if cached.revision != self.store.registry.revision(AUTH_CHANGES) {
             let (revision, changes) = self.changes()?;
-            *cached = (revision, Arc::new(changes.apply_to(&self.options.auth)));
+            let mut auth = changes.apply_to(&self.options.auth);
+            auth.revision = revision;
+            *cached = Arc::new(auth);
         }
-        Ok(Arc::clone(&cached.1))
+        Ok(Arc::clone(&cached))
     }
 
     /// The settings with every committed change. This needs a quorum, unless nobody could have signed a change.

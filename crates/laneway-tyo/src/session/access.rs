@@ -1,9 +1,12 @@
 //! Authentication, roles and management events.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use serde_json::json;
 use socketioxide::extract::AckSender;
 
 use super::Session;
+use crate::admission::{Admission, Credential};
 use crate::auth::{AuthSettings, DEFAULT_REALM, Grant, Role};
 use crate::error::{Error, Result};
 use crate::fields::{Fields, to_json};
@@ -14,7 +17,10 @@ impl Session {
         let (broker, encode) = (&self.broker, |value| to_json(&value));
         let (result, success, failure) = match event {
             "AUTHORIZATION_REQUEST" => (
-                broker.request_enrolment(payload, &self.address).await.map(encode),
+                broker
+                    .request_enrolment(payload, &self.address, self.ip)
+                    .await
+                    .map(encode),
                 "AUTHORIZATION_REQUEST_OK",
                 "AUTHORIZATION_REQUEST_FAIL",
             ),
@@ -56,23 +62,57 @@ impl Session {
                 .name(&["realm"])
                 .map_err(invalid)?
                 .unwrap_or_else(|| DEFAULT_REALM.to_owned());
-            let Grant { realm, role } = auth
+            let (grant, credential) = auth
                 .authenticate(&fields, &self.realm)
                 .map_err(|error| if error.code == 400 { invalid(error) } else { error })?;
-            self.admit(&auth, realm, role);
+            self.admit(&auth, grant, credential);
         } else if self.role.is_none() {
-            self.admit(&auth, DEFAULT_REALM.to_owned(), Role::Both);
+            self.admit_without_authentication(&auth);
         }
         self.client
             .emit("AUTH_OK", &json!({"realm": self.realm, "role": self.role}));
         Ok(())
     }
 
-    fn admit(&mut self, auth: &AuthSettings, realm: String, role: Role) {
-        self.client
+    fn admit(&mut self, auth: &AuthSettings, grant: Grant, credential: Credential) {
+        (self.realm, self.role) = (grant.realm.clone(), Some(grant.role));
+        let admission = self
+            .client
             .admission
-            .get_or_init(|| (realm.clone(), auth.removal_count(&realm)));
-        (self.realm, self.role) = (realm, Some(role));
+            .get_or_init(|| Admission::new(auth, grant, credential));
+        self.client.flow.trusted.store(admission.is_trusted(auth), SeqCst);
+    }
+
+    fn admit_without_authentication(&mut self, auth: &AuthSettings) {
+        let grant = Grant {
+            realm: DEFAULT_REALM.to_owned(),
+            role: Role::Both,
+        };
+        self.admit(auth, grant, Credential::Key(None));
+    }
+
+    /// Anybody can enter a made-up realm as a consumer, so such a client must not create queues.
+    pub(super) async fn check_may_store(&self) -> Result<()> {
+        let is_trusted = |auth: &AuthSettings| {
+            self.client
+                .admission
+                .get()
+                .is_some_and(|own| own.is_trusted(auth))
+        };
+        // The realm may be newer than this node's replica.
+        if !is_trusted(&*self.broker.local_auth()?)
+            && !is_trusted(&*retry(|| self.broker.current_auth()).await?)
+        {
+            return Err(Error::new(
+                403,
+                format!(
+                    "Realm '{}' does not exist, so a durable subscription needs a token",
+                    self.realm
+                ),
+            ));
+        }
+        self.client.flow.trusted.store(true, SeqCst);
+        Ok(())
     }
 
     pub(super) async fn authorize(&mut self, event: &str) -> Result<()> {
@@ -81,9 +121,11 @@ impl Session {
             "CONSUMER" | "SUBSCRIBE" | "UNSUBSCRIBE" | "ACK" => Role::Consumer,
             _ => return Ok(()),
         };
-        if self.client.realm_was_removed(&*self.broker.local_auth()?) {
+        let auth = self.broker.local_auth()?;
+        if let Err(error) = self.client.check_access(&auth) {
+            self.client.revoke(&auth);
             self.rejected = true;
-            return Err(Error::new(401, "The realm was removed or renamed"));
+            return Err(error);
         }
         match self.role {
             Some(role) if role.includes(wanted) => {}
@@ -97,14 +139,17 @@ impl Session {
                 ));
             }
             None => {
-                let auth = retry(|| self.broker.current_auth()).await?;
-                if auth.enabled && auth.admit(&self.realm, wanted, None).is_err() {
-                    return Err(Error::new(401, format!("Authentication required before {event}")));
-                }
+                let auth = self
+                    .broker
+                    .retry_through_outage(|| self.broker.current_auth())
+                    .await?;
                 if auth.enabled {
-                    self.admit(&auth, self.realm.clone(), wanted);
+                    let grant = auth
+                        .admit(&self.realm, wanted, None)
+                        .map_err(|_| Error::new(401, format!("Authentication required before {event}")))?;
+                    self.admit(&auth, grant, Credential::Key(None));
                 } else {
-                    self.admit(&auth, DEFAULT_REALM.to_owned(), Role::Both);
+                    self.admit_without_authentication(&auth);
                 }
             }
         }

@@ -1,19 +1,68 @@
 //! Reassembles large messages.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
+
+use super::{ROOM_POLL, Session};
 use crate::error::{Error, Result};
 use crate::fields::Fields;
 
 const TRANSFERS_MAX: usize = 16;
 const CHUNKS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 32 << 20;
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
+const ROOM_WAIT: Duration = Duration::from_secs(30);
+
+impl Session {
+    /// Reserves room for a whole transfer at its first chunk, so that unfinished transfers cannot block each other.
+    pub(super) async fn add_chunk(&mut self, chunk: &Fields) -> Result<Option<String>> {
+        let (result, started) = (self.chunks.add(chunk), Instant::now());
+        while !self
+            .chunks_charge
+            .try_resize_for_transfers(self.chunks.expected_bytes())
+        {
+            if started.elapsed() >= ROOM_WAIT {
+                self.chunks = Assembler::default();
+                self.chunks_charge.resize(0);
+                return Err(Error::new(
+                    429,
+                    "Too many large messages are arriving; this one was dropped",
+                ));
+            }
+            sleep(ROOM_POLL).await;
+        }
+        result
+    }
+
+    pub(super) fn expire_chunks(&mut self) {
+        self.chunks
+            .0
+            .retain(|_, (deadline, _)| *deadline > Instant::now());
+        self.chunks_charge.resize(self.chunks.expected_bytes());
+        let error = Error::new(408, "A chunked message stayed incomplete and was dropped");
+        self.client.emit_error("ERROR", &error);
+    }
+}
 
 /// Chunks stay escaped until all are there, because JavaScript clients may cut a surrogate pair.
 #[derive(Default)]
-pub(super) struct Assembler(BTreeMap<String, Vec<Option<String>>>);
+pub(super) struct Assembler(BTreeMap<String, (Instant, Vec<Option<String>>)>);
 
 impl Assembler {
+    /// When the oldest transfer expires.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.0.values().map(|(deadline, _)| *deadline).min()
+    }
+
+    /// The size of the transfers, if each missing chunk is as large as the largest so far.
+    fn expected_bytes(&self) -> usize {
+        let largest = |parts: &[Option<String>]| parts.iter().flatten().map(String::len).max().unwrap_or(0);
+        let sizes = self.0.values().map(|(_, parts)| parts.len() * largest(parts));
+        sizes.sum::<usize>().min(BYTES_MAX)
+    }
+
     /// Returns the message once it is complete. An error drops its transfer.
     pub(super) fn add(&mut self, chunk: &Fields) -> Result<Option<String>> {
         let id = chunk.required(&["transferId"])?;
@@ -29,7 +78,8 @@ impl Assembler {
                 "A chunk needs data, an index and a total of 1 to {CHUNKS_MAX}"
             )));
         };
-        let mut parts = earlier.unwrap_or_else(|| vec![None; total]);
+        let (deadline, mut parts) =
+            earlier.unwrap_or_else(|| (Instant::now() + TRANSFER_TIMEOUT, vec![None; total]));
         if index >= total || parts.len() != total {
             return Err(Error::invalid(
                 "The chunk's index or total does not fit its transfer",
@@ -39,6 +89,7 @@ impl Assembler {
         let bytes: usize = self
             .0
             .values()
+            .map(|(_, parts)| parts)
             .chain([&parts])
             .flatten()
             .flatten()
@@ -51,7 +102,7 @@ impl Assembler {
             ));
         }
         if parts.contains(&None) {
-            self.0.insert(id, parts);
+            self.0.insert(id, (deadline, parts));
             return Ok(None);
         }
         let text: String = parts.into_iter().flatten().collect();

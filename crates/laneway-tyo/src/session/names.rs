@@ -2,11 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::task::JoinHandle;
 
 use super::Session;
+use super::subscribe::Active;
 use crate::directory::{Address, Directory, Name, RealmView, Registration};
 use crate::error::{ANONYMOUS_REJECTED, BAD_NAME, DUPLICATE_CONSUMER, Error, Result};
 use crate::fields::Fields;
@@ -72,8 +76,7 @@ impl Session {
         let mut directory = broker.directory();
         let realm = directory.realm(&self.realm);
         let own: Vec<_> = realm
-            .routes()
-            .filter(|route| route.subscription.consumer == name)
+            .routes_of(&name)
             .map(|route| Arc::clone(&route.subscription))
             .collect();
         let payload = json!({"event": "CONNECT", "socket": self.client.id, "id": name, "consumer": name});
@@ -167,17 +170,27 @@ impl Session {
         Ok(())
     }
 
-    pub(super) async fn leave(&mut self) {
+    /// Frees the socket's names. Returns the delivery tasks that are still running.
+    pub(super) async fn leave(&mut self) -> Vec<JoinHandle<()>> {
         // The last ACKs should commit before the name's next holder takes over the queue.
-        let stops: Vec<_> = self
-            .subscriptions
-            .values_mut()
-            .map(super::subscribe::Active::stop)
-            .collect();
-        let _ = tokio::time::timeout(NAME_LEASE / 2, futures_util::future::join_all(stops)).await;
+        let mut tasks: Vec<_> = self.subscriptions.values_mut().filter_map(Active::stop).collect();
+        let _ = tokio::time::timeout(NAME_LEASE / 2, join_all(&mut tasks)).await;
+        tasks.retain(|task| !task.is_finished());
+        self.announce_departure();
+        tasks
+    }
+
+    fn announce_departure(&self) {
         let mut directory = self.broker.directory();
         if !directory.sockets.contains_key(&self.address) {
             return;
+        }
+        // A remembered subscription takes memory on every node, and gets a queue with its first guaranteed message.
+        if !self.client.flow.trusted.load(SeqCst) {
+            for active in self.subscriptions.values() {
+                let change = Change::Unsubscribe(Arc::clone(&active.subscription));
+                self.broker.announce(&mut directory, &self.address, change);
+            }
         }
         self.broker
             .announce(&mut directory, &self.address, Change::Disconnect);

@@ -15,7 +15,7 @@ use crate::directory::Route;
 use crate::error::{Error, Result};
 use crate::fields::{Fields, Json, to_json};
 use crate::ids::{millis, random_id};
-use crate::store::{Record, TTL_MS_DEFAULT, encode, queue_of, retry};
+use crate::store::{Record, TTL_MS_DEFAULT, encode, queue_of};
 use crate::subscription::{ANONYMOUS, Subscription};
 
 const MESSAGE_BYTES_MAX: usize = 15 << 20;
@@ -61,7 +61,9 @@ impl Session {
         }
         // A lagging replica could miss a subscription, and confirm a message that was stored nowhere.
         if callback.is_some() && !self.batch.synced {
-            retry(|| self.broker.store.sync()).await?;
+            self.broker
+                .retry_through_outage(|| self.broker.store.sync())
+                .await?;
             self.batch.synced = true;
         }
         let guaranteed = fields.flag(&[
@@ -98,6 +100,7 @@ impl Session {
         }
         self.broker.deliver(sockets, &message.0);
         self.batch.bytes += payload.len();
+        self.batch_charge.resize(self.batch.bytes);
         self.batch.callbacks.push(callback.take());
         Ok(())
     }
@@ -167,7 +170,11 @@ impl Session {
                 .collect();
             result = join_all(sends).await.into_iter().fold(result, Result::and);
         }
+        self.batch_charge.resize(0);
         for callback in callbacks {
+            if let Err(error) = &result {
+                self.broker.record_store_failure(&self.realm, error);
+            }
             self.finish(callback, result.clone());
         }
     }
@@ -176,7 +183,7 @@ impl Session {
 async fn enqueue(broker: &Broker, subscription: &Subscription, messages: &[Message]) -> Result<()> {
     let (store, id, key) = (&broker.store, subscription.id(), random_id());
     if !subscription.durable && !store.contains(id) {
-        retry(|| store.save(subscription)).await?;
+        broker.retry_through_outage(|| store.save(subscription)).await?;
     }
     let messages: Vec<_> = messages
         .iter()
@@ -197,7 +204,7 @@ async fn enqueue(broker: &Broker, subscription: &Subscription, messages: &[Messa
             sent => Ok(sent?),
         }
     };
-    for sent in retry(send).await? {
+    for sent in broker.retry_through_outage(send).await? {
         sent?;
         broker.metrics.queued.count(&subscription.realm);
     }

@@ -21,11 +21,11 @@ pub(super) struct Active {
 }
 
 impl Active {
-    pub(super) async fn stop(&mut self) {
-        if let Some((commands, task)) = self.delivery.take() {
-            let _ = commands.send(Command::Stop);
-            let _ = task.await;
-        }
+    /// Returns the delivery task, which ends once its last log entries have committed.
+    pub(super) fn stop(&mut self) -> Option<JoinHandle<()>> {
+        let (commands, task) = self.delivery.take()?;
+        let _ = commands.send(Command::Stop);
+        Some(task)
     }
 }
 
@@ -40,6 +40,9 @@ impl Session {
             broker.options.ack_timeout,
         )?);
         self.check_room()?;
+        if subscription.durable && !broker.store.contains(subscription.id()) {
+            self.check_may_store().await?;
+        }
         self.register_consumer(&name, None).await?;
         // A plain subscription has a queue if it was durable, or got guaranteed messages while offline.
         let mut queue = None;
@@ -109,22 +112,22 @@ impl Session {
             Err(error) => (serde_json::from_str::<String>(payload).map_err(|_| error)?, None),
         };
         let key = key.to_lowercase();
-        let ids: BTreeSet<_> = self
-            .broker
-            .directory()
-            .realm(&self.realm)
-            .routes()
-            .filter(|route| {
-                let name = &route.subscription.consumer;
-                self.consumers.contains(name)
-                    && consumer.as_ref().is_none_or(|wanted| wanted == name)
-                    && route.subscription.key() == key
-            })
-            .map(|route| route.id)
-            .collect();
+        let ids: BTreeSet<_> = {
+            let mut directory = self.broker.directory();
+            let realm = &*directory.realm(&self.realm);
+            self.consumers
+                .iter()
+                .filter(|name| consumer.as_ref().is_none_or(|wanted| wanted == *name))
+                .flat_map(|name| realm.routes_of(name))
+                .filter(|route| route.subscription.key() == key)
+                .map(|route| route.id)
+                .collect()
+        };
         for id in ids {
             if let Some(mut active) = self.subscriptions.remove(&id) {
-                active.stop().await;
+                if let Some(task) = active.stop() {
+                    let _ = task.await;
+                }
                 self.broker.announce(
                     &mut self.broker.directory(),
                     &self.address,

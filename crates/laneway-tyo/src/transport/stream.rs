@@ -2,8 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,72 +12,30 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
-use crate::broker::{Broker, lock};
-use crate::client::{Flow, public_id};
+use super::connection::Connection;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Above this many unprocessed bytes, reading pauses, which slows the producer down.
-const READ_AHEAD_BYTES: usize = 8 << 20;
 const READ_PAUSE: Duration = Duration::from_millis(10);
-
-/// The socket that a connection carries. With polling, each request may be for another.
-#[derive(Clone, Default)]
-pub(super) struct Binding(Arc<Mutex<Option<Bound>>>);
-
-struct Bound {
-    client: String,
-    flow: Option<Arc<Flow>>,
-}
-
-impl Binding {
-    pub(super) fn set(&self, socket_id: Option<&str>) {
-        *lock(&self.0) = socket_id.map(|id| Bound {
-            client: public_id(id),
-            flow: None,
-        });
-    }
-}
 
 pub(super) struct MeteredStream {
     stream: TcpStream,
-    broker: Arc<Broker>,
-    binding: Binding,
+    connection: Arc<Connection>,
     write_timeout: Option<Pin<Box<Sleep>>>,
     read_pause: Option<Pin<Box<Sleep>>>,
+    is_half_closed: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl MeteredStream {
-    pub(super) fn new(
-        stream: TcpStream,
-        broker: Arc<Broker>,
-        binding: Binding,
-        permit: OwnedSemaphorePermit,
-    ) -> Self {
+    pub(super) fn new(stream: TcpStream, connection: Arc<Connection>, permit: OwnedSemaphorePermit) -> Self {
         let _ = stream.set_nodelay(true);
         Self {
             stream,
-            broker,
-            binding,
+            connection,
             write_timeout: None,
             read_pause: None,
+            is_half_closed: false,
             _permit: permit,
-        }
-    }
-
-    fn flow(&self) -> io::Result<Option<Arc<Flow>>> {
-        let Some(bound) = &mut *lock(&self.binding.0) else {
-            return Ok(None);
-        };
-        if bound.flow.is_none() {
-            bound.flow = self
-                .broker
-                .client(&bound.client)
-                .map(|client| Arc::clone(&client.flow));
-        }
-        match &bound.flow {
-            Some(flow) if flow.aborted.load(Relaxed) => Err(io::ErrorKind::ConnectionAborted.into()),
-            flow => Ok(flow.clone()),
         }
     }
 }
@@ -88,10 +46,16 @@ impl AsyncRead for MeteredStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self
-            .flow()?
-            .is_some_and(|flow| flow.unprocessed.load(Relaxed) > READ_AHEAD_BYTES)
-        {
+        self.connection.reader.register(cx.waker());
+        loop {
+            let flow = self.connection.flow()?;
+            // The client sees the connection end, while what it has already sent can still be read.
+            if !self.is_half_closed && flow.as_ref().is_some_and(|flow| flow.draining.load(SeqCst)) {
+                self.is_half_closed = Pin::new(&mut self.stream).poll_shutdown(cx).is_ready();
+            }
+            if self.connection.may_read(flow.as_deref())? {
+                return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            }
             ready!(
                 self.read_pause
                     .get_or_insert_with(|| Box::pin(sleep(READ_PAUSE)))
@@ -100,13 +64,12 @@ impl AsyncRead for MeteredStream {
             );
             self.read_pause = None;
         }
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for MeteredStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        let flow = self.flow()?;
+        let flow = self.connection.flow()?;
         let Poll::Ready(bytes) = Pin::new(&mut self.stream).poll_write(cx, buffer)? else {
             ready!(
                 self.write_timeout

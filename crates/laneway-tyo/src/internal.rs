@@ -1,0 +1,3 @@
+//! Items for the other crates of Laneway. They may change in any release.
+
+pub use crate::budget::BUFFERS_BYTES_MIN;

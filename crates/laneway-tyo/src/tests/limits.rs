@@ -1,0 +1,182 @@
+//! Memory and work.
+
+use std::future::poll_fn;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use laneway_node::messages::{ErrorCode, ReceiveRequest};
+
+use super::socket::http;
+use super::*;
+use crate::store::queue_of;
+
+const TEXT: u8 = 0x81;
+
+fn start_with_token() -> Server {
+    Server::start(&json!({"enabled": true, "tokens": [{"token": "t", "realm": "r", "role": "both"}]}))
+}
+
+/// A masked frame that declares `length` bytes, of which `sent` follow.
+fn frame(first_byte: u8, length: u64, sent: usize) -> Vec<u8> {
+    [
+        &[first_byte, 0xff][..],
+        &length.to_be_bytes(),
+        &[0; 4],
+        &vec![b'x'; sent],
+    ]
+    .concat()
+}
+
+fn refusals(server: &Server) -> u64 {
+    server.broker.metrics.oversized_frames.load(Relaxed)
+}
+
+#[test]
+fn stranger_is_closed_at_the_header_of_a_large_frame() {
+    let server = start_with_token();
+    // Small fragments of one message, with a ping after each.
+    let fragment = |first_byte| [frame(first_byte, 30_000, 30_000), vec![0x89, 0x80, 0, 0, 0, 0]].concat();
+    let fragments = [fragment(0x01), fragment(0), fragment(0), fragment(0)].concat();
+    for (mut socket, bytes) in [
+        (server.connect(), frame(TEXT, 40 << 20, 0)),
+        (
+            server.login(&json!({"realm": "made-up", "role": "consumer"})),
+            frame(TEXT, 40 << 20, 0),
+        ),
+        (server.connect(), fragments),
+    ] {
+        let before = refusals(&server);
+        socket.write_raw(bytes);
+        eventually(|| refusals(&server) > before);
+        socket.expect_close();
+    }
+
+    // A frame that comes in one write with the upgrade request.
+    let (before, mut stream) = (refusals(&server), TcpStream::connect(&server.address).unwrap());
+    let head = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nupgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-key: a\r\n\r\n";
+    stream
+        .write_all(&[head.as_bytes(), &frame(TEXT, 40 << 20, 100)].concat())
+        .unwrap();
+    drop(stream.read_to_end(&mut Vec::new()));
+    assert!(refusals(&server) > before);
+    assert_eq!(server.broker.budget.used(), 0);
+}
+
+#[test]
+fn polling_takes_large_bodies_only_after_admission() {
+    let server = start_with_token();
+    let open = || {
+        let path = "/socket.io/?EIO=4&transport=polling";
+        let response = http(&server.address, &format!("GET {path}"), "");
+        let handshake: Value = serde_json::from_str(response.split_once("\r\n\r\n0").unwrap().1).unwrap();
+        format!("{path}&sid={}", handshake["sid"].as_str().unwrap())
+    };
+    let post = |path: &str, body: &str| http(&server.address, &format!("POST {path}"), body).ends_with("ok");
+    let await_packet =
+        |path: &str, text| eventually(|| http(&server.address, &format!("GET {path}"), "").contains(text));
+    let large = format!("420{}", json!(["PRODUCE", message("a", "x".repeat(1 << 20))]));
+    let (stranger, member) = (open(), open());
+    for path in [&stranger, &member] {
+        assert!(post(path, "40"));
+        await_packet(path, "40{");
+    }
+    assert!(!post(&stranger, &large));
+    assert!(refusals(&server) > 0);
+    assert!(post(&member, r#"42["AUTHENTICATION",{"token":"t"}]"#));
+    await_packet(&member, "AUTH_OK");
+    assert!(post(&member, &large));
+    await_packet(&member, r#"430[{"ok":true}]"#);
+    eventually(|| server.broker.budget.used() == 0);
+}
+
+#[test]
+fn large_frames_share_one_budget() {
+    let server = start_with_token();
+    let (budget, login) = (&server.broker.budget, || server.login(&json!({"token": "t"})));
+    let (unfinished, mut waiting) = ([login(), login(), login()], login());
+    for socket in &unfinished {
+        socket.write_raw(frame(TEXT, 40 << 20, 100_000));
+    }
+    eventually(|| budget.used() == 40 << 20);
+    // Small events pass, and so does a message that fits beside the first frame.
+    waiting.confirm("PRODUCE", &message("a", "x".repeat(1 << 20)));
+    eventually(|| budget.used() == 40 << 20);
+    drop(unfinished);
+    eventually(|| budget.used() == 0);
+
+    let full = budget.charge(BUFFERS_BYTES_MIN);
+    waiting.confirm("SUBSCRIBE", &subscription("a", 3));
+    waiting.emit("PRODUCE", &message("a", "x".repeat(100_000)));
+    let mut small = login();
+    small.confirm("PRODUCE", &message("a", "small"));
+    assert_eq!(waiting.take("CONSUME")["message"], "small");
+    drop(full);
+    assert_eq!(waiting.take("CONSUME")["message"], "x".repeat(100_000));
+}
+
+#[test]
+fn chunks_are_charged_until_their_socket_ends() {
+    let server = start_with_token();
+    let mut socket = server.connect();
+    // A large event may follow the authentication without waiting for it.
+    socket.emit("AUTHENTICATION", &json!({"token": "t"}));
+    let chunk = json!({"transferId": "t", "index": 0, "total": 10, "data": "x".repeat(200_000)});
+    socket.confirm("PRODUCE_CHUNK", &chunk);
+    eventually(|| server.broker.budget.used() == 2_000_000);
+    drop(socket);
+    eventually(|| server.broker.budget.used() == 0);
+}
+
+#[test]
+fn durable_subscription_costs_the_same_whatever_exists() {
+    let mut server = Server::start(&json!({}));
+    let mut socket = server.connect();
+    socket.confirm("SUBSCRIBE", &subscription("first", 3));
+
+    // A long poll like that of each online subscription, which counts its wake-ups.
+    let (polls, store) = (Arc::new(AtomicUsize::new(0)), &server.broker.store);
+    let queue = queue_of(store.ids().next().unwrap());
+    let (messages, counted, polled) = (store.messages.clone(), Arc::clone(&polls), queue.clone());
+    let long_poll = server.runtime.spawn(async move {
+        let request = ReceiveRequest {
+            wait_seconds: Some(20),
+            ..ReceiveRequest::default()
+        };
+        loop {
+            let mut receive = Box::pin(messages.receive(&polled, request, None));
+            let counting = poll_fn(|cx| {
+                counted.fetch_add(1, Relaxed);
+                receive.as_mut().poll(cx)
+            });
+            if let Err(error) = counting.await {
+                return error.code;
+            }
+        }
+    });
+    for number in 0..200 {
+        let before = store.reads.load(Relaxed);
+        socket.confirm("SUBSCRIBE", &subscription(&format!("e{number}"), 3));
+        assert_eq!(store.reads.load(Relaxed) - before, 1);
+    }
+    assert!(polls.load(Relaxed) < 50, "{polls:?}");
+    server
+        .runtime
+        .block_on(store.messages.delete_queue(&queue, true))
+        .unwrap();
+    assert_eq!(
+        server.runtime.block_on(long_poll).unwrap(),
+        ErrorCode::QueueNotFound
+    );
+
+    socket.confirm("UNSUBSCRIBE", &json!("p-e7"));
+    assert_eq!(server.broker.directory().stored_ids().count(), 200);
+    // A revision that the node did not see being written must not pass for no change.
+    assert_eq!(store.changes(0, store.revision() + 1), None);
+    server.restart();
+    assert_eq!(
+        server.broker.directory().realm("default").routes_of("c").count(),
+        200
+    );
+}

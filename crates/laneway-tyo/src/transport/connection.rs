@@ -1,0 +1,114 @@
+//! What the layers of one TCP connection share: the socket that it carries, and the size of the message that is arriving.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::{Arc, Mutex};
+
+use futures_util::task::AtomicWaker;
+
+use crate::broker::{Broker, lock};
+use crate::budget::Charge;
+use crate::client::{Flow, SMALL_BYTES, public_id};
+
+pub(super) const FRAME_BYTES_MAX: usize = 50 << 20;
+/// Above this many unprocessed bytes, reading pauses, which slows the producer down.
+const READ_AHEAD_BYTES: usize = 8 << 20;
+
+pub(super) struct Connection {
+    broker: Arc<Broker>,
+    pub(super) ip: IpAddr,
+    /// Wakes the reading task when the socket must close.
+    pub(super) reader: Arc<AtomicWaker>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The socket's public id. With polling, each request may be for another.
+    client: Option<String>,
+    flow: Option<Arc<Flow>>,
+    is_websocket: bool,
+    /// The size of the WebSocket message or request body that is arriving, as far as it is known.
+    incoming: usize,
+    charge: Charge,
+}
+
+impl Connection {
+    pub(super) fn new(broker: Arc<Broker>, ip: IpAddr) -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::new(State {
+                client: None,
+                flow: None,
+                is_websocket: false,
+                incoming: 0,
+                charge: broker.budget.charge(0),
+            }),
+            reader: Arc::default(),
+            broker,
+            ip,
+        })
+    }
+
+    pub(super) fn bind(&self, socket_id: Option<&str>) {
+        let mut state = lock(&self.state);
+        (state.client, state.flow) = (socket_id.map(public_id), None);
+    }
+
+    pub(super) fn flow(&self) -> io::Result<Option<Arc<Flow>>> {
+        let mut state = lock(&self.state);
+        if state.flow.is_none()
+            && let Some(client) = state.client.as_ref().and_then(|id| self.broker.client(id))
+        {
+            client.flow.add_reader(&self.reader);
+            state.flow = Some(Arc::clone(&client.flow));
+        }
+        match &state.flow {
+            Some(flow) if flow.aborted.load(SeqCst) => Err(io::ErrorKind::ConnectionAborted.into()),
+            flow => Ok(flow.clone()),
+        }
+    }
+
+    /// What follows the current request's head is WebSocket frames.
+    pub(super) fn upgrade(&self) {
+        lock(&self.state).is_websocket = true;
+    }
+
+    pub(super) fn is_websocket(&self) -> bool {
+        lock(&self.state).is_websocket
+    }
+
+    /// The current message has at least this size.
+    pub(super) fn expect(&self, bytes: u64) {
+        let mut state = lock(&self.state);
+        state.incoming = state.incoming.max(bytes.try_into().unwrap_or(usize::MAX));
+    }
+
+    pub(super) fn end_message(&self) {
+        let mut state = lock(&self.state);
+        state.incoming = 0;
+        state.charge.resize(0);
+    }
+
+    /// Whether reading may go on now. A large message is charged to the budget before it is read, and is an error on a
+    /// socket that is not trusted.
+    pub(super) fn may_read(&self, flow: Option<&Flow>) -> io::Result<bool> {
+        // In this order, because an event that admits the socket counts as unprocessed until it has done so.
+        let unprocessed = flow.map_or(0, |flow| flow.unprocessed.load(SeqCst));
+        let is_trusted = flow.is_some_and(|flow| flow.trusted.load(SeqCst));
+        let may_read_ahead =
+            is_trusted && unprocessed <= READ_AHEAD_BYTES && self.broker.budget.allows_read_ahead();
+        if unprocessed > SMALL_BYTES && !may_read_ahead {
+            return Ok(false);
+        }
+        let state = &mut *lock(&self.state);
+        match state.incoming {
+            ..=SMALL_BYTES => Ok(true),
+            bytes @ ..=FRAME_BYTES_MAX if is_trusted => Ok(state.charge.try_resize_for_frame(bytes)),
+            ..=FRAME_BYTES_MAX if unprocessed > 0 => Ok(false),
+            _ => {
+                self.broker.metrics.oversized_frames.fetch_add(1, Relaxed);
+                Err(io::Error::other("the frame is too large"))
+            }
+        }
+    }
+}
