@@ -80,7 +80,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("opentelemetry", &["laneway-server"]),
     ("sled", &["laneway-storage"]),
     ("bincode", &["laneway-storage"]),
-    ("libc", &["laneway-storage", "chaos-tests"]),
+    ("libc", &["laneway-storage", "laneway-webhook", "chaos-tests"]),
     ("mimalloc", &["laneway-server"]),
     ("openraft", &["laneway-raft"]),
     ("ractor", &["laneway-replica"]),
