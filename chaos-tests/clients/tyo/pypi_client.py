@@ -91,7 +91,8 @@ def kills() -> None:
     """Each node dies once with the consumer's socket, while another takes messages. So leaders die too."""
     attempts: dict[int, int] = {}
     # Nothing is acknowledged, so a last attempt would be sent alone and hold up the rest until it times out.
-    patient, impatient = {"ack_timeout": 600, "retry": {"max_attempts": 10}}, {"ack_timeout": 0.05, "retry": {"max_attempts": 1}}
+    patient = {"ack_timeout": 600, "retry": {"max_attempts": 10}}
+    impatient = {"ack_timeout": 0.05, "retry": {"max_attempts": 1}}
     consumer, sent = Consumer(A, "crash", manual_ack=True, **patient), 0
 
     def receive_all() -> None:
