@@ -178,13 +178,13 @@ impl Quotas {
     /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects.
     fn limits(&self, project: &str) -> Limits {
         let (mut limits, _) = self.stored(project);
-        if project != DEFAULT_PROJECT
-            && is_project_name(project)
-            && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
-        {
+        if project != DEFAULT_PROJECT && self.router.feature_level() >= FeatureLevel::RELEASE_0_3 {
             let shared = &self.router.replicas.limits;
             limits[Quota::Queues].get_or_insert_with(|| shared.queues_max.div_ceil(2).into());
-            limits[Quota::Lanes].get_or_insert_with(|| shared.lanes_max.div_ceil(2).into());
+            // A protocol adapter chooses the lanes of its queues itself, so its clients cannot add any.
+            if is_project_name(project) {
+                limits[Quota::Lanes].get_or_insert_with(|| shared.lanes_max.div_ceil(2).into());
+            }
         }
         limits
     }

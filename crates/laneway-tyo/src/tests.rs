@@ -34,12 +34,17 @@ struct Server {
 impl Server {
     /// Takes the `auth` block of a settings file.
     fn start(auth: &Value) -> Self {
+        Self::start_with(auth, |_| {})
+    }
+
+    fn start_with(auth: &Value, configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
         let mut node_options = NodeOptions::new(directory.path().to_owned());
         node_options.partitions = 1;
         node_options.storage.wal_segment_bytes = 1 << 20;
         node_options.limits.disk_free_bytes_min = 0;
+        configure(&mut node_options);
         let (node, _) = runtime.block_on(Node::start(node_options)).unwrap();
         eventually(|| node.readiness().ready);
         let mut options = Options {

@@ -129,6 +129,20 @@ fn unknown_realm_stores_nothing() {
 }
 
 #[test]
+fn subscriptions_leave_half_of_the_queues_to_the_projects() {
+    let auth = json!({"enabled": true, "realms": {"open": {}}});
+    let server = Server::start_with(&auth, |node| node.limits.queues_max = 6);
+    let node = &server.broker.node;
+    eventually(|| node.feature_level() == node.feature_level_max());
+    let mut stranger = server.login(&json!({"realm": "open", "role": "consumer"}));
+    for event in ["a", "b", "c"] {
+        stranger.confirm("SUBSCRIBE", &subscription(event, 3));
+    }
+    assert_eq!(stranger.call("SUBSCRIBE", &subscription("d", 3))["code"], 429);
+    assert_eq!(server.queue_count(), 3);
+}
+
+#[test]
 fn flood_of_enrolments_displaces_only_itself() {
     let server = Server::start(&json!({"enabled": true, "realms": {"a": {}, "b": {}}}));
     // The addresses are only labels here: nothing connects to them.
