@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::sender::{Cause, SendError};
 
-/// Failed connections in a row that open the breaker.
+/// Failed connections, or gateway errors, in a row that open the breaker.
 const CONNECT_FAILURES_MAX: u32 = 5;
 
 /// Different messages that open it by failing in a row. Fewer may be poison messages, which must not delay the others.
@@ -137,6 +137,16 @@ mod tests {
         }
         breaker.record(id(1), None, now);
         assert_eq!(breaker.allowance(now), Allowance::All);
+    }
+
+    #[test]
+    fn gateway_errors_count_as_failed_connections() {
+        let (mut breaker, now) = (Breaker::default(), Instant::now());
+        for code in [502, 503, 504, 502, 502] {
+            assert_eq!(breaker.allowance(now), Allowance::All);
+            breaker.record(id(1), Some(&status(code, None)), now);
+        }
+        assert_ne!(breaker.allowance(now), Allowance::All);
     }
 
     #[test]

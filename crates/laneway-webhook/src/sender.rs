@@ -47,7 +47,7 @@ pub(crate) enum SendError {
 pub(crate) enum Cause {
     /// This node or its configuration. Nothing was sent.
     Local,
-    /// The receiver, which never saw the message.
+    /// The receiver, which is down.
     Unreachable,
     /// The message, which a working receiver rejected.
     Message,
@@ -59,7 +59,11 @@ impl SendError {
     pub(crate) fn cause(&self) -> Cause {
         match self {
             Self::Url(_) | Self::Secrets | Self::Exhausted(_) => Cause::Local,
-            Self::Connect(_) => Cause::Unreachable,
+            // A proxy answers with these for a receiver that is down.
+            Self::Connect(_)
+            | Self::Status {
+                status: 502..=504, ..
+            } => Cause::Unreachable,
             Self::Status {
                 status: 400 | 409 | 413 | 415 | 422,
                 ..

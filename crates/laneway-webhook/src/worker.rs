@@ -213,10 +213,9 @@ impl Worker {
         }
     }
 
-    /// Retries through a leader election, because a lost ack means a duplicate delivery, and a lost release costs a receive.
+    /// Retries until the cluster responds, because a lost ack means a duplicate delivery, and a lost release costs a receive.
     async fn settle(&self, mut receipts: Vec<Receipt>, action: &SettleAction) {
         let queue = QueueRef::from(&*self.queue);
-        let deadline = Instant::now() + Duration::from_secs(VISIBILITY_MARGIN_SECONDS.into());
         while !receipts.is_empty() {
             let request = SettleRequest {
                 receipts: receipts
@@ -240,7 +239,7 @@ impl Worker {
                 };
                 let error = laneway_node::messages::Error::from(error);
                 debug!(subscription = %self.subscription.id, %error, "cannot settle a webhook's message");
-                error.code.is_retryable() && Instant::now() < deadline
+                error.code.is_retryable()
             });
             if !receipts.is_empty() {
                 sleep(RETRY_PAUSE).await;

@@ -95,7 +95,7 @@ async fn receiver_that_is_down_is_probed_with_fresh_messages_until_it_recovers()
         let request = receiver.next().await;
         failed.insert(request.headers["laneway-message-id"].clone());
         last_failure = Instant::now();
-        request.respond(503).await;
+        request.respond(500).await;
     }
     for (interval, status) in [(1, 503), (2, 200)] {
         let probe = receiver.next().await;
