@@ -14,6 +14,8 @@ use laneway_client::wire::{
 use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery, DeadLetterScope};
 
 use self::bulk::{BulkArgs, TaskRef};
+use laneway_node::FeatureLevel;
+
 use super::group::time;
 use super::shown;
 use super::table::{Table, masked};
@@ -213,6 +215,17 @@ async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Res
     };
     let mut scope = DeadLetterScope::default();
     (scope.lane, scope.from, scope.to) = (which.lane.clone(), which.since.clone(), which.until.clone());
+    let is_filtered = scope.lane.is_some() || scope.from.is_some() || scope.to.is_some();
+    if is_filtered
+        && client
+            .features()
+            .await
+            .is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0)
+    {
+        bail!(
+            "--lane, --since and --until need feature level 3: finish the upgrade with laneway ctl cluster finalize"
+        );
+    }
     let list = client.dead_letters_in(&query(limit, offset), &scope).await?;
     if let Some(queue) = &which.queue
         && list.messages.is_empty()

@@ -63,7 +63,7 @@ async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
     ctl(url, &format!("nack jobs {receipt} --error boom"));
     eventually(|| ctl(url, "peek dead").1.contains("boom").then_some(()));
     for (flags, code, expected) in lines {
-        let (found, text) = ctl(url, format!("redrive start dead --to {to} {flags}").trim_end());
+        let (found, text) = ctl(url, format!("redrive start dead {to}{flags}").trim_end());
         assert!(
             found == *code && text.contains(expected),
             "{flags}: {found} {text}"
@@ -87,23 +87,24 @@ async fn expired_dead_letters_need_a_choice() {
         ("--on-expired renew --dry-run", 0, "would move 1 "),
         ("--on-expired DROP", 0, "0 moved, 0 skipped, 1 expired"),
     ];
-    check(FeatureLevel::LATEST, "brief", &lines).await;
+    check(FeatureLevel::LATEST, "--to brief ", &lines).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_that_can_only_drop_needs_consent() {
     let lines = [
+        ("--dry-run", 0, "cannot predict"),
         ("", 2, "pass --on-expired drop"),
         ("--on-expired drop", 0, "0 moved, 0 skipped, 1 expired"),
     ];
-    check(FeatureLevel::SCALE_OUT, "brief", &lines).await;
+    check(FeatureLevel::SCALE_OUT, "--to brief ", &lines).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_that_can_only_drop_moves_young_messages_unasked() {
     check(
         FeatureLevel::SCALE_OUT,
-        "jobs",
+        "",
         &[("", 0, "1 moved, 0 skipped, 0 expired")],
     )
     .await;

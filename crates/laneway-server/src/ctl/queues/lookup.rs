@@ -34,7 +34,15 @@ impl AnyQueue {
             Some(Kind::Lane) => Ok(None),
             Some(Kind::Message) => Ok(Some(handle.get().await?)),
             None => {
-                let queue = if_visible(handle.get().await)?;
+                let queue = match handle.get().await {
+                    // Guessing could purge or delete the queue of the other kind.
+                    Err(ClientError::Refused(refusal)) if refusal.status == 403 => {
+                        bail!(
+                            "cannot look up the queue's kind ({refusal}); for a lane queue, add --kind lane"
+                        )
+                    }
+                    found => if_visible(found)?,
+                };
                 if queue.is_some() && if_visible(client.queue(&self.name).await)?.is_some() {
                     bail!(
                         "queues of both kinds are named {:?}: add --kind lane or --kind message",

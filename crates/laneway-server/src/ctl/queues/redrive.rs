@@ -125,9 +125,13 @@ impl RedriveCommand {
 
 /// Starts a redrive that drops nothing unless the user chose that.
 async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
-    if options.on_expired.is_some() || options.dry_run == Some(true) {
-        // Release 0.2 always drops, and rejects the field.
-        options.on_expired.take_if(|policy| *policy == OnExpired::Drop);
+    let has_chosen = options.on_expired.is_some();
+    // Release 0.2 always drops, and rejects the field.
+    options.on_expired.take_if(|policy| *policy == OnExpired::Drop);
+    if options.dry_run == Some(true) {
+        return dry_run(queue, options).await;
+    }
+    if has_chosen {
         return Ok(queue.start_redrive_with(&options).await?);
     }
     let mut dry_run = options.clone();
@@ -146,8 +150,7 @@ async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOption
     // More may expire while it runs.
     options.on_expired = Some(OnExpired::Skip);
     match queue.start_redrive_with(&options).await {
-        // The dry run was accepted, so it is the policy that these reject.
-        Err(ClientError::Refused(refusal)) if refusal.status == 400 || refusal.code == "conflict" => {
+        Err(refusal) if rejects_policy(&refusal) => {
             if may_expire(client, queue, &options, remaining).await? {
                 note(&refusal.to_string());
                 bail!(Exit::Usage(
@@ -159,6 +162,29 @@ async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOption
         }
         started => Ok(started?),
     }
+}
+
+/// Warns if the cluster cannot predict expiry.
+async fn dry_run(queue: &MessageQueue, mut options: RedriveOptions) -> Result<Redrive> {
+    let predicted = queue.start_redrive_with(&options).await?;
+    if options.on_expired.is_none() && predicted.expired == 0 && predicted.remaining > 0 {
+        options.on_expired = Some(OnExpired::Skip);
+        if queue
+            .start_redrive_with(&options)
+            .await
+            .is_err_and(|error| rejects_policy(&error))
+        {
+            note(
+                "until its upgrade is finalized, this cluster cannot predict which messages are older than their destination's retention; a redrive would drop them",
+            );
+        }
+    }
+    Ok(predicted)
+}
+
+/// For a request that was accepted without `onExpired`: whether the cluster is too old for that field.
+fn rejects_policy(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(refusal) if refusal.status == 400 || refusal.code == "conflict")
 }
 
 /// For a cluster whose dry run does not predict expiry: whether the oldest message could outlive a destination's retention
@@ -174,8 +200,21 @@ async fn may_expire(
     };
     let destinations = match &options.destination_queue_id {
         Some(destination) => vec![client.message_queue(destination).get().await?],
-        // A source may no longer name this queue as its dead-letter queue.
-        None => client.message_queues().await?,
+        None => {
+            let (id, mut sources) = (queue.get().await?.id, client.message_queues().await?);
+            sources.retain(|source| {
+                source
+                    .redrive
+                    .as_ref()
+                    .is_some_and(|policy| policy.dead_letter_queue == id)
+            });
+            // The key may not see every source, and a source may have chosen another dead-letter queue since.
+            let counts = sources.iter().filter_map(|source| source.approximate.as_ref());
+            if counts.map(|counts| counts.dead_lettered).sum::<u64>() < count {
+                return Ok(true);
+            }
+            sources
+        }
     };
     let retention = destinations
         .iter()
@@ -215,9 +254,11 @@ fn summary(redrive: &Redrive) -> String {
         ..
     } = redrive;
     if redrive.dry_run {
-        return format!(
-            "dry run: would move {remaining} message(s) and skip {skipped}; {expired} would expire\n"
-        );
+        let expiring = match expired {
+            0 => String::new(),
+            _ => format!("; {expired} would expire"),
+        };
+        return format!("dry run: would move {remaining} message(s) and skip {skipped}{expiring}\n");
     }
     let status = redrive.status.as_str();
     format!(
