@@ -27,6 +27,16 @@ pub(crate) async fn create_key(gateway: Gateway, request: Request) -> Result<Res
     }
     let caller = call.caller();
     let new: wire::NewKey = call.body()?;
+    // They share a list with the roles, where `admin` would grant everything.
+    if new.permissions.iter().any(|name| !name.contains('.')) {
+        let expected =
+            "among the permissions, such as queues.messages.send; a role belongs in roles".to_owned();
+        return Err(AccessError::Invalid {
+            field: "permissions",
+            expected,
+        }
+        .into());
+    }
     let spec = KeySpec {
         name: new.name,
         project: new.project.unwrap_or_else(|| caller.project().to_owned()),

@@ -28,7 +28,9 @@ impl Quotas {
         let (mut wanted, mut lanes) = (Amounts::default(), Vec::new());
         for (lane, bytes) in messages {
             wanted[Quota::StoredBytes] += bytes as u64;
-            if lanes.last() != Some(&lane) {
+            // The few lanes that a standard queue spreads its messages over are not the sender's choice.
+            let is_chosen = queue.is_fifo() || !lane.1.is_empty();
+            if is_chosen && lanes.last() != Some(&lane) {
                 lanes.push(lane);
             }
         }

@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{Cluster, allowed};
+use crate::broker::laneway;
+use crate::deployed::{assert_fails, run};
 use crate::http::Http;
 
 /// A request for each permission that it alone allows.
@@ -130,4 +132,35 @@ async fn before_the_upgrade_is_finalized_nothing_new_is_stored() {
         .await;
     let trail = admin.expect(200, "GET /v1/audit?category=data").await;
     assert_eq!(super::column(&trail["events"], "action"), ["peek"]);
+}
+
+#[tokio::test]
+async fn role_is_no_permission() {
+    let cluster = Cluster::start(1).await;
+    cluster
+        .admin
+        .expect(400, r#"POST /v1/keys {"name":"k","permissions":["admin"]}"#)
+        .await;
+}
+
+#[tokio::test]
+async fn ctl_does_not_guess_the_kind_of_a_queue_that_it_cannot_see() {
+    let cluster = Cluster::start(1).await;
+    cluster
+        .admin
+        .expect(201, r#"POST /v1/queues {"name":"same"}"#)
+        .await;
+    cluster
+        .admin
+        .expect(
+            201,
+            r#"POST /api/v1/push {"items":[{"queue":"same","payload":1}]}"#,
+        )
+        .await;
+    let (key, _) = create(&cluster, json!({"permissions": ["queues.delete"]})).await;
+    let ctl = [
+        "ctl", "--url", &key.url, "--token", &key.token, "queues", "delete", "same", "--yes",
+    ];
+    assert_fails(run(laneway().args(ctl)), "add --kind lane");
+    cluster.admin.expect(200, "GET /api/v1/pop/queue/same").await;
 }

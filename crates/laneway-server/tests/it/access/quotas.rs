@@ -252,3 +252,19 @@ async fn only_the_clusters_admins_set_quotas_and_see_all_projects() {
         ["queues=default", "queues=5 lanes=7 storedBytes=1024"]
     );
 }
+
+#[tokio::test]
+async fn lane_quota_does_not_reject_sends_to_a_standard_queue() {
+    let cluster = Cluster::start(1).await;
+    cluster
+        .admin
+        .expect(200, r#"PATCH /v1/quotas/default {"lanes":2}"#)
+        .await;
+    cluster.admin.expect(201, &create("q", "standard")).await;
+    for _ in 0..20 {
+        cluster
+            .admin
+            .expect(201, r#"POST /v1/queues/q/messages {"messages":[{"body":"a"}]}"#)
+            .await;
+    }
+}
