@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::RouteError;
 
 /// Smallest grant. Reads wait while less is free.
 const GRANT_BYTES_MIN: u64 = 256 * 1024;
@@ -232,15 +233,17 @@ async fn acquire(wanted: RangeInclusive<u64>, is_unsized: bool) -> Result<Grant,
 }
 
 /// Runs `read` with the size and strictness of a grant, and once more without strictness if a message does not fit.
-pub(crate) async fn read<T, F: Future<Output = Result<T, RequestError>>>(
+pub(crate) async fn read<T, F: Future<Output = Result<T, RouteError>>>(
     wanted: u64,
     read: impl Fn(u64, bool) -> F,
-) -> Result<(T, Grant), RequestError> {
+) -> Result<(T, Grant), RouteError> {
     let mut is_unsized = false;
     loop {
         let grant = acquire(0..=wanted, is_unsized).await?;
         match read(grant.bytes(), grant.is_strict()).await {
-            Err(error) if grant.is_strict() && error.is(ErrorCode::PayloadTooLarge) => is_unsized = true,
+            Err(RouteError::Failed(error)) if grant.is_strict() && error.is(ErrorCode::PayloadTooLarge) => {
+                is_unsized = true
+            }
             result => return Ok((result?, grant)),
         }
     }

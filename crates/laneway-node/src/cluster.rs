@@ -134,7 +134,7 @@ impl Cluster {
         let lacks = self
             .router
             .group_ids()
-            .map(|group| (group, self.router.lack_of(group)));
+            .map(|group| (group, self.router.why_unavailable(group)));
         ClusterStatus {
             unserved: lacks.filter_map(|(group, lack)| Some((group, lack?))).collect(),
             cluster: identity.cluster,
@@ -165,7 +165,7 @@ impl Cluster {
     async fn describe(&self, group: PartitionId) -> ClusterGroup {
         let word = self
             .router
-            .at_leader_with(self, self.router.leader_deadline(), group, DescribeGroup);
+            .at_group_with(self, self.router.leader_deadline(), group, DescribeGroup);
         match tokio::time::timeout(LEADER_WORD_WAIT, word).await {
             Ok(Ok(described)) => described,
             Ok(Err(_)) | Err(_) => self.describe_here(group),
@@ -264,7 +264,7 @@ impl Cluster {
         let changed = loop {
             let outcome = self
                 .router
-                .at_leader_with(self, self.router.leader_deadline(), group, change)
+                .at_group_with(self, self.router.leader_deadline(), group, change)
                 .await;
             let (lost, moved) = match &outcome {
                 Err(error) if error.class == ErrorClass::OutcomeUnknown => (true, false),

@@ -71,7 +71,7 @@ impl Growth {
         let growth = self.router.replicas.catalog.growth();
         let mut status = self.describe(growth);
         if growth.is_running() {
-            let obstacle = self.router.at_leader_with(
+            let obstacle = self.router.at_group_with(
                 self,
                 self.router.leader_deadline(),
                 PartitionId::CATALOG,
@@ -119,7 +119,7 @@ impl Growth {
     }
 
     async fn check_quorums(&self, growth: slots::Growth) -> Result<(), RequestError> {
-        let confirm = |id| self.router.at_leader(PartitionId(id), Confirm);
+        let confirm = |id| self.router.at_group(PartitionId(id), Confirm);
         let confirmed = try_join_all((0..growth.count).map(confirm)).await;
         confirmed.map(drop).map_err(|error| RequestError {
             message: format!("growing needs a quorum in every partition: {error}"),

@@ -64,9 +64,12 @@ impl Registry {
         let router = &self.router;
         router
             .apart()
-            .or_else(|| router.lack_of(PartitionId::CATALOG))
+            .or_else(|| router.why_unavailable(PartitionId::CATALOG))
             .or_else(|| {
-                let reasons: Option<Vec<_>> = router.partition_ids().map(|id| router.lack_of(id)).collect();
+                let reasons: Option<Vec<_>> = router
+                    .partition_ids()
+                    .map(|id| router.why_unavailable(id))
+                    .collect();
                 reasons?.pop()
             })
     }
@@ -79,7 +82,7 @@ impl Registry {
 
     /// Waits until reads on this node reflect every write that was committed before the call.
     pub async fn sync(&self, table: Table) -> Result<(), RequestError> {
-        let revision = Box::pin(self.router.at_leader(PartitionId::CATALOG, Revision(table))).await?;
+        let revision = Box::pin(self.router.at_group(PartitionId::CATALOG, Revision(table))).await?;
         self.catch_up(table, revision).await
     }
 

@@ -1,6 +1,13 @@
-//! What the leader of a group does for gateways, and how a gateway gets it done: here, or with one call to the leader's node.
+//! Gets a request to the leader of a Raft group: by a local call, or by one call to the leader's node.
 //!
-//! A request is plain data ([`AtLeader`]), so that it runs the same on both ways. A node never passes on what a peer sent it.
+//! A request is plain data ([`AtLeader`]), so it runs the same either way. A node never forwards what a peer sent it.
+//!
+//! | The request is for | Send it with | After a split |
+//! | --- | --- | --- |
+//! | one slot | [`Router::at_slot`] | it follows the slot |
+//! | all slots | [`Router::ask_all`], [`Router::on_each_partition`] | it covers each slot once |
+//! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure runs again with the new table |
+//! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
 
 mod call;
 pub(crate) mod catalog;
@@ -8,6 +15,7 @@ mod errors;
 pub(crate) mod features;
 pub(crate) mod hints;
 pub(crate) mod layout;
+mod leader;
 pub(crate) mod liveness;
 pub(crate) mod membership;
 mod retry;
@@ -19,8 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use laneway_core::ids::{LaneId, PartitionId, Slot};
+use laneway_core::ids::{PartitionId, Slot};
 use laneway_raft::Peers;
 use laneway_replica::Replicas;
 use serde::de::DeserializeOwned;
@@ -31,8 +38,9 @@ use crate::routing::liveness::Pulses;
 use crate::standing::Standing;
 
 pub(crate) use errors::{refused, unexpected, unreadable};
-pub(crate) use retry::{Patience, after_another_attempt};
-pub(crate) use route::title;
+pub(crate) use leader::group_name;
+pub(crate) use retry::{RetryDeadline, after_another_attempt};
+pub(crate) use route::{Route, RouteError, RouteTable, Target};
 
 /// Maps slots to partitions and gets requests to their leaders.
 #[derive(Debug)]
@@ -46,13 +54,9 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// The partition that owns `slot`. A request sent there needs the table pinned: see [`slots`].
+    /// The partition that owns `slot`. A request for the slot needs a [`Route`] instead.
     pub(crate) fn partition_of_slot(&self, slot: Slot) -> PartitionId {
         self.slots().owner(slot)
-    }
-
-    pub(crate) fn partition_of_lane(&self, lane: LaneId) -> PartitionId {
-        self.partition_of_slot(lane.slot())
     }
 
     /// All partitions of the cluster, in order.
@@ -65,13 +69,7 @@ impl Router {
         self.partition_ids().chain([PartitionId::CATALOG])
     }
 
-    /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the first error ends it.
-    pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
-        self.routed(|| try_join_all(self.partition_ids().map(|id| self.at_leader(id, request.clone()))))
-            .await
-    }
-
-    /// Raft id of the process that runs as `node` now, if it is this one or connected.
+    /// The Raft id of the process that runs as `node` now, if that is this node or a connected peer.
     pub(crate) fn raft_id_of(&self, node: u16) -> Option<u64> {
         let us = self.standing.identity();
         if node == us.node {
@@ -89,48 +87,56 @@ pub(crate) trait Verb {
     const NUMBER: u8;
 }
 
+/// A request that stays correct whichever slots its partition has, so it may be sent without a [`Route`].
+/// Implemented by the list in `node/verbs.rs`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is a request for slots, which a split can move to another partition",
+    note = "send it with `at_slot`, or with `at_route` inside `routed`"
+)]
+pub(crate) trait GroupVerb {}
+
 /// A request to the leader of a group. It runs against `Host` on the leader's node: the replicas there, unless it needs more.
 ///
-/// The payloads of a request and its answer travel beside their other fields, uncopied: see [`AtLeader::take_payload`].
+/// The payloads of a request and its response travel beside their other fields, so they are not copied: see [`AtLeader::take_payload`].
 pub(crate) trait AtLeader<Host = Replicas>:
     Verb + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
 {
-    /// It changes something: when no answer comes, its outcome is unknown. Others are simply asked again.
+    /// Whether the request changes state. Without a response, the outcome of a write is unknown, while a read is retried.
     const WRITES: bool;
-    /// What the leader answers.
+    /// The leader's response.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Carries it out on the node that leads `group`.
+    /// Runs the request on the node that leads `group`.
     ///
-    /// Errors: one with code `no_leader` says that nothing was done because another node leads.
+    /// Errors: the code `no_leader` means that nothing was done because another node leads.
     fn run(
         self,
         host: &Host,
         group: PartitionId,
     ) -> impl Future<Output = Result<Self::Answer, RequestError>> + Send;
 
-    /// Takes the payload out, back to back.
+    /// Removes the request's payloads, which are sent concatenated in this order.
     fn take_payload(&mut self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Puts the payload back; false when it does not fit the other fields.
+    /// Restores the request's payloads. Returns false if they do not match the other fields.
     fn set_payload(&mut self, payload: Bytes) -> bool {
         payload.is_empty()
     }
 
-    /// Takes the payload out of an answer, back to back.
+    /// Removes the response's payloads, which are sent concatenated in this order.
     fn take_answer_payload(_answer: &mut Self::Answer) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Puts the answer's payload back; false when it does not fit the other fields.
+    /// Restores the response's payloads. Returns false if they do not match the other fields.
     fn set_answer_payload(_answer: &mut Self::Answer, payload: Bytes) -> bool {
         payload.is_empty()
     }
 }
 
-/// Whether a leader has a quorum behind it, and up to where the log is committed and applied there.
+/// Asks a leader to confirm that it has a quorum. The response is its read index.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Confirm;
 

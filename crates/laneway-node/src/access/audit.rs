@@ -137,7 +137,7 @@ impl Access {
         }
         Ok(self
             .router
-            .at_leader(PartitionId::CATALOG, ListEvents { filter, limit })
+            .at_group(PartitionId::CATALOG, ListEvents { filter, limit })
             .await?)
     }
 

@@ -107,7 +107,7 @@ impl Access {
             first: id,
             limit: 1,
         };
-        let key = self.router.at_leader(PartitionId::CATALOG, request).await?.pop();
+        let key = self.router.at_group(PartitionId::CATALOG, request).await?.pop();
         Ok(key.filter(|key| key.id == id))
     }
 
@@ -186,7 +186,7 @@ impl Access {
             first,
             limit,
         };
-        Ok(self.router.at_leader(PartitionId::CATALOG, request).await?)
+        Ok(self.router.at_group(PartitionId::CATALOG, request).await?)
     }
 
     /// Revokes a key, then waits for every node's cache to expire. After `Ok`, no node accepts a new request with it,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Access;
 use crate::api::RequestError;
-use crate::routing::AtLeader;
+use crate::routing::{AtLeader, Route, RouteError, RouteTable};
 
 /// Something in a lane queue that clients address by id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,17 +39,20 @@ impl Access {
         if let Some(newest) = objects.iter().filter_map(|object| object.origin()).max() {
             self.router.discover(newest).await?;
         }
-        self.router.routed(|| self.find_owners(objects)).await
+        self.router.routed(|table| self.find_owners(table, objects)).await
     }
 
-    async fn find_owners(&self, objects: &[LaneObject]) -> Result<Option<BTreeSet<String>>, RequestError> {
-        let table = self.router.slots();
-        let mut requests: BTreeMap<Vec<PartitionId>, Vec<FindOwners>> = BTreeMap::new();
+    async fn find_owners(
+        &self,
+        table: RouteTable,
+        objects: &[LaneObject],
+    ) -> Result<Option<BTreeSet<String>>, RouteError> {
+        let mut requests: BTreeMap<Vec<Route>, Vec<FindOwners>> = BTreeMap::new();
         for &object in objects.iter().collect::<BTreeSet<_>>() {
             let candidates = match object {
-                LaneObject::Lane(lane) => vec![table.owner(lane.slot())],
-                LaneObject::Lease(lease) => table.family(lease.partition()),
-                LaneObject::DeadLetter(row) => table.family(row.partition()),
+                LaneObject::Lane(lane) => vec![table.route(lane.slot())],
+                LaneObject::Lease(lease) => table.family_routes(lease.partition()),
+                LaneObject::DeadLetter(row) => table.family_routes(row.partition()),
             };
             // Objects of a partition that was split may be in different places, so each is looked up alone.
             let is_certain = candidates.len() == 1;
@@ -73,17 +76,17 @@ impl Access {
 
     async fn find_among(
         &self,
-        candidates: &[PartitionId],
+        candidates: &[Route],
         request: FindOwners,
-    ) -> Result<Option<BTreeSet<String>>, RequestError> {
+    ) -> Result<Option<BTreeSet<String>>, RouteError> {
         // An id never changes its queue, so a local replica is right if it knows the id at all.
-        for &partition in candidates {
-            if let Some(names) = self.find_locally(partition, request.clone()).await {
+        for &route in candidates {
+            if let Some(names) = self.find_locally(route.partition(), request.clone()).await {
                 return Ok(Some(names));
             }
         }
-        for &partition in candidates {
-            if let Some(names) = self.router.at_leader(partition, request.clone()).await? {
+        for &route in candidates {
+            if let Some(names) = self.router.at_route(route, request.clone()).await? {
                 return Ok(Some(names));
             }
         }

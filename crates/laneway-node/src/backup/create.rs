@@ -41,7 +41,7 @@ impl Backup {
             cluster: identity.cluster,
             cluster_id: identity.cluster_id,
             created: WallTime(0),
-            partitions: router.at_leader(PartitionId::CATALOG, StableCount).await?,
+            partitions: router.at_group(PartitionId::CATALOG, StableCount).await?,
             settings: replay_settings(identity.partitions, &router.replicas.limits),
         };
         let opening: Vec<_> = header
@@ -55,7 +55,7 @@ impl Backup {
         // After the snapshots: they lack payloads that were deleted while they were made, and the log must say so.
         let last_indexes = cut::find(&router, header.partitions).await?;
         header.created = WallTime(router.replicas.clock.wall_us());
-        if router.at_leader(PartitionId::CATALOG, StableCount).await? != header.partitions {
+        if router.at_group(PartitionId::CATALOG, StableCount).await? != header.partitions {
             return Err(interrupted("a partition was split"));
         }
         let (sender, chunks) = mpsc::channel(RECORDS_MAX);

@@ -22,11 +22,11 @@ const PAUSE_LIMITS_MS: [u64; 4] = [250, 500, 1000, 2000];
 /// Returns the indexes of the partitions, then the catalog's.
 pub(super) async fn find(router: &Router, partitions: u16) -> Result<Vec<u64>, RequestError> {
     let ask_all =
-        |request: Cut| join_all((0..partitions).map(move |id| router.at_leader(PartitionId(id), request)));
+        |request: Cut| join_all((0..partitions).map(move |id| router.at_group(PartitionId(id), request)));
     for limit in PAUSE_LIMITS_MS.map(Duration::from_millis) {
         let id = rand::random();
         let before = ask_all(Cut::Pause { id, limit }).await;
-        let catalog = router.at_leader(PartitionId::CATALOG, Cut::Catalog).await;
+        let catalog = router.at_group(PartitionId::CATALOG, Cut::Catalog).await;
         let after = ask_all(Cut::Resume { id }).await;
         if before == after {
             return after.into_iter().chain([catalog]).collect();

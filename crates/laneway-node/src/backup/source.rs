@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::interrupted;
 use crate::api::RequestError;
-use crate::routing::{AtLeader, Router, Verb, title};
+use crate::routing::{AtLeader, Router, Verb, group_name};
 
 /// Making a snapshot reads all of the partition's data.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -86,7 +86,7 @@ impl Replica {
             }
             _ => router.read_for_backup(*group, request).await,
         };
-        response.map_err(|error| interrupted(format!("{} on node {node}: {error}", title(*group))))
+        response.map_err(|error| interrupted(format!("{} on node {node}: {error}", group_name(*group))))
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) struct Source {
 impl Source {
     pub(super) async fn open(router: Arc<Router>, group: PartitionId) -> Result<Self, RequestError> {
         let node = router
-            .at_leader_with(&*router, router.leader_deadline(), group, Locate)
+            .at_group_with(&*router, router.leader_deadline(), group, Locate)
             .await?;
         let replica = Replica { router, node, group };
         let offer = SnapshotOffer::decode(&replica.fetch(Fetch::Offer).await?).map_err(interrupted)?;

@@ -9,8 +9,8 @@ use laneway_core::ids::PartitionId;
 
 use super::change::CAUGHT_UP_LAG_MAX;
 use super::{Cluster, DescribeGroup};
+use crate::routing::group_name;
 use crate::routing::membership::Part;
-use crate::routing::title;
 
 /// Between two looks while a replica lacks something.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -74,11 +74,11 @@ impl CatchUp {
             Some(Progress::Done) => None,
             Some(Progress::Behind(here, there)) => Some(format!(
                 "{} is being copied from its leader: {here} of {there} entries are here",
-                title(group)
+                group_name(group)
             )),
             None => Some(format!(
                 "{} is waiting for its leader to report the end of the log",
-                title(group)
+                group_name(group)
             )),
         }
     }

@@ -119,7 +119,7 @@ async fn judge(cluster: &Cluster, partition: &Arc<PartitionHandle>) -> Option<St
     }
     loop {
         let committed = loop {
-            if let Ok(index) = cluster.router.at_leader(partition.id, Confirm).await {
+            if let Ok(index) = cluster.router.at_group(partition.id, Confirm).await {
                 break index;
             }
             tokio::time::sleep(LOOK_EVERY).await;

@@ -29,7 +29,7 @@ pub(super) async fn watch(cluster: &Cluster, peers: &Peers) {
         let hears_of_all = cluster
             .router
             .group_ids()
-            .all(|group| cluster.router.hears_of_leader(group));
+            .all(|group| cluster.router.knows_leader(group));
         let now = if cluster
             .router
             .group_ids()

@@ -146,7 +146,8 @@ impl Tender {
 
     async fn tend_group(&mut self, id: PartitionId, fitness: Fitness) {
         let group = self.cluster.replicas.group(id);
-        let serves = |group: &Group| group.leadership().is_self && self.cluster.router.lack_of(id).is_none();
+        let serves =
+            |group: &Group| group.leadership().is_self && self.cluster.router.why_unavailable(id).is_none();
         let Some(group) = group.filter(serves) else {
             self.led.remove(&id);
             return;

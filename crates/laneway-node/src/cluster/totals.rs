@@ -51,7 +51,7 @@ impl Cluster {
             } else {
                 timeout(
                     LEADER_WORD_WAIT,
-                    self.router.at_leader_by(Instant::now(), id, ReadTotals),
+                    self.router.at_group_by(Instant::now(), id, ReadTotals),
                 )
                 .await
                 .ok()?

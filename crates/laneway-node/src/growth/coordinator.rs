@@ -57,11 +57,11 @@ impl Growth {
         // A split that has happened is published without checks: its slots are unavailable until then.
         if !self
             .router
-            .at_leader(parent, SplitPartition::IsDone(split))
+            .at_group(parent, SplitPartition::IsDone(split))
             .await?
         {
             self.router
-                .at_leader(PartitionId(growth.count - 1), Confirm)
+                .at_group(PartitionId(growth.count - 1), Confirm)
                 .await?;
             self.check_disks(DiskCheck {
                 count: growth.count,
@@ -69,7 +69,7 @@ impl Growth {
             })
             .await?;
             self.router
-                .at_leader(parent, SplitPartition::Commit(split))
+                .at_group(parent, SplitPartition::Commit(split))
                 .await?;
         }
         if self

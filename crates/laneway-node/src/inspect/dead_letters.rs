@@ -11,6 +11,7 @@ use super::{Inspector, Kind, Member, Scope};
 use crate::lanes::triage as lanes;
 use crate::messages::triage::{self as messages, Holder};
 use crate::messages::{Error, ErrorCode, WallTime};
+use crate::routing::RouteTable;
 use crate::triage::{Action, ErrorGroup, Filter, Letter, LetterId, Matches, Search, SortKey};
 
 /// Reads or writes that one request has in flight.
@@ -226,16 +227,16 @@ impl Inspector {
 
     async fn read(&self, queue: &Member, id: LetterId) -> Result<Option<Letter>, Error> {
         let router = &*self.router;
-        let read = move || async move {
-            let (deadline, partition) = (router.leader_deadline(), router.partition_of_lane(id.lane));
+        let read = move |table: RouteTable| async move {
+            let (deadline, route) = (router.leader_deadline(), table.route(id.lane.slot()));
             if queue.kind == Kind::Lane {
                 return router
-                    .at_leader_with(&*self.lanes, deadline, partition, lanes::ReadLetter(id))
+                    .at_route_with(&*self.lanes, deadline, route, lanes::ReadLetter(id))
                     .await;
             }
             let request = messages::ReadLetter(queue.holder(), id);
             router
-                .at_leader_with(&*self.messages, deadline, partition, request)
+                .at_route_with(&*self.messages, deadline, route, request)
                 .await
         };
         Ok(router.routed(read).await?)
@@ -246,15 +247,15 @@ impl Inspector {
             return Ok(self.lanes.resolve_letters(ids, action).await?);
         }
         let router = &*self.router;
-        let resolve = move || async move {
+        let resolve = move |table: RouteTable| async move {
             let request = messages::ResolveLetters {
                 queue: queue.holder(),
                 ids: ids.to_vec(),
                 action,
             };
-            let partition = router.partition_of_lane(ids[0].lane);
+            let route = table.route(ids[0].lane.slot());
             router
-                .at_leader_with(&*self.messages, router.leader_deadline(), partition, request)
+                .at_route_with(&*self.messages, router.leader_deadline(), route, request)
                 .await
         };
         router.routed(resolve).await?

@@ -29,7 +29,7 @@ use crate::api::{
 };
 use crate::hash::content_hash;
 use crate::routing::features::feature_level;
-use crate::routing::{AtLeader, Patience, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
 /// Stands for a text that is no lease id: never live, so the machine refuses it like any lease that has ended.
 pub(super) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
@@ -111,11 +111,11 @@ impl Lanes {
             ]),
         });
 
-        let mut patience = Patience::new(&self.replicas.limits);
+        let mut retry = RetryDeadline::new(&self.replicas.limits);
         loop {
             let At { position, answer } = self.router.at_slot(target.lane.slot(), ack.clone()).await?;
             let (answer, conflated) = answer;
-            if answer == Reply::Refused(Refusal::BundlePending) && patience.wait().await {
+            if answer == Reply::Refused(Refusal::BundlePending) && retry.wait().await {
                 continue;
             }
             note(position);
@@ -153,25 +153,18 @@ impl Lanes {
             lease_id: lease,
             lease_ms,
         };
-        self.router.routed(|| self.extend_everywhere(&extend)).await
+        self.router
+            .routed(|table| self.extend_everywhere(table, &extend))
+            .await
     }
 
-    /// The partitions in which a lease can have lanes.
-    pub(super) fn partitions_of_lease(&self, lease: LeaseId) -> Vec<PartitionId> {
-        match lease.partition() {
-            // A lease over several partitions names none.
-            PartitionId::CATALOG => self.router.partition_ids().collect(),
-            origin => self.router.slots().family(origin),
-        }
-    }
-
-    async fn extend_everywhere(&self, extend: &Extend) -> Result<ExtendReply, RequestError> {
+    async fn extend_everywhere(&self, table: RouteTable, extend: &Extend) -> Result<ExtendReply, RouteError> {
         let mut sum = ExtendReply {
             renewed: 0,
             expires: None,
         };
-        for partition in self.partitions_of_lease(extend.lease_id) {
-            if let Some(extended) = self.extend_in(partition, extend.clone()).await? {
+        for route in routes_of_lease(&table, extend.lease_id) {
+            if let Some(extended) = self.extend_in(route, extend.clone()).await? {
                 sum.renewed += extended.renewed;
                 sum.expires = sum.expires.into_iter().chain([extended.expires]).min();
             }
@@ -180,46 +173,55 @@ impl Lanes {
     }
 
     /// `None`: the lease has no lane there.
-    async fn extend_in(
-        &self,
-        partition: PartitionId,
-        extend: Extend,
-    ) -> Result<Option<Extended>, RequestError> {
+    async fn extend_in(&self, route: Route, extend: Extend) -> Result<Option<Extended>, RouteError> {
         let send = |request| {
             let command = PlainCommand::Extend(Extend {
                 request,
                 ..extend.clone()
             });
             async move {
-                let At { position, answer } = self.router.at_leader(partition, command).await?;
+                let At { position, answer } = self.router.at_route(route, command).await?;
                 match answer {
                     Reply::Extended(answer) => Ok(At { position, answer }),
                     Reply::Refused(refusal) => {
                         note(position);
-                        Err(refused(refusal))
+                        Err(refused(refusal).into())
                     }
-                    reply => Err(unexpected(&reply)),
+                    reply => Err(unexpected(&reply).into()),
                 }
             }
         };
-        let extended = self.once_per_partition(partition, extend.request.as_ref(), send);
+        let extended = self.once_per_partition(route.partition(), extend.request.as_ref(), send);
         Ok(extended.await?.flatten())
     }
 
-    /// A partition in which a lease over several of them lives.
-    pub(super) async fn home_of(&self, lease: LeaseId) -> Result<Option<PartitionId>, RequestError> {
-        for partition in self.partitions_of_lease(lease) {
+    /// The route to the first partition in which the lease is live, if any.
+    pub(super) async fn home_of(
+        &self,
+        table: &RouteTable,
+        lease: LeaseId,
+    ) -> Result<Option<Route>, RouteError> {
+        for route in routes_of_lease(table, lease) {
             // Never shortens: an extension by nothing only tells.
             let extend = Extend {
                 request: None,
                 lease_id: lease,
                 lease_ms: 0,
             };
-            if self.extend_in(partition, extend).await?.is_some() {
-                return Ok(Some(partition));
+            if self.extend_in(route, extend).await?.is_some() {
+                return Ok(Some(route));
             }
         }
         Ok(None)
+    }
+}
+
+/// The routes to the partitions in which a lease can have lanes.
+fn routes_of_lease(table: &RouteTable, lease: LeaseId) -> Vec<Route> {
+    match lease.partition() {
+        // The id of a lease that spans partitions names none of them.
+        PartitionId::CATALOG => table.routes().collect(),
+        origin => table.family_routes(origin),
     }
 }
 

@@ -27,7 +27,7 @@ use crate::api::{
 };
 use crate::encryption::is_sealed;
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, refused, unexpected, unreadable};
+use crate::routing::{AtLeader, Route, RouteError, RouteTable, refused, unexpected, unreadable};
 
 /// The id of no row: a repeat is known by its request id alone.
 const NO_ROW: DeadLetterId = DeadLetterId(u64::MAX);
@@ -84,12 +84,11 @@ impl Lanes {
 
     async fn send_replay(&self, replay: Replay) -> Result<Option<ReplayReply>, RequestError> {
         let (router, replay) = (&self.router, &replay);
-        self.at_dead_letter(&replay.which, |partition| async move {
-            let replayed = router.at_leader_with(self, router.leader_deadline(), partition, replay.clone());
+        self.at_dead_letter(&replay.which, |table, route| async move {
+            let replayed = router.at_route_with(self, router.leader_deadline(), route, replay.clone());
             let replayed = replayed.await?;
             // A split copies the recorded reply to both halves, and only the one with the lane knows its names.
-            let has_moved =
-                |reply: &ReplayReply| router.partition_of_lane(reply.dead_letter.lane) != partition;
+            let has_moved = |reply: &ReplayReply| table.route(reply.dead_letter.lane.slot()) != route;
             if replay.request.is_some() && replayed.answer.as_ref().is_some_and(has_moved) {
                 return Ok(None);
             }
@@ -106,8 +105,8 @@ impl Lanes {
     ) -> Result<u64, RequestError> {
         check_request_id(request_id.as_ref())?;
         let deletion = &DeleteDeadLetters { request_id, which };
-        let rows = self.at_dead_letter(&deletion.which, |partition| async move {
-            let deleted = self.router.at_leader(partition, deletion.clone()).await?;
+        let rows = self.at_dead_letter(&deletion.which, |_, route| async move {
+            let deleted = self.router.at_route(route, deletion.clone()).await?;
             deleted.positions.into_iter().for_each(note);
             Ok(Some(deleted.rows).filter(|rows| *rows > 0))
         });
@@ -119,21 +118,22 @@ impl Lanes {
     async fn at_dead_letter<T, F>(
         &self,
         which: &DeadLetterRef,
-        run: impl Fn(PartitionId) -> F,
+        run: impl Fn(RouteTable, Route) -> F,
     ) -> Result<Option<T>, RequestError>
     where
-        F: Future<Output = Result<Option<T>, RequestError>>,
+        F: Future<Output = Result<Option<T>, RouteError>>,
     {
         if let DeadLetterRef::Row(id) = which {
             self.router.discover(id.partition()).await?;
         }
-        let search = || async {
-            let partitions = match which {
-                DeadLetterRef::Message(lane, _) => vec![self.router.partition_of_lane(*lane)],
-                DeadLetterRef::Row(id) => self.router.slots().family(id.partition()),
+        let run = &run;
+        let search = |table: RouteTable| async move {
+            let routes = match which {
+                DeadLetterRef::Message(lane, _) => vec![table.route(lane.slot())],
+                DeadLetterRef::Row(id) => table.family_routes(id.partition()),
             };
-            for partition in partitions {
-                if let Some(found) = run(partition).await? {
+            for route in routes {
+                if let Some(found) = run(table.clone(), route).await? {
                     return Ok(Some(found));
                 }
             }

@@ -10,7 +10,8 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::position::At;
 
 use super::Lanes;
-use crate::api::{ErrorCode, RequestError};
+use crate::api::ErrorCode;
+use crate::routing::RouteError;
 
 impl Lanes {
     /// Sends `partition` its share of a request. `None`: an ancestor did it before the split.
@@ -19,9 +20,9 @@ impl Lanes {
         partition: PartitionId,
         request: Option<&RequestKey>,
         send: impl Fn(Option<RequestKey>) -> F,
-    ) -> Result<Option<T>, RequestError>
+    ) -> Result<Option<T>, RouteError>
     where
-        F: Future<Output = Result<At<T>, RequestError>>,
+        F: Future<Output = Result<At<T>, RouteError>>,
     {
         let Some(request) = request else {
             return Ok(Some(send(None).await?.noted()));
@@ -43,7 +44,7 @@ impl Lanes {
         loop {
             let (key, is_own) = keys.next().expect("the last key ends the loop");
             match send(Some(key)).await {
-                Err(error) if error.is(ErrorCode::RequestIdReused) && keys.len() > 0 => {}
+                Err(RouteError::Failed(error)) if error.is(ErrorCode::RequestIdReused) && keys.len() > 0 => {}
                 result => return result.map(|reply| is_own.then(|| reply.noted())),
             }
         }

@@ -21,7 +21,7 @@ use super::pop::to_message;
 use super::{Lanes, payloads};
 use crate::api::{FetchRead, FetchRefusal, FetchRequest, Fetched, RequestError};
 use crate::budget::{self, Grant};
-use crate::routing::{AtLeader, unreadable};
+use crate::routing::{AtLeader, Route, RouteError, RouteTable, unreadable};
 
 /// Messages that one answer holds.
 const MESSAGES_MAX: usize = 10_000;
@@ -53,8 +53,9 @@ impl Lanes {
         let mut slot = None;
         loop {
             let count = self.replicas.partition_count();
-            let read = || async {
-                let parts = self.parts(&reads);
+            let reads = &reads;
+            let read = |table| async move {
+                let parts = self.parts(&table, reads);
                 let mut fetched = vec![Fetched::unknown_queue(); reads.len()];
                 let grant = self.fetch_now(&parts, &mut fetched).await?;
                 Ok((parts, fetched, grant))
@@ -104,40 +105,40 @@ impl Lanes {
         }
     }
 
-    /// The reads of queues that there are, by partition.
-    fn parts(&self, reads: &[FetchRead]) -> BTreeMap<PartitionId, Vec<Part>> {
-        let mut parts: BTreeMap<PartitionId, Vec<Part>> = BTreeMap::new();
+    /// Groups the reads by route, leaving out those of unknown queues.
+    fn parts(&self, table: &RouteTable, reads: &[FetchRead]) -> BTreeMap<Route, Vec<Part>> {
+        let mut parts: BTreeMap<Route, Vec<Part>> = BTreeMap::new();
         for (place, read) in reads.iter().enumerate() {
             let Some(row) = self.known_queue(&read.queue) else {
                 continue;
             };
-            let partition = self.router.partition_of_slot(Slot::of(row.id, &read.lane));
+            let route = table.route(Slot::of(row.id, &read.lane));
             let read = LaneRead {
                 queue: row.id,
                 lane: Arc::clone(&read.lane),
                 from: read.from,
                 bytes_max: read.bytes_max,
             };
-            parts.entry(partition).or_default().push(Part { place, read });
+            parts.entry(route).or_default().push(Part { place, read });
         }
         parts
     }
 
     async fn fetch_now(
         &self,
-        parts: &BTreeMap<PartitionId, Vec<Part>>,
+        parts: &BTreeMap<Route, Vec<Part>>,
         fetched: &mut [Fetched],
-    ) -> Result<Grant, RequestError> {
+    ) -> Result<Grant, RouteError> {
         let share = parts.len().max(1);
         let ask = |bytes: u64, strict| {
-            try_join_all(parts.iter().map(move |(partition, parts)| {
+            try_join_all(parts.iter().map(move |(route, parts)| {
                 let fetch = Fetch {
                     reads: parts.iter().map(|part| part.read.clone()).collect(),
                     bytes_max: bytes / share as u64,
                     strict,
                     messages_max: (MESSAGES_MAX / share).max(1),
                 };
-                self.router.at_leader(*partition, fetch)
+                self.router.at_route(*route, fetch)
             }))
         };
         let (responses, grant) = budget::read(self.replicas.limits.pop_bytes_max, ask).await?;
@@ -150,9 +151,9 @@ impl Lanes {
     }
 
     /// Resolves when the replicas here have more of a lane than was found.
-    async fn written_to(&self, parts: &BTreeMap<PartitionId, Vec<Part>>, fetched: &[Fetched]) {
-        let waits = parts.iter().filter_map(|(partition, parts)| {
-            let partition = self.replicas.partition(*partition)?;
+    async fn written_to(&self, parts: &BTreeMap<Route, Vec<Part>>, fetched: &[Fetched]) {
+        let waits = parts.iter().filter_map(|(route, parts)| {
+            let partition = self.replicas.partition(route.partition())?;
             let tails = parts.iter().map(|part| Tail {
                 queue: part.read.queue,
                 lane: Arc::clone(&part.read.lane),
@@ -164,7 +165,7 @@ impl Lanes {
         let remote_is_due = async {
             loop {
                 tokio::time::sleep(REMOTE_POLL).await;
-                if !parts.keys().all(|partition| self.router.is_local(*partition)) {
+                if !parts.keys().all(|route| self.router.is_local(route.partition())) {
                     return;
                 }
             }

@@ -91,7 +91,7 @@ impl Lanes {
                     end?;
                 }
                 let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-                self.router.at_leader(partition, forget).await?;
+                self.router.at_group(partition, forget).await?;
             }
         }
         tracing::info!(transaction = %id, %partition, "a transaction was ended for a gateway that did not");

@@ -73,7 +73,7 @@ impl Lanes {
             let gateway = self.clone();
             runtime.spawn(async move {
                 let release = PlainCommand::Release(ReleaseClaim { lease_id, lanes });
-                if let Err(error) = gateway.router.at_leader(partition, release).await {
+                if let Err(error) = gateway.router.at_group(partition, release).await {
                     tracing::debug!(%partition, %error, "a claim that nobody received runs to its deadline");
                 }
             });
@@ -87,7 +87,7 @@ impl Lanes {
             tokio::time::sleep(pause).await;
             let taken = self
                 .router
-                .at_leader(partition, PlainCommand::TakeBack(lease_id))
+                .at_group(partition, PlainCommand::TakeBack(lease_id))
                 .await;
             if matches!(taken, Ok(At { answer: Reply::Released(lanes), .. }) if lanes > 0) {
                 return;

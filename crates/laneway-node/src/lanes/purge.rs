@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Lanes;
 use super::dead_letters::delete_row;
 use crate::api::RequestError;
-use crate::routing::AtLeader;
+use crate::routing::{AtLeader, Route, RouteError};
 
 /// Rows deleted by one call, so that its answer comes in time.
 const ROWS_PER_CALL: usize = 4_000;
@@ -41,19 +41,19 @@ impl Lanes {
         let rows = AtomicU64::new(0);
         let parts = self
             .router
-            .on_each_partition(|partition| self.purge_partition(partition, purge.clone(), &rows));
+            .on_each_partition(|route| self.purge_partition(route, purge.clone(), &rows));
         parts.await.into_iter().collect::<Result<(), _>>()?;
         Ok(Some(rows.into_inner()))
     }
 
     async fn purge_partition(
         &self,
-        partition: PartitionId,
+        route: Route,
         mut purge: Purge,
         rows: &AtomicU64,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), RouteError> {
         loop {
-            let purged = self.router.at_leader(partition, purge.clone()).await?.noted();
+            let purged = self.router.at_route(route, purge.clone()).await?.noted();
             rows.fetch_add(purged.rows, Ordering::Relaxed);
             if purged.left.is_none() {
                 return Ok(());

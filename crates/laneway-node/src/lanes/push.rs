@@ -30,7 +30,7 @@ use crate::api::{
 };
 use crate::encryption::Keyring;
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, Patience, after_another_attempt, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, unexpected};
 
 /// Bytes of one command: an entry, which holds some and one more, must fit a frame between nodes.
 pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -289,10 +289,10 @@ impl Lanes {
         encrypt: Encrypt,
     ) -> Result<LanePushed, RequestError> {
         let mut tries = 0;
-        let mut patience = Patience::new(&self.replicas.limits);
+        let mut retry = RetryDeadline::new(&self.replicas.limits);
         let first_sent = WallTime(self.replicas.clock.wall_us());
         let again_by = Instant::now() + Duration::from_millis(self.replicas.limits.push_again_ms());
-        let mut unheard: Option<(RequestError, Patience)> = None;
+        let mut unheard: Option<(RequestError, RetryDeadline)> = None;
         loop {
             let sealed = row.settings.encryption_enabled || encrypt == Encrypt::Always;
             let sealed = sealed.then(|| part.sealed(&request.items, &self.keyring));
@@ -311,8 +311,9 @@ impl Lanes {
                 Err(error) => {
                     let (earlier, again) = unheard.take().unzip();
                     let error = after_another_attempt(earlier, error);
-                    let mut again = again
-                        .unwrap_or_else(|| Patience::new(&self.replicas.limits).no_longer_than(again_by));
+                    let mut again = again.unwrap_or_else(|| {
+                        RetryDeadline::new(&self.replicas.limits).no_longer_than(again_by)
+                    });
                     if error.class != ErrorClass::OutcomeUnknown || !again.wait().await {
                         return Err(error);
                     }
@@ -341,7 +342,7 @@ impl Lanes {
                         row = Arc::new(known);
                     }
                 }
-                Reply::Refused(Refusal::BundlePending) if patience.wait().await => {}
+                Reply::Refused(Refusal::BundlePending) if retry.wait().await => {}
                 Reply::Refused(refusal) => {
                     note(position);
                     let earlier = unheard.map(|(error, _)| error);

@@ -20,7 +20,7 @@ use super::names::check_request_id;
 use super::whole::whole_refusal;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
-use crate::routing::{AtLeader, Patience, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 impl Lanes {
     /// Sets the cursors of a group, either way. Leases on those lanes end, uncharged, and retry budgets start anew.
@@ -74,17 +74,17 @@ impl Lanes {
             ],
             None => {
                 self.router
-                    .on_each_partition(|partition| self.seek_in(partition, &seek))
+                    .on_each_partition(|route| self.seek_in(route, &seek))
                     .await
             }
         };
         sum(outcomes)
     }
 
-    async fn seek_in(&self, partition: PartitionId, seek: &SeekLanes) -> Result<Option<u32>, RequestError> {
+    async fn seek_in(&self, route: Route, seek: &SeekLanes) -> Result<Option<u32>, RouteError> {
         let send = |request| {
-            self.router.at_leader(
-                partition,
+            self.router.at_route(
+                route,
                 SeekLanes {
                     request,
                     ..seek.clone()
@@ -92,7 +92,7 @@ impl Lanes {
             )
         };
         let lanes = self
-            .once_per_partition(partition, seek.request.as_ref(), send)
+            .once_per_partition(route.partition(), seek.request.as_ref(), send)
             .await?;
         Ok(lanes.unwrap_or(Some(0)))
     }
@@ -207,10 +207,10 @@ impl AtLeader for SeekLanes {
             lane,
             to,
         });
-        let mut patience = Patience::new(&replicas.limits);
+        let mut retry = RetryDeadline::new(&replicas.limits);
         let At { position, answer } = loop {
             let sought = partition.ask(Ask::Command(seek.clone(), Bytes::new()), 0).await?;
-            if sought.answer != Reply::Refused(Refusal::BundlePending) || !patience.wait().await {
+            if sought.answer != Reply::Refused(Refusal::BundlePending) || !retry.wait().await {
                 break sought;
             }
         };

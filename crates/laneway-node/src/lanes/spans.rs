@@ -63,14 +63,14 @@ impl Lanes {
                     lane,
                     group: Arc::clone(&ack.group),
                 };
-                calls.push(self.router.at_leader_by(
+                calls.push(self.router.at_route_by(
                     Instant::now(),
-                    self.router.partition_of_lane(lane),
+                    self.router.slots().route(lane.slot()),
                     request,
                 ));
             }
         }
-        // A lost span must not fail the ack.
+        // A lost span must not fail or delay the ack, so an outdated route is not retried.
         join_all(calls).await;
     }
 

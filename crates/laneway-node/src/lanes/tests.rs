@@ -26,7 +26,7 @@ use crate::api::{
 };
 use crate::node::Node;
 use crate::options::{NodeLimits, NodeOptions};
-use crate::routing::{Patience, after_another_attempt};
+use crate::routing::{RetryDeadline, RouteError, Target, after_another_attempt};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -192,8 +192,9 @@ async fn messages_are_passed_over_for_the_present_group_only() {
         match node
             .inner
             .lanes
-            .claim_at_leader(PartitionId(0), late, deadline)
+            .claim_at_leader(Target::Group(PartitionId(0)), late, deadline)
             .await
+            .map_err(RouteError::into_error)
         {
             // The dropped pop releases its lane in the background.
             Ok(None) => assert!(Instant::now() < deadline),
@@ -260,14 +261,7 @@ async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
         queue,
         ids.iter().copied(),
     );
-    match node
-        .inner
-        .router
-        .at_leader(PartitionId(0), ask)
-        .await
-        .unwrap()
-        .answer
-    {
+    match node.inner.router.at_slot(Slot(0), ask).await.unwrap().answer {
         Reply::Pushed(pushed) => {
             let items = pushed.items.iter();
             items.map(|item| (item.offset.0, item.duplicate)).collect()
@@ -348,7 +342,7 @@ async fn push_that_comes_again_too_late_to_be_known_is_not_stored() {
         let mut ask = push_ask(&split(&items)[0], Some(key), Arc::clone(&queue), [""].into_iter());
         let sent = node.inner.replicas.clock.wall_us() - ago_s * 1_000_000;
         ask.first_sent = Some(WallTime(sent));
-        node.inner.router.at_leader(PartitionId(0), ask).await
+        node.inner.router.at_slot(Slot(0), ask).await
     };
     let error = again(1, 300).await.unwrap_err();
     assert_eq!(error.class, ErrorClass::OutcomeUnknown);
@@ -450,11 +444,11 @@ async fn leases_that_come_and_go_leave_no_timers() {
 }
 
 #[tokio::test]
-async fn patience_is_over_when_the_process_stood_still() {
+async fn retry_deadline_has_passed_when_the_process_stood_still() {
     let shortly = Duration::from_millis(50);
-    let mut patience = Patience::new(&NodeLimits::default()).no_longer_than(Instant::now() + shortly);
+    let mut retry = RetryDeadline::new(&NodeLimits::default()).no_longer_than(Instant::now() + shortly);
     let standstill = async { std::thread::sleep(shortly) };
-    let (again, ()) = tokio::join!(patience.wait(), standstill);
+    let (again, ()) = tokio::join!(retry.wait(), standstill);
     assert!(!again);
 }
 

@@ -28,7 +28,7 @@ use crate::api::{
     TransactOutcome, TransactReply, TransactRequest,
 };
 use crate::encryption::Keyring;
-use crate::routing::{AtLeader, Patience, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
 /// A request, sorted.
 struct Sorted<'a> {
@@ -57,20 +57,26 @@ struct Share {
     lanes: Vec<usize>,
 }
 
-type Shares = BTreeMap<PartitionId, Share>;
+type Shares = BTreeMap<Route, Share>;
 type Queues = HashMap<Arc<str>, Arc<QueueRow>>;
 
 /// Why an attempt came to nothing.
 enum Halt {
     /// What the machine of one partition said.
-    Refused(PartitionId, Refusal),
+    Refused(Route, Refusal),
     /// It was dropped before it was decided.
     Dropped,
-    Failed(RequestError),
+    Failed(RouteError),
 }
 
 impl From<RequestError> for Halt {
     fn from(error: RequestError) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<RouteError> for Halt {
+    fn from(error: RouteError) -> Self {
         Self::Failed(error)
     }
 }
@@ -96,10 +102,16 @@ impl Lanes {
         if let Some(partition) = newest {
             self.router.discover(partition).await?;
         }
-        self.router.routed(|| self.transact_routed(&request)).await
+        self.router
+            .routed(|table| self.transact_routed(table, &request))
+            .await
     }
 
-    async fn transact_routed(&self, request: &TransactRequest) -> Result<TransactReply, RequestError> {
+    async fn transact_routed(
+        &self,
+        table: RouteTable,
+        request: &TransactRequest,
+    ) -> Result<TransactReply, RouteError> {
         let mut id = BundleId(rand::random());
         let rolled_back = |id, rollback| TransactReply {
             id,
@@ -110,33 +122,30 @@ impl Lanes {
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
         push::check_bytes(sorted.lanes.iter().map(LanePart::bytes).sum())?;
-        let mut patience = Patience::new(&self.replicas.limits);
+        let mut retry = RetryDeadline::new(&self.replicas.limits);
         let mut homes = Vec::new();
         let mut are_known = false;
         loop {
             if !are_known {
-                homes = match self.homes(&sorted).await? {
+                homes = match self.homes(&table, &sorted).await? {
                     Ok(homes) => homes,
                     Err(place) => return Ok(rolled_back(id, Rollback::Lease { place })),
                 };
             }
             let queues = self.queues_for_push(&request.pushes).await?;
-            let shares = self.share_out(&sorted, &homes, &queues);
-            let (partition, refusal) = match self.attempt(id, &sorted, &queues, &shares).await {
+            let shares = share_out(&table, &sorted, &homes, &queues);
+            let (share, refusal) = match self.attempt(id, &sorted, &queues, &shares).await {
                 Ok(bundled) => {
                     let outcome = put_together(&sorted, &shares, bundled);
                     return Ok(TransactReply { id, outcome });
                 }
                 Err(Halt::Failed(error)) => return Err(error),
-                Err(Halt::Dropped) => (PartitionId::CATALOG, Refusal::BundlePending),
-                Err(Halt::Refused(partition, refusal)) => (partition, refusal),
+                Err(Halt::Dropped) => (None, Refusal::BundlePending),
+                Err(Halt::Refused(route, refusal)) => (shares.get(&route), refusal),
             };
-            let rollback = shares
-                .get(&partition)
-                .and_then(|share| rollback(&sorted, share, refusal));
-            match rollback {
+            match share.and_then(|share| rollback(&sorted, share, refusal)) {
                 // It may live on in another partition: the next look tells.
-                Some(Rollback::Lease { place }) if self.is_spread(request, place) => {}
+                Some(Rollback::Lease { place }) if is_spread(&table, request, place) => {}
                 Some(rollback) => return Ok(rolled_back(id, rollback)),
                 None => {}
             }
@@ -147,8 +156,8 @@ impl Lanes {
                     | Refusal::QueueGone
                     | Refusal::BundleLeaseEnded { .. }
             );
-            if !passes || !patience.wait().await {
-                return Err(refused(refusal));
+            if !passes || !retry.wait().await {
+                return Err(refused(refusal).into());
             }
             are_known = !matches!(refusal, Refusal::BundleLeaseEnded { .. });
             if refusal == Refusal::QueueGone {
@@ -163,53 +172,23 @@ impl Lanes {
     /// unless an ack goes by it: that is checked with the ack.
     async fn homes(
         &self,
+        table: &RouteTable,
         sorted: &Sorted<'_>,
-    ) -> Result<Result<Vec<Option<PartitionId>>, usize>, RequestError> {
+    ) -> Result<Result<Vec<Option<Route>>, usize>, RouteError> {
         let mut homes = Vec::with_capacity(sorted.request.leases.len());
         for (place, lease) in sorted.request.leases.iter().enumerate() {
             let Ok(lease) = *lease else { return Ok(Err(place)) };
             let is_acked = || sorted.targets.iter().any(|target| target.lease == Some(lease));
-            homes.push(match self.only_partition_of(lease) {
-                Some(partition) => Some(partition),
+            homes.push(match only_route_of(table, lease) {
+                Some(route) => Some(route),
                 None if is_acked() => None,
-                None => match self.home_of(lease).await? {
+                None => match self.home_of(table, lease).await? {
                     Some(home) => Some(home),
                     None => return Ok(Err(place)),
                 },
             });
         }
         Ok(Ok(homes))
-    }
-
-    /// The partition that the lease names, unless it has been split.
-    fn only_partition_of(&self, lease: LeaseId) -> Option<PartitionId> {
-        let origin = lease.partition();
-        (self.router.slots().family(origin) == [origin]).then_some(origin)
-    }
-
-    /// Whether a required lease spans partitions.
-    fn is_spread(&self, request: &TransactRequest, place: usize) -> bool {
-        let lease = request.leases[place].as_ref();
-        lease.is_ok_and(|lease| self.only_partition_of(*lease).is_none())
-    }
-
-    fn share_out(&self, sorted: &Sorted<'_>, homes: &[Option<PartitionId>], queues: &Queues) -> Shares {
-        let mut shares = Shares::new();
-        for (place, home) in homes.iter().enumerate() {
-            if let Some(partition) = home {
-                shares.entry(*partition).or_default().leases.push(place);
-            }
-        }
-        for (at, target) in sorted.targets.iter().enumerate() {
-            let partition = self.router.partition_of_lane(target.lane);
-            shares.entry(partition).or_default().targets.push(at);
-        }
-        for (at, part) in sorted.lanes.iter().enumerate() {
-            let slot = Slot::of(queues[&part.queue].id, &part.lane);
-            let partition = self.router.partition_of_slot(slot);
-            shares.entry(partition).or_default().lanes.push(at);
-        }
-        shares
     }
 
     async fn attempt(
@@ -219,18 +198,19 @@ impl Lanes {
         queues: &Queues,
         shares: &Shares,
     ) -> Result<Vec<Bundled>, Halt> {
-        if let [(&partition, share)] = shares.iter().collect::<Vec<_>>()[..] {
+        if let [(&route, share)] = shares.iter().collect::<Vec<_>>()[..] {
             let part = sorted.part(share, queues, &self.keyring, None)?;
-            return match self.router.at_leader(partition, part).await?.noted() {
+            return match self.router.at_route(route, part).await?.noted() {
                 Reply::Bundled(bundled) => Ok(vec![bundled]),
-                Reply::Refused(refusal) => Err(Halt::Refused(partition, refusal)),
+                Reply::Refused(refusal) => Err(Halt::Refused(route, refusal)),
                 reply => Err(unexpected(&reply).into()),
             };
         }
-        let Some((&decider, _)) = shares.first_key_value() else {
+        // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later steps name no slot.
+        let partitions: Vec<PartitionId> = shares.keys().map(|route| route.partition()).collect();
+        let Some(&decider) = partitions.first() else {
             return Ok(Vec::new());
         };
-        let partitions: Vec<PartitionId> = shares.keys().copied().collect();
         if let Err(halt) = self.prepare(id, sorted, queues, shares).await {
             self.drop_bundle(id, partitions);
             return Err(halt);
@@ -240,7 +220,7 @@ impl Lanes {
             Ok(bundled) => bundled,
             Err(halt) => {
                 let is_open =
-                    matches!(&halt, Halt::Failed(error) if error.class == ErrorClass::OutcomeUnknown);
+                    matches!(&halt, Halt::Failed(error) if error.error().class == ErrorClass::OutcomeUnknown);
                 // The others go by what it says.
                 let told = if is_open { vec![decider] } else { partitions };
                 self.drop_bundle(id, told);
@@ -255,6 +235,38 @@ impl Lanes {
         self.forget_bundle(id, decider);
         Ok(bundled)
     }
+}
+
+/// The route to the partition that the lease names, unless that partition has been split.
+fn only_route_of(table: &RouteTable, lease: LeaseId) -> Option<Route> {
+    match table.family_routes(lease.partition())[..] {
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
+/// Whether a required lease spans partitions.
+fn is_spread(table: &RouteTable, request: &TransactRequest, place: usize) -> bool {
+    let lease = request.leases[place].as_ref();
+    lease.is_ok_and(|lease| only_route_of(table, *lease).is_none())
+}
+
+fn share_out(table: &RouteTable, sorted: &Sorted<'_>, homes: &[Option<Route>], queues: &Queues) -> Shares {
+    let mut shares = Shares::new();
+    for (place, home) in homes.iter().enumerate() {
+        if let Some(route) = home {
+            shares.entry(*route).or_default().leases.push(place);
+        }
+    }
+    for (at, target) in sorted.targets.iter().enumerate() {
+        let route = table.route(target.lane.slot());
+        shares.entry(route).or_default().targets.push(at);
+    }
+    for (at, part) in sorted.lanes.iter().enumerate() {
+        let route = table.route(Slot::of(queues[&part.queue].id, &part.lane));
+        shares.entry(route).or_default().lanes.push(at);
+    }
+    shares
 }
 
 fn put_together(sorted: &Sorted<'_>, shares: &Shares, bundled: Vec<Bundled>) -> TransactOutcome {

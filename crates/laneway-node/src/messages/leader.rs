@@ -9,16 +9,15 @@ use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Rejection};
 use laneway_core::partition::MessageTables;
 use laneway_core::reply::Reply;
-use laneway_core::slots::SlotTable;
 use laneway_core::time::Stamps;
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
 use laneway_replica::partition::{Ask, PartitionHandle, Stores};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, Messages, Queue, SettleAction};
+use super::{Error, Messages, Queue, SettleAction};
 use crate::api::{ErrorClass, RequestError};
-use crate::routing::{AtLeader, Patience, refused, unexpected};
+use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 /// A partition on the node that leads it.
 pub(super) struct Leader<'a> {
@@ -221,38 +220,34 @@ impl Messages {
     /// [`Self::apply`] in the partition that owns `slot`.
     pub(super) async fn apply_at(&self, slot: Slot, apply: Apply) -> Result<MessageReply, Error> {
         loop {
-            let table = self.replicas.catalog.slots();
-            if let Some(result) = self.apply_by(&table, table.owner(slot), apply.clone()).await {
+            let route = self.router.slots().route(slot);
+            if let Some(result) = self.apply_by(route, apply.clone()).await {
                 return result;
             }
         }
     }
 
-    /// [`Self::apply`] in a partition that `table` chose. `None`: nothing was done, and a newer table is to route it.
-    pub(super) async fn apply_by(
-        &self,
-        table: &Arc<SlotTable>,
-        partition: PartitionId,
-        apply: Apply,
-    ) -> Option<Result<MessageReply, Error>> {
-        match self
-            .router
-            .with_table(Arc::clone(table), self.apply(partition, apply))
-            .await
-        {
-            (Err(error), true) if error.code == ErrorCode::NoLeader => None,
-            (result, _) => Some(result),
+    /// Like [`Self::apply`], but waits out a split. `None`: nothing was done, and the caller must route by the newer table.
+    pub(super) async fn apply_by(&self, route: Route, apply: Apply) -> Option<Result<MessageReply, Error>> {
+        let error = match Box::pin(self.apply(route, apply)).await {
+            Ok(reply) => return Some(Ok(reply)),
+            Err(error) => error,
+        };
+        // Any other class means that an earlier attempt may have taken effect.
+        if self.router.await_new_route(&error).await && error.error().class == ErrorClass::Unavailable {
+            return None;
         }
+        Some(Err(error.into_error().into()))
     }
 
     /// Applies an operation in a partition. An idempotent one is retried when its outcome is unknown.
-    pub(super) async fn apply(&self, partition: PartitionId, apply: Apply) -> Result<MessageReply, Error> {
-        let mut backoff = Patience::new(&self.replicas.limits);
+    pub(super) async fn apply(&self, route: Route, apply: Apply) -> Result<MessageReply, RouteError> {
+        let mut backoff = RetryDeadline::new(&self.replicas.limits);
         let mut unknown = None;
         loop {
-            let result = Box::pin(self.router.at_leader(partition, apply.clone())).await;
+            let result = Box::pin(self.router.at_route(route, apply.clone())).await;
             let retry = match &result {
-                Err(error) if error.class == ErrorClass::OutcomeUnknown => {
+                Err(RouteError::Failed(error)) if error.class == ErrorClass::OutcomeUnknown => {
                     unknown = Some(error.clone());
                     apply.is_idempotent()
                 }
@@ -260,11 +255,15 @@ impl Messages {
                 Ok(MessageReply::Rejected(rejection)) => *rejection == Rejection::KeyPending,
                 Ok(reply) => {
                     self.traffic.record(&apply.operation, reply);
-                    return Ok(result?);
+                    return result;
                 }
             };
             if !retry || !backoff.wait().await {
-                return Ok(unknown.map_or(result, Err)?);
+                return match (unknown, result) {
+                    (None, result) => result,
+                    (Some(unknown), Ok(_)) => Err(unknown.into()),
+                    (Some(unknown), Err(error)) => Err(error.map(|_| unknown)),
+                };
             }
         }
     }

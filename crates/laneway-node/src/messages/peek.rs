@@ -34,7 +34,7 @@ impl Messages {
         let (queue, router) = (self.queue(queue).await?, &self.router);
         let home = router.partition_of_slot(queue.home_slot());
         if !router
-            .at_leader_with(self, router.leader_deadline(), home, AdmitPeek(queue.queue_id()))
+            .at_group_with(self, router.leader_deadline(), home, AdmitPeek(queue.queue_id()))
             .await?
         {
             let text = format!("a queue can be peeked {PEEKS_PER_SECOND_MAX} times per second");

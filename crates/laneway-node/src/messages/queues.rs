@@ -89,13 +89,13 @@ impl Messages {
     pub async fn purge(&self, queue: &QueueRef, key: Option<&str>) -> Result<u64, Error> {
         let queue = self.queue(queue).await?;
         let replay_key = idempotency(key, ("purge", queue.id), &())?.map(|given| given.key);
-        let purge = |partition| self.apply(partition, Apply::new(&queue, replay_key, Operation::Purge));
+        let purge = |route| self.apply(route, Apply::new(&queue, replay_key, Operation::Purge));
         let (mut purged, mut errors) = (0, Vec::new());
         for result in self.router.on_each_partition(purge).await {
             match result {
                 Ok(MessageReply::Purged(count)) => purged += count,
                 Ok(other) => errors.push(Error::of_reply(&other)),
-                Err(error) => errors.push(error),
+                Err(error) => errors.push(error.into()),
             }
         }
         match Error::worst(errors) {

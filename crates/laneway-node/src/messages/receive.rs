@@ -8,20 +8,18 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
-use laneway_core::messages::{Operation, Receive, Settle};
+use laneway_core::messages::Receive;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
 use super::idempotency::{hash64, hash128, idempotency};
-use super::leader::Apply;
 use super::lease::{Found, Lease, Probe};
 use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
+use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage};
 use crate::budget;
-use crate::routing::slots::keep_pinned;
-use crate::routing::{Patience, unexpected};
+use crate::routing::{RetryDeadline, RouteError, Target, unexpected};
 use crate::waiting::Interest;
 
 /// Partitions that a receive tries in turn to fill its batch.
@@ -178,16 +176,12 @@ impl<'a> Receiver<'a> {
         };
 
         while lease.replay_key.is_some() {
-            let (result, outdated) = owner
-                .router
-                .with_table(
-                    owner.router.slots(),
-                    receiver.take_recorded(matches!(retry, Retry::Attempt(_))),
-                )
-                .await;
-            if !outdated {
-                result?;
+            let renews = matches!(retry, Retry::Attempt(_));
+            let Err(error) = Box::pin(receiver.take_recorded(renews)).await else {
                 break;
+            };
+            if !owner.router.await_new_route(&error).await {
+                return Err(error.into_error());
             }
             (receiver.lease, receiver.batches) = (lease, Vec::new());
         }
@@ -211,16 +205,18 @@ impl<'a> Receiver<'a> {
 
     /// Repeats the response to this key, if there was one. After a split, each half has the reply and its own messages.
     /// An attempt that `renews` drops its key if those messages are gone, so that it gets new ones.
-    async fn take_recorded(&mut self, renews: bool) -> Result<(), Error> {
+    async fn take_recorded(&mut self, renews: bool) -> Result<(), RouteError<Error>> {
         let (router, probe) = (&self.owner.router, Probe(self.lease));
-        let found = try_join_all(router.partition_ids().map(|id| router.at_leader(id, probe))).await?;
         let (table, mut origin) = (router.slots(), None);
-        for (partition, found) in table.ids().zip(found) {
+        let probes = try_join_all(table.routes().map(|route| router.at_route(route, probe)));
+        let found = probes.await.map_err(|error| error.map(Error::from))?;
+        for (route, found) in table.routes().zip(found) {
             if found == Found::RecordedReply {
+                let partition = route.partition();
                 let origin = *origin.get_or_insert(partition);
                 if self.lease.receive.messages_max > 0 && table.lineage(partition).any(|id| id == origin) {
                     self.lease.renews = renews;
-                    self.take(partition).await?;
+                    self.take(Target::Route(route)).await?;
                 }
             }
         }
@@ -266,10 +262,10 @@ impl<'a> Receiver<'a> {
             if self.is_full() {
                 break;
             }
-            if self.owner.router.lack_of(partition).is_some() {
+            if self.owner.router.why_unavailable(partition).is_some() {
                 continue;
             }
-            match self.take(partition).await {
+            match self.take_from_group(partition).await {
                 Err(error) if error.code == ErrorCode::NoLeader => {}
                 Err(error) if self.lease.replay_key.is_some() => return Err(error),
                 result => errors.extend(result.err()),
@@ -289,7 +285,7 @@ impl<'a> Receiver<'a> {
         while !self.has_result() && end.as_mut().now_or_never().is_none() {
             self.owner.find(&by_id)?;
             if let Some(ticket) = waiter.take(|_, _| true) {
-                let result = self.take(ticket.partition).await;
+                let result = self.take_from_group(ticket.partition).await;
                 match result {
                     Ok(()) => ticket.finish(self.has_result()),
                     Err(_) => ticket.fail(),
@@ -310,38 +306,36 @@ impl<'a> Receiver<'a> {
     async fn confirm_empty(&mut self) -> Result<(), Error> {
         let router = &self.owner.router;
         loop {
-            match router.with_table(router.slots(), self.probe_all()).await {
-                (Err(error), true) if error.code == ErrorCode::NoLeader => {}
-                (result, _) => return result,
+            let Err(error) = Box::pin(self.probe_all()).await else {
+                return Ok(());
+            };
+            if !router.await_new_route(&error).await {
+                return Err(error.into_error());
             }
         }
     }
 
-    async fn probe_all(&mut self) -> Result<(), Error> {
+    async fn probe_all(&mut self) -> Result<(), RouteError<Error>> {
         let router = &self.owner.router;
         let probe = Probe(self.lease);
-        let ask = |partition| {
-            router
-                .at_leader(partition, probe)
-                .map(move |found| (partition, found))
-        };
-        let mut probes: FuturesUnordered<_> = router.partition_ids().map(ask).collect();
-        let mut backoff = Patience::new(&self.owner.replicas.limits);
-        while let Some((partition, found)) = probes.next().await {
-            if found? == Found::Nothing {
+        let ask = |route| router.at_route(route, probe).map(move |found| (route, found));
+        let mut probes: FuturesUnordered<_> = router.slots().routes().map(ask).collect();
+        let mut backoff = RetryDeadline::new(&self.owner.replicas.limits);
+        while let Some((route, found)) = probes.next().await {
+            if found.map_err(|error| error.map(Error::from))? == Found::Nothing {
                 continue;
             }
-            ignore_no_leader(self.take(partition).await)?;
+            // If the route is outdated, the next probe of this partition reports it.
+            let taken = self.take(Target::Route(route)).await;
+            ignore_no_leader(taken.map_err(RouteError::into_error))?;
             if self.has_result() {
                 break;
             }
             if !backoff.wait().await {
-                return Err(Error::new(
-                    ErrorCode::RateLimited,
-                    "the queue is busy with expired or exhausted messages; retry",
-                ));
+                let text = "the queue is busy with expired or exhausted messages; retry";
+                return Err(Error::new(ErrorCode::RateLimited, text).into());
             }
-            probes.push(ask(partition));
+            probes.push(ask(route));
         }
         Ok(())
     }
@@ -358,13 +352,19 @@ impl<'a> Receiver<'a> {
         Ok(budget::reserve(least..=all).await?)
     }
 
-    async fn take(&mut self, partition: PartitionId) -> Result<(), Error> {
+    /// Leases from whichever slots the partition has. [`Self::confirm_empty`] finds what a split has moved elsewhere.
+    async fn take_from_group(&mut self, partition: PartitionId) -> Result<(), Error> {
+        self.take(Target::Group(partition))
+            .await
+            .map_err(RouteError::into_error)
+    }
+
+    async fn take(&mut self, target: Target) -> Result<(), RouteError<Error>> {
         self.lease.receive.nonce = rand::random();
         let grant = self.reserve_memory().await?;
         let batch = Batch {
             owner: self.owner.clone(),
             queue: Arc::clone(&self.queue),
-            partition,
             lease: Lease {
                 bytes_max: grant.bytes(),
                 ..self.lease
@@ -372,9 +372,9 @@ impl<'a> Receiver<'a> {
             messages: Vec::new(),
         };
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let Some(batch) = tokio::spawn(keep_pinned(batch.fill()))
+        let Some(batch) = tokio::spawn(batch.fill(target))
             .await
-            .map_err(|error| unexpected(&error))??
+            .map_err(|error| Error::from(unexpected(&error)))??
         else {
             return Ok(());
         };
@@ -412,18 +412,17 @@ fn ignore_no_leader(result: Result<(), Error>) -> Result<(), Error> {
 struct Batch {
     owner: Messages,
     queue: Arc<Queue>,
-    partition: PartitionId,
     lease: Lease,
     messages: Vec<ReceivedMessage>,
 }
 
 impl Batch {
-    async fn fill(mut self) -> Result<Option<Self>, Error> {
-        let leased = self
-            .owner
-            .router
-            .at_leader_by(Instant::now(), self.partition, self.lease)
-            .await??;
+    async fn fill(mut self, target: Target) -> Result<Option<Self>, RouteError<Error>> {
+        let Messages { router, replicas, .. } = &self.owner;
+        let leased = router
+            .at_target(&**replicas, Instant::now(), target, self.lease)
+            .await
+            .map_err(|error| error.map(Error::from))??;
         let Some(messages) = leased else { return Ok(None) };
         self.messages = messages;
         Ok(Some(self))
@@ -435,23 +434,14 @@ impl Drop for Batch {
         if self.messages.is_empty() || self.lease.replay_key.is_some() {
             return;
         }
-        let receipts = self
-            .messages
-            .iter()
-            .map(|message| (message.receipt, SettleAction::Release))
-            .collect();
-        let release = Operation::Settle(Settle {
-            receipts,
-            lenient: self.lease.expires_at_once,
-        });
-        let (owner, partition, release) = (
+        let receipts = self.messages.iter().map(|message| message.receipt).collect();
+        let (owner, queue, lenient) = (
             self.owner.clone(),
-            self.partition,
-            Apply::new(&self.queue, None, release),
+            Arc::clone(&self.queue),
+            self.lease.expires_at_once,
         );
-        // If this fails, the visibility timeout returns the messages.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { owner.apply(partition, release).await });
+            runtime.spawn(async move { owner.release_undelivered(&queue, receipts, lenient).await });
         }
     }
 }

@@ -3,7 +3,6 @@
 //! All progress is in the partitions, so a new coordinator starts from nothing, and two at once only go faster.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -57,15 +56,15 @@ impl Messages {
     /// Steps the partitions in turn until the redrive ends or another node coordinates.
     async fn drive(&self, queue: QueueId, id: ResourceId) {
         let mut table = self.router.slots();
-        let mut partitions: VecDeque<_> = table.ids().collect();
+        let mut routes: VecDeque<_> = table.routes().collect();
         let mut counts = RedriveCounts::default();
         let mut due = Instant::now();
         while let Some((rate, on_expired)) = self.coordinated(queue, id) {
             if table.count() < self.replicas.partition_count() {
                 table = self.router.slots();
-                (partitions, counts) = (table.ids().collect(), RedriveCounts::default());
+                (routes, counts) = (table.routes().collect(), RedriveCounts::default());
             }
-            let Some(partition) = partitions.pop_front() else {
+            let Some(route) = routes.pop_front() else {
                 let finish = AdminAction::Change(queue, QueueAction::FinishRedrive(id, counts));
                 if let Err(error) = self.administer(None, finish).await {
                     pause_after(id, &error).await;
@@ -86,13 +85,17 @@ impl Messages {
                 match on_expired {
                     Some(on_expired) => {
                         let step = DeadLetterStep { step, on_expired };
-                        router.at_leader_with(self, now, partition, step).await
+                        router.at_route_with(self, now, route, step).await
                     }
-                    None => router.at_leader_with(self, now, partition, step).await,
+                    None => router.at_route_with(self, now, route, step).await,
                 }
             };
-            let (stepped, _) = self.router.with_table(Arc::clone(&table), stepped).await;
-            match stepped.unwrap_or_else(|error| Err(error.into())) {
+            let stepped = Box::pin(stepped).await;
+            if let Err(error) = &stepped {
+                // After a split, the next iteration starts over with the new table.
+                self.router.await_new_route(error).await;
+            }
+            match stepped.unwrap_or_else(|error| Err(error.into_error().into())) {
                 Ok(Stepped::Finished(share)) => {
                     counts += share;
                     continue;
@@ -103,7 +106,7 @@ impl Messages {
                 }
                 Err(error) => pause_after(id, &error).await,
             }
-            partitions.push_back(partition);
+            routes.push_back(route);
         }
     }
 

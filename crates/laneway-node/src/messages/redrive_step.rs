@@ -19,7 +19,7 @@ use super::payloads::{MOVE_BYTES_MAX, Stored};
 use super::redrive::Task;
 use super::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::api::RequestError;
-use crate::routing::{AtLeader, unreadable};
+use crate::routing::{AtLeader, Route, RouteError, unreadable};
 
 /// A message this close to its expiry is renewed too, because it might expire on the way.
 const RENEW_AHEAD_SECONDS: u64 = 10;
@@ -184,11 +184,11 @@ impl Step {
         let spans = batch.spans(owner, &stored);
         // One table for the whole batch: a partition imports it once, so it must get its whole share.
         let table = owner.router.slots();
-        let mut parts: BTreeMap<PartitionId, (Vec<_>, Vec<u8>)> = BTreeMap::new();
+        let mut parts: BTreeMap<Route, (Vec<_>, Vec<u8>)> = BTreeMap::new();
         for (held, stored) in batch.messages.iter().zip(stored) {
             let position = held.position;
             if let Some(stored) = stored {
-                let (copies, blob) = parts.entry(table.owner(batch.slot_of(held))).or_default();
+                let (copies, blob) = parts.entry(table.route(batch.slot_of(held))).or_default();
                 copies.push(batch.copy(held, stored, on_expired, blob));
             } else if leader
                 .query(move |tables, _| tables.state_at(queue, position))
@@ -198,7 +198,7 @@ impl Step {
                 return Err(unreadable(&format!("the payload at {position:?} is missing")).into());
             }
         }
-        let imports = parts.into_iter().map(|(partition, (messages, blob))| {
+        let imports = parts.into_iter().map(|(route, (messages, blob))| {
             let import = Import {
                 redrive,
                 from: leader.partition.id,
@@ -212,9 +212,11 @@ impl Step {
             };
             let mut apply = Apply::new(&batch.queue, None, import).with_blob(blob);
             apply.version = version;
-            owner.apply(partition, apply)
+            owner.apply(route, apply)
         });
-        let result = batch.sum(try_join_all(imports).await?)?;
+        // After an outdated route the batch stays held, and the next step imports it by a newer table.
+        let replies = try_join_all(imports).await.map_err(RouteError::into_error)?;
+        let result = batch.sum(replies)?;
         let moved = result.moved;
         leader
             .run(

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use laneway_core::ids::{PartitionId, Slot};
+use laneway_core::ids::Slot;
 use laneway_core::messages::{
     Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
 };
-use laneway_core::slots::SlotTable;
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_replica::spans::{Span, Stage};
@@ -24,6 +23,7 @@ use super::{
     DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime,
     send_order, spans,
 };
+use crate::routing::{Route, RouteTable};
 
 /// Lanes of a standard queue that each tenant has to itself. Receives take turns among lanes.
 const TENANT_LANES: u64 = 4;
@@ -104,7 +104,7 @@ impl Messages {
         let _reserved = self.quotas.admit_send(&queue, sizes(&parts)).await?;
         // The usual send goes to the key's own partition alone, and binds the key in the same command.
         let bind_inline =
-            idempotency.filter(|given| parts.keys().eq([&table.owner(slot_of_key(&queue, *given))]));
+            idempotency.filter(|given| parts.keys().eq([&table.route(slot_of_key(&queue, *given))]));
         if bind_inline.is_none() && !parts.is_empty() {
             self.bind_key(&queue, idempotency).await?;
         }
@@ -112,9 +112,7 @@ impl Messages {
         for attempts_left in (0..=REVALIDATIONS_MAX).rev() {
             let calls: Vec<_> = parts
                 .iter()
-                .map(|(partition, part)| {
-                    self.apply_by(&table, *partition, command(&queue, part, bind_inline, label_time))
-                })
+                .map(|(route, part)| self.apply_by(*route, command(&queue, part, bind_inline, label_time)))
                 .collect();
             let replies = join_all(calls).await;
             for (part, reply) in parts.values().zip(replies) {
@@ -152,7 +150,7 @@ impl Messages {
     }
 
     /// The time for the labels of [`send_order`]. A send to one lane needs none.
-    fn label_time(&self, parts: &BTreeMap<PartitionId, Vec<Routed<'_>>>) -> Option<WallTime> {
+    fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
         let mut lanes = parts.values().flatten().map(|routed| routed.lane);
         let first = lanes.next()?;
         (lanes.any(|lane| lane != first) && self.router.feature_level() >= FeatureLevel::RELEASE_0_3)
@@ -162,12 +160,12 @@ impl Messages {
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
     fn route<'a>(
         &self,
-        table: &SlotTable,
+        table: &RouteTable,
         queue: &Queue,
         messages: &'a [NewMessage],
         idempotency: Option<Idempotency>,
         results: &mut [Option<SendResult>],
-    ) -> BTreeMap<PartitionId, Vec<Routed<'a>>> {
+    ) -> BTreeMap<Route, Vec<Routed<'a>>> {
         let batch_hash = idempotency.map_or_else(rand::random, |given| hash64(&given.key));
         let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
         for (index, (message, result)) in messages.iter().zip(results).enumerate() {
@@ -180,7 +178,7 @@ impl Messages {
                 continue;
             }
             let routed = Routed::new(queue, index, message, idempotency, batch_hash);
-            let part = parts.entry(table.owner(routed.lane.0)).or_default();
+            let part = parts.entry(table.route(routed.lane.0)).or_default();
             match routed.item.dedup_key.and_then(|key| {
                 part.iter_mut()
                     .find(|earlier| earlier.item.dedup_key == Some(key))
@@ -265,7 +263,7 @@ impl<'a> Routed<'a> {
 
 /// The lane and size of each message.
 fn sizes<'a>(
-    parts: &'a BTreeMap<PartitionId, Vec<Routed<'a>>>,
+    parts: &'a BTreeMap<Route, Vec<Routed<'a>>>,
 ) -> impl Iterator<Item = ((Slot, &'a str), usize)> + Send {
     parts.values().flatten().map(|routed| {
         (

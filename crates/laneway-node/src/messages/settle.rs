@@ -42,6 +42,28 @@ impl Messages {
             .await
     }
 
+    /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the visibility timeout
+    /// then returns the messages.
+    pub(super) async fn release_undelivered(&self, queue: &Queue, mut pending: Vec<Receipt>, lenient: bool) {
+        while let Some(first) = pending.first() {
+            let table = self.router.slots();
+            let route_of = |receipt: &Receipt| table.route(receipt.position.lane.slot());
+            let route = route_of(first);
+            let part: Vec<_>;
+            (part, pending) = pending
+                .into_iter()
+                .partition(|receipt| route_of(receipt) == route);
+            let receipts = part
+                .iter()
+                .map(|receipt| (*receipt, SettleAction::Release))
+                .collect();
+            let release = Apply::new(queue, None, Operation::Settle(Settle { receipts, lenient }));
+            if self.apply_by(route, release).await.is_none() {
+                pending.extend(part);
+            }
+        }
+    }
+
     async fn settle_in(
         &self,
         queue: Arc<Queue>,
@@ -63,11 +85,11 @@ impl Messages {
             let mut parts: BTreeMap<_, Vec<Indexed>> = BTreeMap::new();
             for item in std::mem::take(&mut pending) {
                 parts
-                    .entry(table.owner(item.1.position.lane.slot()))
+                    .entry(table.route(item.1.position.lane.slot()))
                     .or_default()
                     .push(item);
             }
-            let calls = parts.iter().map(|(partition, part)| {
+            let calls = parts.iter().map(|(route, part)| {
                 let receipts = part
                     .iter()
                     .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
@@ -75,15 +97,15 @@ impl Messages {
                     receipts: receipts.collect(),
                     lenient: request.lenient,
                 });
-                self.apply_by(&table, *partition, Apply::new(&queue, replay_key, settle))
+                self.apply_by(*route, Apply::new(&queue, replay_key, settle))
             });
             let replies = join_all(calls.collect::<Vec<_>>()).await;
-            for ((partition, part), reply) in parts.into_iter().zip(replies) {
+            for ((route, part), reply) in parts.into_iter().zip(replies) {
                 match reply {
                     None => pending.extend(part),
                     Some(Ok(MessageReply::Settled { results, .. })) => {
                         all_failed = false;
-                        for (index, result) in covered(&table, partition, &valid, results.len())
+                        for (index, result) in covered(&table, route.partition(), &valid, results.len())
                             .into_iter()
                             .zip(results)
                         {

@@ -2,6 +2,7 @@
 
 mod expired;
 mod order;
+mod split;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

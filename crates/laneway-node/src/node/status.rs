@@ -25,9 +25,12 @@ impl Node {
         let mut reasons: Vec<String> = self.inner.router.apart().into_iter().collect();
         // Else that is one reason for all.
         if reasons.is_empty() || self.inner.router.awaits_word() {
-            reasons.extend(
-                groups.filter_map(|group| self.inner.router.lack_of(group).or_else(|| self.lack_here(group))),
-            );
+            reasons.extend(groups.filter_map(|group| {
+                self.inner
+                    .router
+                    .why_unavailable(group)
+                    .or_else(|| self.lack_here(group))
+            }));
         }
         if self.waits_for_room() {
             reasons.push(format!(
@@ -78,7 +81,7 @@ impl Node {
                 .map(|partition| partition_status(partition)),
         );
         for group in &mut groups {
-            group.leads &= inner.router.lack_of(group.partition).is_none();
+            group.leads &= inner.router.why_unavailable(group.partition).is_none();
         }
         let identity = inner.router.standing.identity();
         NodeStatus {

@@ -13,7 +13,7 @@ use laneway_replica::partition::PushAsk;
 
 use super::Inner;
 use crate::routing::wire::{self, WireError};
-use crate::routing::{AtLeader, Verb};
+use crate::routing::{AtLeader, GroupVerb, Verb};
 use crate::{
     access, backup, cluster, encryption, growth, lanes, messages, registry, relay, routing, waiting,
 };
@@ -131,6 +131,43 @@ verbs! {
         172: backup::source::Fetch => router.serve_backup,
     }
 }
+
+// Only these requests may be sent to a group without a route. All others are for slots.
+
+// The catalog has no slots.
+impl GroupVerb for access::audit::ListEvents {}
+impl GroupVerb for access::keys::ListKeys {}
+impl GroupVerb for backup::create::StableCount {}
+impl GroupVerb for cluster::placement::ChangeLayout {}
+impl GroupVerb for growth::Obstacle {}
+impl GroupVerb for registry::Revision {}
+impl GroupVerb for routing::catalog::Catalog {}
+impl GroupVerb for routing::catalog::CatalogVersion {}
+impl GroupVerb for routing::features::RaiseLevel {}
+impl GroupVerb for routing::slots::PartitionCount {}
+
+// These concern the Raft group itself: its members, its log or its counters.
+impl GroupVerb for backup::cut::Cut {}
+impl GroupVerb for backup::source::Locate {}
+impl GroupVerb for cluster::ChangeMember {}
+impl GroupVerb for cluster::DescribeGroup {}
+impl GroupVerb for cluster::placement::IsRemoved {}
+impl GroupVerb for cluster::totals::ReadTotals {}
+impl GroupVerb for growth::SplitPartition {}
+impl GroupVerb for routing::Confirm {}
+impl GroupVerb for routing::catalog::AwaitCatalog {}
+
+// These use only the memory of the leader's node.
+impl GroupVerb for messages::peek::AdmitPeek {}
+impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
+
+// These act on whichever rows the partition has. A caller that must cover every slot sends them by route.
+impl GroupVerb for lanes::controls::step::Step {}
+impl GroupVerb for lanes::plain::PlainCommand {}
+impl GroupVerb for lanes::pop::Claim {}
+impl GroupVerb for messages::lease::Lease {}
+impl GroupVerb for waiting::Probe {}
+impl GroupVerb for waiting::Subscribe {}
 
 /// Answers peers' calls once there is a node.
 #[derive(Debug, Default)]

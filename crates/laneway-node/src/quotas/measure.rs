@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::DEFAULT_PROJECT;
 use crate::api::RequestError;
-use crate::routing::{AtLeader, Router};
+use crate::routing::{AtLeader, Route, RouteTable, Router};
 
 /// Queues and lanes visited in one turn of a partition's actor.
 const STEP_MAX: usize = 1_024;
@@ -46,15 +46,13 @@ pub(super) async fn all_partitions(
     project: &str,
     with_bytes: bool,
 ) -> Vec<Result<(PartitionId, Share), RequestError>> {
-    let measure = |partition| async move {
+    let measure = |route: Route| async move {
         let request = Measure {
             project: project.to_owned(),
             with_bytes,
         };
-        Ok((
-            partition,
-            router.at_leader_by(Instant::now(), partition, request).await?,
-        ))
+        let share = router.at_route_by(Instant::now(), route, request).await?;
+        Ok((route.partition(), share))
     };
     Box::pin(router.on_each_partition(measure)).await
 }
@@ -146,18 +144,18 @@ impl LaneKey {
 
 /// How many of these lanes do not exist yet.
 pub(super) async fn count_new(router: &Router, lanes: &[LaneKey]) -> Result<u64, RequestError> {
-    let ask = || {
-        let mut parts: BTreeMap<PartitionId, Vec<LaneKey>> = BTreeMap::new();
+    let ask = |table: RouteTable| {
+        let mut parts: BTreeMap<Route, Vec<LaneKey>> = BTreeMap::new();
         for lane in lanes {
             parts
-                .entry(router.partition_of_slot(lane.slot()))
+                .entry(table.route(lane.slot()))
                 .or_default()
                 .push(lane.clone());
         }
         try_join_all(
             parts
                 .into_iter()
-                .map(|(id, lanes)| router.at_leader(id, CountNewLanes(lanes))),
+                .map(|(route, lanes)| router.at_route(route, CountNewLanes(lanes))),
         )
     };
     Ok(router.routed(ask).await?.iter().sum())

@@ -18,12 +18,29 @@ pub(super) trait Call: Send {
 }
 
 pub(super) struct TypedCall<'a, H, R: AtLeader<H>> {
-    pub(super) host: &'a H,
-    pub(super) replicas: &'a Replicas,
-    /// See [`Replicas::fenced`].
+    host: &'a H,
+    replicas: &'a Replicas,
+    /// The version of the slot table that chose the partition: see [`Replicas::fenced`].
     pub(super) routed_by: u16,
-    pub(super) request: R,
-    pub(super) answer: Option<R::Answer>,
+    request: R,
+    answer: Option<R::Answer>,
+}
+
+impl<'a, H, R: AtLeader<H>> TypedCall<'a, H, R> {
+    pub(super) fn new(host: &'a H, replicas: &'a Replicas, routed_by: u16, request: R) -> Self {
+        Self {
+            host,
+            replicas,
+            routed_by,
+            request,
+            answer: None,
+        }
+    }
+
+    /// The response. Call this only after an attempt has succeeded.
+    pub(super) fn into_answer(self) -> R::Answer {
+        self.answer.expect("a successful call stores its response")
+    }
 }
 
 impl<H: Sync, R: AtLeader<H>> Call for TypedCall<'_, H, R> {

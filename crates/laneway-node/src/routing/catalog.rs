@@ -17,14 +17,14 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::api::{ErrorClass, RequestError};
-use crate::routing::{AtLeader, Patience};
+use crate::routing::{AtLeader, RetryDeadline};
 
 /// One wait for a partition to apply a catalog change. Its replicas may move between two.
 const PROPAGATION_WAIT: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// Has a change of the catalog committed, and says at which version it then is. One that only adds something is sent again
-    /// when its leader falls silent. Errors as `Node::at_leader`; a full catalog is `Overloaded`.
+    /// Commits a change to the catalog, and returns the reply with the catalog's version. A change that only adds something is
+    /// retried after an unknown outcome. Errors: as [`Self::at_group`]; a full catalog is `Overloaded`.
     pub(crate) async fn propose_to_catalog(
         &self,
         command: CatalogCommand,
@@ -33,21 +33,21 @@ impl Router {
         self.propose_to_catalog_by(leader_by, command).await
     }
 
-    /// The same, when a leader is looked for until `leader_by`.
+    /// Like [`Self::propose_to_catalog`], but waits for a leader until `leader_by`.
     pub(crate) async fn propose_to_catalog_by(
         &self,
         leader_by: Instant,
         command: CatalogCommand,
     ) -> Result<At<(CatalogReply, u64)>, RequestError> {
-        let mut again = None;
+        let mut retry = None;
         loop {
             let change = Catalog(command.clone());
-            let error = match self.at_leader_by(leader_by, PartitionId::CATALOG, change).await {
+            let error = match self.at_group_by(leader_by, PartitionId::CATALOG, change).await {
                 Err(error) if error.class == ErrorClass::OutcomeUnknown && command.only_adds() => error,
                 answered => return answered,
             };
-            let again = again.get_or_insert_with(|| Patience::new(&self.replicas.limits));
-            if !again.wait().await {
+            let retry = retry.get_or_insert_with(|| RetryDeadline::new(&self.replicas.limits));
+            if !retry.wait().await {
                 return Err(error);
             }
         }
@@ -55,7 +55,7 @@ impl Router {
 
     /// Waits until the replica here has every change that was committed before now.
     pub(crate) async fn catalog_up_to_date(&self) -> Result<(), RequestError> {
-        let version = self.at_leader(PartitionId::CATALOG, CatalogVersion).await?;
+        let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
         self.catalog_reaches(version).await
     }
 
@@ -85,7 +85,7 @@ impl Router {
         let mut local = partition.catalog_version.subscribe();
         while partition.known_catalog_version() < version {
             if !self.is_local(partition.id)
-                && let Ok(applied) = self.at_leader(partition.id, AwaitCatalog(version)).await
+                && let Ok(applied) = self.at_group(partition.id, AwaitCatalog(version)).await
             {
                 partition
                     .remote
@@ -122,7 +122,7 @@ impl Router {
                 tokio::time::timeout_at(first, Box::pin(self.partition_reaches(partition, version)))
                     .await
                     .is_ok();
-            if !taken && first < deadline && self.lack_of(partition.id).is_none() {
+            if !taken && first < deadline && self.why_unavailable(partition.id).is_none() {
                 taken =
                     tokio::time::timeout_at(deadline, Box::pin(self.partition_reaches(partition, version)))
                         .await

@@ -62,7 +62,7 @@ impl Router {
 
     /// Returns the cluster's level afterwards.
     pub(crate) async fn raise_level(&self, request: RaiseLevel) -> Result<FeatureLevel, RequestError> {
-        self.at_leader_with(self, self.leader_deadline(), PartitionId::CATALOG, request)
+        self.at_group_with(self, self.leader_deadline(), PartitionId::CATALOG, request)
             .await
     }
 

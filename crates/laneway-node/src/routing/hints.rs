@@ -34,7 +34,7 @@ impl Router {
 
     /// Whether this node leads the group with a quorum.
     pub(crate) fn serves(&self, group: PartitionId) -> bool {
-        self.replicas.leads(group) && self.lack_of(group).is_none()
+        self.replicas.leads(group) && self.why_unavailable(group).is_none()
     }
 
     /// Replaces what `peer` reported `before`.

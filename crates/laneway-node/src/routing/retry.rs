@@ -1,4 +1,4 @@
-//! Backoff between attempts, and what is known after several.
+//! Backoff between attempts, and which error to report after several.
 
 use std::time::Duration;
 
@@ -7,13 +7,15 @@ use tokio::time::Instant;
 use crate::api::{ErrorClass, RequestError};
 use crate::options::NodeLimits;
 
-/// How long a request waits for what will soon be otherwise: most transactions that hold something are decided within milliseconds.
-pub(crate) struct Patience {
+/// Paces retries with exponential backoff until a deadline, `leader_wait_ms` from its creation.
+///
+/// The first pauses are short, because the usual obstacle is a pending transaction, which ends within milliseconds.
+pub(crate) struct RetryDeadline {
     until: Instant,
     pause_ms: u64,
 }
 
-impl Patience {
+impl RetryDeadline {
     const PAUSE_MS_MAX: u64 = 64;
 
     pub(crate) fn new(limits: &NodeLimits) -> Self {
@@ -23,14 +25,14 @@ impl Patience {
         }
     }
 
-    /// The same, but until `end` at most.
+    /// Caps the deadline at `end`.
     pub(crate) fn no_longer_than(mut self, end: Instant) -> Self {
         self.until = self.until.min(end);
         self
     }
 
-    /// Waits a moment, longer each time; false when it has been long enough, as it may be all at once when the process stood still.
-    /// Random, so that two who are in each other's way do not meet again.
+    /// Sleeps before the next attempt. Returns false if the deadline has passed, also during the sleep: the process may have
+    /// been suspended. The pause is random, so that two conflicting requests do not collide again.
     pub(crate) async fn wait(&mut self) -> bool {
         if Instant::now() >= self.until {
             return false;
@@ -42,7 +44,8 @@ impl Patience {
     }
 }
 
-/// What is known after another attempt failed: that nobody took it up does not undo what an earlier one may have done.
+/// The error to report after another attempt failed. An unknown outcome stays unknown, because the earlier attempt may still
+/// have taken effect.
 pub(crate) fn after_another_attempt(earlier: Option<RequestError>, error: RequestError) -> RequestError {
     earlier
         .filter(|earlier| earlier.class == ErrorClass::OutcomeUnknown)

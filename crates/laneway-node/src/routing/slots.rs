@@ -1,147 +1,141 @@
-//! Routing by the slot table, which changes when a partition is split.
+//! Sends requests by the slot table, and routes them again when a split has changed it.
 //!
-//! Work that depends on the table pins one version of it. Its requests carry that version, and a partition that was
-//! split since rejects them. The gateway then waits for the next table and routes again.
+//! A request carries the table version of its [`Route`], and a partition that was split since rejects it. The gateway then
+//! waits for the next table and routes again.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use futures_util::future::join_all;
-use laneway_core::ids::{PartitionId, SLOTS};
-use laneway_core::slots::SlotTable;
+use futures_util::future::{join_all, try_join_all};
+use laneway_core::ids::{PartitionId, SLOTS, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
 use serde::{Deserialize, Serialize};
 
-use super::{AtLeader, Router};
-use crate::api::{ErrorClass, ErrorCode, RequestError};
-
-tokio::task_local! {
-    static PINNED: Option<Arc<Pinned>>;
-}
-
-struct Pinned {
-    table: Arc<SlotTable>,
-    outdated: AtomicBool,
-}
-
-fn pinned() -> Option<Arc<Pinned>> {
-    PINNED.try_with(Clone::clone).ok().flatten()
-}
-
-/// The version that a request sent now carries: see [`Replicas::fenced`].
-pub(super) fn routed_by() -> u16 {
-    pinned().map_or(u16::MAX, |pinned| pinned.table.count())
-}
-
-/// Records a rejection for an outdated table, and gives it the code that clients know.
-pub(super) fn note_outdated(error: RequestError) -> RequestError {
-    if !error.is(ErrorCode::WrongPartition) {
-        return error;
-    }
-    if let Some(pinned) = pinned() {
-        pinned.outdated.store(true, Ordering::Relaxed);
-    }
-    RequestError::of(error.class, ErrorCode::Retry, error.message)
-}
-
-/// Carries the pinned table into work that is spawned.
-pub(crate) fn keep_pinned<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    PINNED.scope(pinned(), work)
-}
-
-/// For requests to a partition as such, whichever slots it has.
-pub(crate) fn unpinned<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    PINNED.scope(None, work)
-}
+use super::call::TypedCall;
+use super::route::ANY_VERSION;
+use super::{AtLeader, Route, RouteError, RouteTable, Router, Target};
+use crate::api::{ErrorClass, RequestError};
 
 impl Router {
-    /// The pinned table, or else the newest.
-    pub(crate) fn slots(&self) -> Arc<SlotTable> {
-        pinned().map_or_else(
-            || self.replicas.catalog.slots(),
-            |pinned| Arc::clone(&pinned.table),
-        )
+    /// The newest slot table that this node has. Work that spans slots must take all its routes from one table.
+    pub(crate) fn slots(&self) -> RouteTable {
+        RouteTable(self.replicas.catalog.slots())
     }
 
-    /// Runs `work` with `table` pinned. The flag says that a request was rejected as outdated and a newer table is here.
-    pub(crate) fn with_table<F: Future>(
+    /// Sends `request` to the leader of the partition that owns `slot`, and follows the slot through splits.
+    ///
+    /// Errors and cancel safety: as [`Self::at_group`].
+    pub(crate) async fn at_slot<R: AtLeader>(
         &self,
-        table: Arc<SlotTable>,
-        work: F,
-    ) -> impl Future<Output = (F::Output, bool)> {
-        let pinned = Arc::new(Pinned {
-            table,
-            outdated: AtomicBool::new(false),
-        });
-        let work = PINNED.scope(Some(Arc::clone(&pinned)), Box::pin(work));
-        async move {
-            let output = work.await;
-            (
-                output,
-                pinned.outdated.load(Ordering::Relaxed)
-                    && self.await_table_beyond(pinned.table.count()).await,
-            )
-        }
-    }
-
-    /// Runs `work` with the newest table pinned, and again if it fails as `Unavailable` because of a split.
-    pub(crate) async fn routed<T, F>(&self, work: impl Fn() -> F) -> Result<T, RequestError>
-    where
-        F: Future<Output = Result<T, RequestError>>,
-    {
+        slot: Slot,
+        request: R,
+    ) -> Result<R::Answer, RequestError> {
+        // Every push comes through here. `routed` would box the work and clone the request.
+        let mut call = TypedCall::new(&*self.replicas, &self.replicas, ANY_VERSION, request);
         loop {
-            match self
-                .with_table(self.replicas.catalog.slots(), async { work().await })
+            let target = Target::Route(self.slots().route(slot));
+            call.routed_by = target.version();
+            let error = match self
+                .send(self.leader_deadline(), target.partition(), &mut call)
                 .await
             {
-                (Err(error), true) if error.class == ErrorClass::Unavailable => {}
-                (result, _) => return result,
+                Ok(()) => return Ok(call.into_answer()),
+                Err(error) => RouteError::new(target.version(), error),
+            };
+            if !self.await_new_route(&error).await {
+                return Err(error.into_error());
             }
         }
     }
 
-    /// Runs `work` for all partitions at once, so that it covers each slot exactly once.
-    pub(crate) async fn on_each_partition<F: Future>(
+    /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the first error ends it.
+    pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
+        self.routed(|table| try_join_all(table.routes().map(|route| self.at_route(route, request.clone()))))
+            .await
+    }
+
+    /// Runs `work` with the newest table, and again with the next one if a route was outdated.
+    ///
+    /// All of `work` is repeated, so the requests that succeeded before the outdated one must be safe to repeat.
+    pub(crate) async fn routed<T, F>(&self, work: impl Fn(RouteTable) -> F) -> Result<T, RequestError>
+    where
+        F: Future<Output = Result<T, RouteError>>,
+    {
+        loop {
+            let error = match Box::pin(work(self.slots())).await {
+                Ok(output) => return Ok(output),
+                Err(error) => error,
+            };
+            // Any other class means that an earlier attempt may have taken effect.
+            if error.error().class != ErrorClass::Unavailable || !self.await_new_route(&error).await {
+                return Err(error.into_error());
+            }
+        }
+    }
+
+    /// Runs `work` for all partitions at once, so that it covers each slot exactly once. Where a route is outdated, `work`
+    /// runs again for the partitions that have those slots now. The results are in no particular order.
+    pub(crate) async fn on_each_partition<T, F>(
         &self,
-        work: impl Fn(PartitionId) -> F,
-    ) -> Vec<F::Output> {
-        let mut table = self.replicas.catalog.slots();
-        let (mut pending, mut outputs): (Vec<_>, _) = (table.ids().collect(), Vec::new());
+        work: impl Fn(Route) -> F,
+    ) -> Vec<Result<T, RequestError>>
+    where
+        F: Future<Output = Result<T, RouteError>>,
+    {
+        let mut table = self.slots();
+        let (mut pending, mut results): (Vec<_>, _) = (table.routes().collect(), Vec::new());
         while !pending.is_empty() {
             let calls: Vec<_> = pending
                 .iter()
-                .map(|id| self.with_table(Arc::clone(&table), work(*id)))
+                .map(|route| self.unless_rerouted(work(*route)))
                 .collect();
             let mut split = Vec::new();
-            for ((output, outdated), id) in join_all(calls).await.into_iter().zip(pending) {
-                if outdated {
-                    split.push(id);
-                } else {
-                    outputs.push(output);
+            for (result, route) in join_all(calls).await.into_iter().zip(pending) {
+                match result {
+                    Some(result) => results.push(result),
+                    None => split.push(route.partition()),
                 }
             }
-            let count = std::mem::replace(&mut table, self.replicas.catalog.slots()).count();
+            let count = std::mem::replace(&mut table, self.slots()).count();
             pending = table
-                .ids()
-                .filter(|id| split.contains(&table.predecessor(*id, count)))
+                .routes()
+                .filter(|route| split.contains(&table.predecessor(route.partition(), count)))
                 .collect();
         }
-        outputs
+        results
+    }
+
+    /// The result of `call`, or `None` if its route was outdated and a newer table has arrived.
+    async fn unless_rerouted<T>(
+        &self,
+        call: impl Future<Output = Result<T, RouteError>>,
+    ) -> Option<Result<T, RequestError>> {
+        match call.await {
+            Ok(output) => Some(Ok(output)),
+            Err(error) if self.await_new_route(&error).await => None,
+            Err(error) => Some(Err(error.into_error())),
+        }
+    }
+
+    /// Waits for a newer table if `error` is an outdated route. Returns whether one has arrived to route the request again.
+    pub(crate) async fn await_new_route<E>(&self, error: &RouteError<E>) -> bool {
+        match error.outdated_version() {
+            // Boxed: this is rare, and would enlarge the future of every request.
+            Some(version) => Box::pin(self.await_table_beyond(version)).await,
+            None => false,
+        }
     }
 
     /// Brings the table up to date if it lacks the partition that a client's id names. Another node may know it already.
     pub(crate) async fn discover(&self, id: PartitionId) -> Result<(), RequestError> {
         let is_new = (self.replicas.partition_count()..SLOTS).contains(&id.0)
-            && Box::pin(self.at_leader(PartitionId::CATALOG, PartitionCount)).await? > id.0;
+            && Box::pin(self.at_group(PartitionId::CATALOG, PartitionCount)).await? > id.0;
         if is_new && !self.await_table_beyond(id.0).await {
             return Err(self.replicas.catalog.not_taken_up());
         }
         Ok(())
     }
 
-    /// Waits as long as for a leader. Returns whether the table has more than `count` partitions.
-    pub(super) async fn await_table_beyond(&self, count: u16) -> bool {
+    /// Waits up to `leader_wait_ms` for a table of more than `count` partitions, and returns whether it has arrived.
+    pub(crate) async fn await_table_beyond(&self, count: u16) -> bool {
         tokio::time::timeout_at(self.leader_deadline(), self.replicas.catalog.grown_beyond(count))
             .await
             .is_ok()

@@ -8,9 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::AtLeader;
+use super::route::ANY_VERSION;
 use crate::api::RequestError;
 
-/// Bytes that are no message between nodes.
+/// Why a peer's message cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("the message is truncated")]
@@ -23,8 +24,9 @@ pub(crate) enum WireError {
     Payload,
 }
 
+/// A request for a Raft group as such, whichever slots it has.
 pub(crate) fn encode_request<R: AtLeader<H>, H>(group: PartitionId, request: R) -> Vec<Bytes> {
-    encode_routed(group, u16::MAX, request)
+    encode_routed(group, ANY_VERSION, request)
 }
 
 /// A request whose group was chosen by the slot table of `routed_by` partitions.
@@ -39,7 +41,7 @@ pub(crate) fn encode_routed<R: AtLeader<H>, H>(
     with_payload(&start, &request, payload)
 }
 
-/// Verb, group, slot table, and the rest.
+/// Splits a request into its verb, its group, its slot table's version and the remaining bytes.
 pub(crate) fn open_request(mut body: Bytes) -> Result<(u8, PartitionId, u16, Bytes), WireError> {
     let verb = body.try_get_u8().map_err(|_| WireError::Short)?;
     let group = body.try_get_u16_le().map_err(|_| WireError::Short)?;

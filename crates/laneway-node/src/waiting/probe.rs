@@ -99,7 +99,7 @@ impl Waiters {
         }
         let report = self
             .router
-            .at_leader(
+            .at_group(
                 partition,
                 Probe {
                     queries,

@@ -76,7 +76,7 @@ impl Waiters {
                 };
                 for (key, count) in self
                     .router
-                    .at_leader_with(self, renew_at, id, request)
+                    .at_group_with(self, renew_at, id, request)
                     .await
                     .unwrap_or_default()
                 {

@@ -92,7 +92,7 @@ impl Cluster {
             .require_level(FeatureLevel::SCALE_OUT, "managing replica placement")
             .await?;
         let changed = router
-            .at_leader_with(
+            .at_group_with(
                 self,
                 router.leader_deadline(),
                 PartitionId::CATALOG,

@@ -107,7 +107,7 @@ impl Cluster {
                 let id = partition.id;
                 let is_removed = || async {
                     self.router
-                        .at_leader_by(Instant::now(), id, IsRemoved(us.raft_id()))
+                        .at_group_by(Instant::now(), id, IsRemoved(us.raft_id()))
                         .await
                         == Ok(true)
                 };

@@ -5,8 +5,8 @@ use laneway_core::ids::PartitionId;
 use super::planner::plan;
 use super::survey::Survey;
 use crate::api::{ErrorClass, ErrorCode, NodeState, PlacementChange, RequestError, is_peer_address};
+use crate::routing::group_name;
 use crate::routing::layout::{Layout, NodeEntry};
-use crate::routing::title;
 
 const NODES_MAX: usize = 1024;
 const REPLICAS_MAX: u16 = 9;
@@ -138,7 +138,7 @@ fn remove(mut layout: Layout, survey: &Survey, node: u16) -> Result<Layout, Requ
         {
             return Err(conflict(format!(
                 "removing node {node} would endanger the quorum of {}, because node {down} is down: first start, replace or remove that one",
-                title(*id)
+                group_name(*id)
             )));
         }
     }
@@ -153,7 +153,7 @@ fn drain(mut layout: Layout, survey: &Survey, node: u16) -> Result<Layout, Reque
         if assignment.voters.contains(&node) && !assignment.voters.iter().any(can_lead) {
             return Err(conflict(format!(
                 "no other node could lead {}: it has no replica on a running node that is not drained",
-                title(*id)
+                group_name(*id)
             )));
         }
     }
@@ -199,7 +199,7 @@ fn require_leaders(survey: &Survey) -> Result<(), RequestError> {
     };
     let message = format!(
         "{} has no leader with a quorum, so its replicas cannot move: start its nodes, then retry",
-        title(*id)
+        group_name(*id)
     );
     Err(RequestError::of(
         ErrorClass::Unavailable,
@@ -221,7 +221,7 @@ fn member(layout: &mut Layout, node: u16) -> Result<&mut NodeEntry, RequestError
 fn no_room(id: PartitionId, bytes: u64) -> RequestError {
     conflict(format!(
         "no other running node has disk space for {} ({bytes} bytes): start or add a node, or free space",
-        title(id)
+        group_name(id)
     ))
 }
 

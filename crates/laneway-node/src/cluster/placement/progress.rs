@@ -4,8 +4,8 @@ use laneway_core::ids::PartitionId;
 
 use super::survey::{GroupReport, Survey};
 use crate::api::{GroupPlacement, MovePhase, NodePlacement, NodeState, Placement, ReplicaMove};
+use crate::routing::group_name;
 use crate::routing::layout::Layout;
-use crate::routing::title;
 
 pub(super) fn describe(layout: &Layout, survey: &Survey) -> Placement {
     let ids = survey.groups.keys().chain(&survey.leaderless);
@@ -91,7 +91,7 @@ fn waiting_for(
     moves: &[ReplicaMove],
 ) -> Option<String> {
     if let Some(id) = survey.leaderless.first() {
-        return Some(format!("{} has no leader", title(*id)));
+        return Some(format!("{} has no leader", group_name(*id)));
     }
     if !moves.is_empty() {
         let moving = groups.iter().filter(|group| group.voters != group.target);
@@ -120,7 +120,7 @@ fn waiting_for(
             .find(|group| group.target.len() < layout.voter_count(group.partition))?;
         Some(format!(
             "{} lacks a replica, and no running node has disk space for it",
-            title(short.partition)
+            group_name(short.partition)
         ))
     })
 }

@@ -111,7 +111,7 @@ impl LaneControls {
                 rows_max,
             };
             let stepped = match router
-                .at_leader_with(&self.lanes, router.leader_deadline(), partition, step)
+                .at_group_with(&self.lanes, router.leader_deadline(), partition, step)
                 .await
             {
                 // Leave room for clients.

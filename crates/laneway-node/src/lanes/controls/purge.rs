@@ -29,7 +29,7 @@ impl LaneControls {
             let queue = self.resolve(queue).await?;
             let (router, purge) = (&self.lanes.router, PurgeLanes { queue, lane, dry_run });
             let parts = router
-                .on_each_partition(|id| router.at_leader(id, purge.clone()))
+                .on_each_partition(|route| router.at_route(route, purge.clone()))
                 .await;
             let parts = parts.into_iter().collect::<Result<Vec<_>, _>>()?;
             Ok(Purged {

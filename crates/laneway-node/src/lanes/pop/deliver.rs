@@ -20,8 +20,7 @@ use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, R
 use crate::budget;
 use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::{Lanes, PopReply};
-use crate::routing::slots::keep_pinned;
-use crate::routing::{AtLeader, refused, unexpected, unreadable};
+use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
 
 /// A claim with its messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -146,13 +145,13 @@ impl Lanes {
     /// back, and so is one that the leader may have made and nobody heard of.
     pub(in crate::lanes) async fn claim_at_leader(
         &self,
-        partition: PartitionId,
+        target: Target,
         claim: Claim,
         leader_by: Instant,
-    ) -> Result<Option<PopReply>, RequestError> {
+    ) -> Result<Option<PopReply>, RouteError> {
         let attempt = |bytes_max, strict| {
             self.claim_once(
-                partition,
+                target,
                 Claim {
                     bytes_max,
                     strict,
@@ -172,19 +171,17 @@ impl Lanes {
 
     async fn claim_once(
         &self,
-        partition: PartitionId,
+        target: Target,
         claim: Claim,
         leader_by: Instant,
-    ) -> Result<Option<PopReply>, RequestError> {
-        let gateway = self.clone();
-        // A task of its own: who stops waiting for it drops the answer, not the question.
-        let claiming = tokio::spawn(keep_pinned(async move {
+    ) -> Result<Option<PopReply>, RouteError> {
+        let (gateway, partition) = (self.clone(), target.partition());
+        // The task outlives a cancelled pop, so that its claim is dropped and thereby released.
+        let claiming = tokio::spawn(async move {
             let lease_id = claim.ask.lease_id;
-            let delivered = gateway
-                .router
-                .at_leader_with(&gateway, leader_by, partition, claim)
-                .await;
-            if matches!(&delivered, Err(error) if error.class == ErrorClass::OutcomeUnknown) {
+            let delivered = gateway.router.at_target(&gateway, leader_by, target, claim).await;
+            if matches!(&delivered, Err(RouteError::Failed(error)) if error.class == ErrorClass::OutcomeUnknown)
+            {
                 tokio::spawn(gateway.clone().take_back(partition, lease_id));
             }
             let delivered = delivered?;
@@ -204,8 +201,10 @@ impl Lanes {
                 };
                 At { position, answer }
             }))
-        }));
-        let claimed = claiming.await.unwrap_or_else(|error| Err(unreadable(&error)))?;
+        });
+        let claimed = claiming
+            .await
+            .unwrap_or_else(|error| Err(RouteError::Failed(unreadable(&error))))?;
         Ok(claimed.map(At::noted))
     }
 }

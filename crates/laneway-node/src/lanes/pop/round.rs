@@ -14,7 +14,7 @@ use super::sources::Sources;
 use super::{Patience, empty, pinned};
 use crate::api::{ErrorClass, ErrorCode, PopRequest, RequestError};
 use crate::lanes::{Lanes, PopReply};
-use crate::routing::after_another_attempt;
+use crate::routing::{Route, RouteError, Target, after_another_attempt};
 use crate::waiting::{Probe, Waiter};
 
 pub(super) struct Round<'a> {
@@ -30,6 +30,8 @@ pub(super) struct Round<'a> {
     transient: Option<RequestError>,
     /// An error that ends the pop, unless it has messages.
     fatal: Option<RequestError>,
+    /// The version of the slot table, if a partition rejected a route from it.
+    outdated_version: Option<u16>,
     /// The log positions that an empty response rests on.
     positions: Vec<Position>,
     /// The newest catalog version that a leader reported.
@@ -58,6 +60,7 @@ impl<'a> Round<'a> {
             done: BTreeSet::new(),
             transient: None,
             fatal: None,
+            outdated_version: None,
             positions: Vec::new(),
             catalog_version: sources.version,
         }
@@ -74,12 +77,15 @@ impl<'a> Round<'a> {
             let place = (ticket.queue, ticket.partition);
             tried.insert(place);
             // Other partitions may have work while this one elects a leader.
-            if pinned(&self.request.source).is_none() && !self.lanes.router.hears_of_leader(ticket.partition)
-            {
+            if pinned(&self.request.source).is_none() && !self.lanes.router.knows_leader(ticket.partition) {
                 ticket.fail();
                 continue;
             }
-            match self.claim(place, false).await {
+            // The board names a partition, not slots: whatever is ready there will do.
+            match self
+                .claim(ticket.queue, Target::Group(ticket.partition), false)
+                .await
+            {
                 Some(true) => {
                     ready_by = ready_by.min(ticket.version);
                     ticket.finish(true);
@@ -99,8 +105,11 @@ impl<'a> Round<'a> {
         let router = &*self.lanes.router;
         loop {
             let before = (self.done.clone(), self.transient.clone());
-            let ((), outdated) = router.with_table(router.slots(), self.ask_leaders_once()).await;
-            if !outdated || self.batch.is_some() {
+            Box::pin(self.ask_leaders_once()).await;
+            let Some(version) = self.outdated_version.take() else {
+                return;
+            };
+            if self.batch.is_some() || !Box::pin(router.await_table_beyond(version)).await {
                 return;
             }
             self.done = before.0;
@@ -117,27 +126,31 @@ impl<'a> Round<'a> {
             return;
         }
         let (router, interest) = (&*self.lanes.router, &self.sources.interest);
-        let mut pending: BTreeSet<_> = match (pinned(&self.request.source), interest.only_queue()) {
-            (Some(lane), Some(queue)) => [router.partition_of_slot(Slot::of(queue, lane))].into(),
-            _ => router.partition_ids().collect(),
+        let table = router.slots();
+        let mut pending: BTreeSet<Route> = match (pinned(&self.request.source), interest.only_queue()) {
+            (Some(lane), Some(queue)) => [table.route(Slot::of(queue, lane))].into(),
+            _ => table.routes().collect(),
         };
         let queue = self.batch.as_ref().map(|batch| batch.queue);
-        pending.retain(|id| queue.is_none_or(|queue| self.wants((queue, *id))));
+        pending.retain(|route| queue.is_none_or(|queue| self.wants((queue, route.partition()))));
         let probe = &Probe {
             queries: vec![(interest.consumer.clone(), queue.or_else(|| interest.only_queue()))],
             linearizable: queue.is_none(),
         };
         let leader_by = self.patience.leader_by(Instant::now());
-        let ask = |id| async move { (id, router.at_leader_by(leader_by, id, probe.clone()).await) };
+        let ask = |route| async move { (route, router.at_route_by(leader_by, route, probe.clone()).await) };
         let mut reports: FuturesUnordered<_> = pending.iter().copied().map(ask).collect();
         // Claimed messages do not wait for an election.
         while self.batch.is_none()
-            || !self.is_full() && pending.iter().any(|id| router.lack_of(*id).is_none())
+            || !self.is_full()
+                && pending
+                    .iter()
+                    .any(|route| router.why_unavailable(route.partition()).is_none())
         {
-            let Some((partition, report)) = reports.next().await else {
+            let Some((route, report)) = reports.next().await else {
                 return;
             };
-            pending.remove(&partition);
+            pending.remove(&route);
             let Ok(mut report) = report.map_err(|error| self.record(error)) else {
                 continue;
             };
@@ -145,8 +158,9 @@ impl<'a> Round<'a> {
             self.catalog_version = self.catalog_version.max(report.answer.catalog_version);
             report.answer.ready.shuffle(&mut rand::rng());
             for (key, _) in report.answer.ready {
-                if interest.covers(key.queue) && self.wants((key.queue, partition)) {
-                    self.claim((key.queue, partition), self.batch.is_none()).await;
+                if interest.covers(key.queue) && self.wants((key.queue, route.partition())) {
+                    self.claim(key.queue, Target::Route(route), self.batch.is_none())
+                        .await;
                 }
             }
         }
@@ -164,8 +178,8 @@ impl<'a> Round<'a> {
     }
 
     /// Returns whether it got messages, or `None` after an error.
-    async fn claim(&mut self, place: (QueueId, PartitionId), confirmed: bool) -> Option<bool> {
-        let queue = self.sources.queue(place.0)?;
+    async fn claim(&mut self, queue: QueueId, target: Target, confirmed: bool) -> Option<bool> {
+        let queue = self.sources.queue(queue)?;
         let mut batch = self.batch.take().unwrap_or_else(|| Batch {
             queue: queue.id,
             room: Room::new(self.request, queue),
@@ -173,7 +187,7 @@ impl<'a> Round<'a> {
         });
         let mut claim = batch
             .room
-            .claim(&self.lanes.replicas, self.request, queue, place.1);
+            .claim(&self.lanes.replicas, self.request, queue, target.partition());
         claim.confirmed = confirmed;
         let now = Instant::now();
         let leader_by = if batch.reply.lanes.is_empty() {
@@ -181,7 +195,7 @@ impl<'a> Round<'a> {
         } else {
             now
         };
-        let result = self.lanes.claim_at_leader(place.1, claim, leader_by).await;
+        let result = self.lanes.claim_at_leader(target, claim, leader_by).await;
         let claimed = result.as_ref().ok().map(Option::is_some);
         match result {
             Ok(Some(reply)) => batch.room.take(reply, &mut batch.reply),
@@ -189,13 +203,15 @@ impl<'a> Round<'a> {
             Err(error) => self.record(error),
         }
         if claimed != Some(false) {
-            self.done.insert(place);
+            self.done.insert((queue.id, target.partition()));
         }
         self.batch = (!batch.reply.lanes.is_empty()).then_some(batch);
         claimed
     }
 
-    fn record(&mut self, error: RequestError) {
+    fn record(&mut self, error: RouteError) {
+        self.outdated_version = error.outdated_version().or(self.outdated_version);
+        let error = error.into_error();
         match error.class {
             // A deleted queue is empty.
             _ if error.is(ErrorCode::QueueDeleted) => {}

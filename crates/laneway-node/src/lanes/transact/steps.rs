@@ -13,8 +13,7 @@ use super::super::plain::PlainCommand;
 use super::{Halt, Queues, Share, Shares, Sorted};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::Lanes;
-use crate::routing::slots::unpinned;
-use crate::routing::{refused, unexpected};
+use crate::routing::{Route, RouteError, refused, unexpected};
 
 /// Between two attempts to learn what became of a step.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
@@ -33,24 +32,24 @@ impl Lanes {
     ) -> Result<(), Halt> {
         let mut shares = shares.iter();
         let Some(first) = shares.next() else { return Ok(()) };
-        let decider = *first.0;
-        let prepare = |(partition, share): (&PartitionId, &Share)| {
-            let partition = *partition;
+        let decider = first.0.partition();
+        let prepare = |(&route, share): (&Route, &Share)| {
             let part = sorted.part(share, queues, &self.keyring, Some((id, decider)));
             async move {
-                match self.router.at_leader(partition, part?).await {
+                match self.router.at_route(route, part?).await {
                     Ok(reply) => match reply.noted() {
                         Reply::BundlePrepared => Ok(()),
-                        Reply::Refused(refusal) => Err(Halt::Refused(partition, refusal)),
+                        Reply::Refused(refusal) => Err(Halt::Refused(route, refusal)),
                         reply => Err(unexpected(&reply).into()),
                     },
-                    Err(error) => Err(Halt::Failed(not_committed(error))),
+                    Err(error) => Err(Halt::Failed(error.map(not_committed))),
                 }
             }
         };
         prepare(first).await?;
         // All of them, so that what is prepared can be dropped at once.
-        join_all(shares.map(prepare)).await.into_iter().collect()
+        let results = join_all(shares.map(prepare)).await;
+        halt_to_report(results.into_iter().filter_map(Result::err)).map_or(Ok(()), Err)
     }
 
     pub(super) async fn decide(
@@ -130,7 +129,7 @@ impl Lanes {
             others: others.to_vec(),
             block: Default::default(),
         });
-        let At { position, answer } = unpinned(self.router.at_leader(partition, finish)).await?;
+        let At { position, answer } = self.router.at_group(partition, finish).await?;
         match answer {
             Reply::BundleFinished(answer) => Ok(At { position, answer }),
             Reply::Refused(refusal) => Err(refused(refusal)),
@@ -155,11 +154,23 @@ impl Lanes {
         let gateway = self.clone();
         tokio::spawn(async move {
             let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-            if let Err(error) = gateway.router.at_leader(decider, forget).await {
+            if let Err(error) = gateway.router.at_group(decider, forget).await {
                 tracing::debug!(transaction = %id, %error, "a finished transaction is left to its partition");
             }
         });
     }
+}
+
+/// The first halt, unless it is temporary and another part met a split: the transaction must then be routed again.
+fn halt_to_report(mut halts: impl Iterator<Item = Halt>) -> Option<Halt> {
+    let first = halts.next()?;
+    let is_temporary = match &first {
+        Halt::Refused(_, refusal) => refused(*refusal).class == ErrorClass::Unavailable,
+        Halt::Failed(RouteError::Failed(error)) => error.class == ErrorClass::Unavailable,
+        Halt::Failed(RouteError::Outdated { .. }) | Halt::Dropped => false,
+    };
+    let outdated = halts.find(|halt| matches!(halt, Halt::Failed(RouteError::Outdated { .. })));
+    Some(outdated.filter(|_| is_temporary).unwrap_or(first))
 }
 
 /// Nothing of it came to be, and nothing will: only this gateway could have decided for it.

@@ -91,7 +91,7 @@ impl Messages {
         for (partition, ids) in parts {
             let call = self
                 .router
-                .at_leader_with(self, Instant::now(), partition, ReadStatuses(ids));
+                .at_group_with(self, Instant::now(), partition, ReadStatuses(ids));
             calls.push(timeout(PEER_TIMEOUT, call));
         }
         let responses = join_all(calls).await;

@@ -15,8 +15,12 @@ pub(super) async fn wait_if_alone(router: &Router) {
         return;
     }
     let deadline = Instant::now() + WAIT_MAX;
-    let is_ready =
-        || router.stored_level().is_some() && router.group_ids().all(|group| router.lack_of(group).is_none());
+    let is_ready = || {
+        router.stored_level().is_some()
+            && router
+                .group_ids()
+                .all(|group| router.why_unavailable(group).is_none())
+    };
     while !is_ready() && Instant::now() < deadline {
         sleep(Duration::from_millis(2)).await;
     }
