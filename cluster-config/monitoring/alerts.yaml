@@ -91,7 +91,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Webhook deliveries fail. The log and laneway_webhook_consecutive_failures name the subscription."
+          summary: "Webhook deliveries fail. The node's log names the subscription."
       - alert: LanewayDeadLettersGrowing
         expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
         for: 5m
