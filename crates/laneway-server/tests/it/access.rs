@@ -9,15 +9,11 @@ mod quotas;
 mod revocation;
 
 use std::fs;
-use std::net::TcpListener;
-use std::time::UNIX_EPOCH;
 
-use laneway_core::time::WallTime;
-use laneway_node::access::{MasterKey, bootstrap_token};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::Broker;
+use crate::broker::{Broker, laneway, start_with_api_keys};
 use crate::http::Http;
 
 const JWT_SECRET: &str = "a secret of the tests, long enough";
@@ -31,39 +27,20 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn start(nodes: usize) -> Self {
+    async fn start(nodes: u16) -> Self {
         Self::start_with(nodes, "", "").await
     }
 
     /// With further lines in the cluster file and in each node file.
-    async fn start_with(nodes: usize, cluster_lines: &str, node_lines: &str) -> Self {
+    async fn start_with(nodes: u16, cluster_lines: &str, node_lines: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
-        write("master.key", &"07".repeat(32));
-        write("jwt.key", JWT_SECRET);
-        let mut cluster = format!("partitions = 2\n{cluster_lines}\n");
-        let ports: Vec<_> = (0..nodes)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        for (node, port) in (1..).zip(ports) {
-            cluster += &format!(
-                "[[nodes]]\nnode = {node}\npeer = '{}'\n",
-                port.local_addr().unwrap()
-            );
-            let file = format!(
-                "node = {node}\ndata_dir = '{node}'\nlisten = 'localhost:0'\nmaster_key_file = 'master.key'\n\
-                 storage.wal_segment_bytes = '1MiB'\nlimits.leader_wait_ms = '30s'\n{node_lines}\n\
-                 [http]\napi_keys = true\njwt_key_file = 'jwt.key'"
-            );
-            write(&format!("{node}.toml"), &file);
-        }
-        write("cluster.toml", &cluster);
-        let brokers: Vec<_> = (1..=nodes).map(|node| serve(&dir, node)).collect();
+        fs::write(dir.path().join("jwt.key"), JWT_SECRET).unwrap();
+        let node_lines = format!("http.jwt_key_file = 'jwt.key'\n{node_lines}");
+        let (brokers, token) = start_with_api_keys(dir.path(), nodes, [cluster_lines, &node_lines], laneway);
         for broker in &brokers {
             Http::new(&broker.url, "").until(200, "", "GET /readyz").await;
         }
-        let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
-        let admin = Http::new(&brokers[0].url, &bootstrap_token(&MasterKey::new([7; 32]), now));
+        let admin = Http::new(&brokers[0].url, &token);
         Self { brokers, admin, dir }
     }
 
@@ -85,9 +62,8 @@ impl Cluster {
     }
 }
 
-fn serve(dir: &TempDir, node: usize) -> Broker {
-    let data = dir.path().join(node.to_string());
-    Broker::serve(&data.with_extension("toml"), &data, &[])
+fn serve(dir: &TempDir, node: u16) -> Broker {
+    Broker::node(dir.path(), node)
 }
 
 fn key_id(key: &Http) -> &str {

@@ -1,10 +1,9 @@
 //! Backup, restore and quorum recovery through the command line.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::atomic::{AtomicU16, Ordering};
 
+use laneway_rig::write_cluster;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -17,23 +16,17 @@ struct Site(TempDir);
 impl Site {
     fn new(nodes: &[u16], replicas: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = format!("partitions = 2\nreplicas = {replicas}\n");
-        for node in nodes {
-            let text = format!(
-                "node = {node}\nlisten = '127.0.0.1:0'\ndata_dir = '{node}'\nstorage.wal_segment_bytes = '1MiB'"
-            );
-            fs::write(dir.path().join(format!("{node}.toml")), text).unwrap();
-            if nodes.len() > 1 {
-                cluster += &format!("[[nodes]]\nnode = {node}\npeer = '127.0.0.1:{}'\n", free_port());
-            }
+        let cluster = format!("partitions = 2\nreplicas = {replicas}\n");
+        write_cluster(dir.path(), nodes, &cluster, "listen = '127.0.0.1:0'").unwrap();
+        if nodes.len() == 1 {
+            // A standalone node has no `[[nodes]]`.
+            fs::write(dir.path().join("cluster.toml"), cluster).unwrap();
         }
-        fs::write(dir.path().join("cluster.toml"), cluster).unwrap();
         Self(dir)
     }
 
     fn start(&self, node: u16) -> Broker {
-        let data = self.0.path().join(node.to_string());
-        Broker::serve(&data.with_extension("toml"), &data, &[])
+        Broker::node(self.0.path(), node)
     }
 
     /// Runs a command line, which must exit with `code` and print `expected`.
@@ -222,14 +215,4 @@ async fn members(http: &Http) -> Vec<Vec<Value>> {
             .collect()
     };
     cluster["groups"].as_array().unwrap().iter().map(nodes).collect()
-}
-
-/// Below the ephemeral range, so that no other test is given it while its node is down.
-fn free_port() -> u16 {
-    static TRIED: AtomicU16 = AtomicU16::new(0);
-    let base = 10_000 + u16::try_from(std::process::id() % 500).unwrap() * 10;
-    let mut ports = std::iter::repeat_with(|| base + TRIED.fetch_add(1, Ordering::Relaxed));
-    ports
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .unwrap()
 }

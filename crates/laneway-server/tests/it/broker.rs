@@ -1,14 +1,15 @@
 //! A running `laneway` process for a test.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Longest wait for a process to do what it should.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+use laneway_core::time::WallTime;
+use laneway_node::access::{MasterKey, bootstrap_token};
+pub(crate) use laneway_rig::WAIT_MAX;
+use laneway_rig::{Process, Signal, wait_for, write_cluster};
+use tempfile::TempDir;
 
 /// The binary under test.
 pub(crate) fn laneway() -> Command {
@@ -46,9 +47,9 @@ fn read_in_thread(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHand
 
 /// `laneway serve` with a data directory; killed when dropped.
 pub(crate) struct Broker {
-    child: Child,
-    log: Arc<Mutex<Vec<serde_json::Value>>>,
-    log_ended: Receiver<()>,
+    process: Process,
+    /// Apart from the data, which tests search for secrets.
+    _log_dir: TempDir,
     pub(crate) url: String,
     pub(crate) data: PathBuf,
 }
@@ -84,6 +85,13 @@ impl Broker {
         Self::serve_as(laneway(), file, data, environment)
     }
 
+    /// Starts a node whose files [`write_cluster`] wrote to `dir`.
+    #[track_caller]
+    pub(crate) fn node(dir: &Path, node: u16) -> Self {
+        let data = dir.join(node.to_string());
+        Self::serve(&data.with_extension("toml"), &data, &[])
+    }
+
     /// Starts it through `command`, which may wrap the binary.
     #[track_caller]
     pub(crate) fn serve_as(
@@ -96,49 +104,26 @@ impl Broker {
             .args(["serve", "--log-format", "json", "--config"])
             .arg(file);
         command.envs(environment.iter().copied());
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let log = Arc::new(Mutex::new(Vec::new()));
-        let (address_found, address) = channel();
-        let (log_end, log_ended) = channel();
-        let lines = Arc::clone(&log);
-        std::thread::spawn(move || {
-            for line in stderr.lines() {
-                let line = line.unwrap();
-                let event = serde_json::from_str(&line).unwrap_or(serde_json::Value::String(line));
-                let listening = event["fields"]["message"] == "listening";
-                let address = event["fields"]["address"].as_str().unwrap_or_default().to_owned();
-                lines.lock().unwrap().push(event);
-                if listening {
-                    address_found.send(address).unwrap();
-                }
-            }
-            let _ = log_end.send(());
-        });
-        let Ok(address) = address.recv_timeout(WAIT_MAX) else {
-            let _ = child.kill();
-            panic!("it does not listen; log: {:#?}", log.lock().unwrap());
-        };
+        let log_dir = tempfile::tempdir().unwrap();
+        let mut process = Process::spawn(&mut command, &log_dir.path().join("log")).unwrap();
         Self {
-            child,
-            log,
-            log_ended,
-            url: format!("http://{address}"),
+            url: process.wait_for_url().unwrap(),
+            process,
+            _log_dir: log_dir,
             data: data.to_path_buf(),
         }
     }
 
     /// SIGKILL.
     pub(crate) fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill().unwrap();
     }
 
     /// Waits for the process to have ended itself, not by an exit code.
     #[cfg(feature = "failpoints")]
     #[track_caller]
     pub(crate) fn aborted(mut self) {
-        let status = wait(&mut self.child);
+        let status = self.process.wait_for_exit(WAIT_MAX).unwrap().unwrap();
         assert_eq!(status.code(), None, "{status}");
     }
 
@@ -152,18 +137,8 @@ impl Broker {
     #[track_caller]
     pub(crate) fn stop_allowing(mut self, warnings: &[&str]) -> Duration {
         let started = Instant::now();
-        let pid = self.child.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-TERM", &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
-        let status = wait(&mut self.child);
-        self.log_ended.recv_timeout(WAIT_MAX).unwrap();
-        let log = self.log.lock().unwrap();
-        assert!(status.success(), "{status}: {log:#?}");
+        self.process.stop(WAIT_MAX).unwrap();
+        let log = self.process.log.events();
         let loud = |event: &&serde_json::Value| {
             event["level"] != "INFO" && !warnings.iter().any(|text| event["fields"]["message"] == *text)
         };
@@ -173,13 +148,12 @@ impl Broker {
     }
 
     pub(crate) fn pid(&self) -> rustix::process::Pid {
-        rustix::process::Pid::from_child(&self.child)
+        rustix::process::Pid::from_raw(self.process.id().try_into().unwrap()).unwrap()
     }
 
     /// Sends SIGHUP.
     pub(crate) fn hang_up(&self) {
-        use rustix::process::{Signal, kill_process};
-        kill_process(self.pid(), Signal::HUP).unwrap();
+        rustix::process::kill_process(self.pid(), Signal::HUP).unwrap();
     }
 
     /// Waits for a log message and returns its fields.
@@ -189,59 +163,62 @@ impl Broker {
     }
 
     pub(crate) fn logged_at(&self, level: &str) -> bool {
-        self.log
-            .lock()
-            .unwrap()
+        self.process
+            .log
+            .events()
             .iter()
             .any(|event| event["level"] == level)
     }
 
     /// Messages of the log with their fields.
     pub(crate) fn logged(&self, message: &str) -> Vec<serde_json::Value> {
-        let log = self.log.lock().unwrap();
-        log.iter()
-            .map(|event| &event["fields"])
-            .filter(|fields| fields["message"] == message)
-            .cloned()
-            .collect()
+        self.process.log.logged(message)
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts two partitions on nodes that require API keys. Also returns an admin's token.
+pub(crate) fn start_with_api_keys(
+    dir: &Path,
+    nodes: u16,
+    [cluster_lines, node_lines]: [&str; 2],
+    command: impl Fn() -> Command,
+) -> (Vec<Broker>, String) {
+    std::fs::write(dir.join("master.key"), "07".repeat(32)).unwrap();
+    let node_lines = format!(
+        "listen = 'localhost:0'\nmaster_key_file = 'master.key'\nlimits.leader_wait_ms = '30s'\n\
+         http.api_keys = true\n{node_lines}"
+    );
+    let nodes = Vec::from_iter(1..=nodes);
+    write_cluster(
+        dir,
+        &nodes,
+        &format!("partitions = 2\n{cluster_lines}"),
+        &node_lines,
+    )
+    .unwrap();
+    let serve = |node: &u16| {
+        let data = dir.join(node.to_string());
+        Broker::serve_as(command(), &data.with_extension("toml"), &data, &[])
+    };
+    let brokers = nodes.iter().map(serve).collect();
+    let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
+    (brokers, bootstrap_token(&MasterKey::new([7; 32]), now))
 }
 
 /// Waits for a process to end.
 #[track_caller]
 pub(crate) fn wait(child: &mut Child) -> ExitStatus {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        if Instant::now() > deadline {
-            let _ = child.kill();
-            panic!("the process does not end");
-        }
-        // A child's end has no portable wait with a time-out; this polls for it.
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    let Some(status) = wait_for(WAIT_MAX, || child.try_wait().unwrap()) else {
+        let _ = child.kill();
+        panic!("the process does not end");
+    };
+    status
 }
 
 /// Polls until `probe` returns a value.
 #[track_caller]
-pub(crate) fn eventually<T>(mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(value) = probe() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "the condition was never met");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+pub(crate) fn eventually<T>(probe: impl FnMut() -> Option<T>) -> T {
+    wait_for(WAIT_MAX, probe).expect("the condition was never met")
 }
 
 /// How often `text` occurs in the files under `path`.

@@ -1,19 +1,9 @@
 //! `laneway dev --demo`
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use laneway_rig::Process;
 
 use crate::broker::laneway;
 use crate::http::Http;
-
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[tokio::test]
 async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
@@ -22,18 +12,8 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
     command
         .args(["dev", "--demo", "--listen", "127.0.0.1:0", "--data"])
         .arg(dir.path().join("data"));
-    let mut dev = KillOnDrop(
-        command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
-    let link = BufReader::new(dev.0.stdout.take().unwrap())
-        .lines()
-        .next()
-        .unwrap()
-        .unwrap();
+    let mut dev = Process::spawn(&mut command, &dir.path().join("log")).unwrap();
+    let link = dev.wait_until("the link", |dev| dev.output.next_line()).unwrap();
     let http = Http::new(
         link.strip_prefix("console: ")
             .unwrap()

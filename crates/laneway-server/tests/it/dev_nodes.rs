@@ -2,71 +2,41 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output, wait};
+use laneway_rig::{DevCluster, Signal, wait_for};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::broker::{Broker, WAIT_MAX, eventually, laneway, output};
 
 /// A running parent; its nodes end with it.
 pub(crate) struct Parent {
-    child: Child,
-    /// Lines of standard output.
-    said: Receiver<String>,
-    /// Log lines of the nodes.
-    logged: Receiver<serde_json::Value>,
-    pids: BTreeMap<u64, u32>,
+    cluster: DevCluster,
     urls: BTreeMap<u64, String>,
-}
-
-/// Sends what `convert` makes of each line.
-fn lines<T: Send + 'static>(
-    from: impl std::io::Read + Send + 'static,
-    convert: impl Fn(String) -> T + Send + 'static,
-) -> Receiver<T> {
-    let (line_read, lines) = channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(from).lines() {
-            // A test that failed listens no more.
-            let _ = line_read.send(convert(line.unwrap()));
-        }
-    });
-    lines
+    _log_dir: TempDir,
 }
 
 impl Parent {
     /// Starts `nodes` and waits until each listens.
     #[track_caller]
     pub(crate) fn start(data: &Path, nodes: u64) -> Self {
-        let mut child = laneway()
-            .args(["dev", "--listen", "127.0.0.1:0", "--log-format", "json"])
-            .args(["--nodes", &nodes.to_string(), "--data"])
-            .arg(data)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let said = lines(child.stdout.take().unwrap(), |line| line);
-        let logged = lines(child.stderr.take().unwrap(), |line| {
-            serde_json::from_str(&line).unwrap_or(serde_json::Value::String(line))
-        });
-        let mut parent = Self {
-            child,
-            said,
-            logged,
-            pids: BTreeMap::new(),
-            urls: BTreeMap::new(),
+        let log_dir = tempfile::tempdir().unwrap();
+        let log = log_dir.path().join("log");
+        let cluster =
+            DevCluster::start(laneway().args(["dev", "--log-format", "json"]), nodes, data, &log).unwrap();
+        let urls = cluster
+            .nodes
+            .iter()
+            .map(|(number, node)| (*number, node.url.clone()));
+        let parent = Self {
+            urls: urls.collect(),
+            cluster,
+            _log_dir: log_dir,
         };
-        for node in 1..=nodes {
-            let line = parent.said(&format!("node {node}: http://127.0.0.1:"));
-            parent.pids.insert(node, pid_in(&line));
-            parent.urls.insert(node, url_in(&line));
-        }
         parent.said(&format!("{nodes} node(s) started"));
         for _ in 0..nodes {
-            parent.until_listening();
+            parent.until_logged("listening");
         }
         parent
     }
@@ -78,112 +48,79 @@ impl Parent {
 
     /// SIGKILL to a node.
     pub(crate) fn kill(&self, node: u64) {
-        signal("-KILL", self.pids[&node]);
+        self.cluster.signal(node, Signal::KILL).unwrap();
     }
 
     /// SIGHUP to a node. Waits until it has reloaded.
     pub(crate) fn reload(&self, node: u64) {
-        signal("-HUP", self.pids[&node]);
+        self.cluster.signal(node, Signal::HUP).unwrap();
         assert_eq!(self.until_logged("reloaded keys and log level"), node);
     }
 
     /// Consumes the log up to its next error, which must contain `text`.
     pub(crate) fn expect_error(&self, text: &str) {
-        let mut events = std::iter::from_fn(|| self.logged.recv_timeout(WAIT_MAX).ok());
-        let error = events.find(|event| event["level"] == "ERROR").unwrap();
+        let error = eventually(|| self.new_events().find(|event| event["level"] == "ERROR"));
         assert!(error.to_string().contains(text), "{error}");
     }
 
     /// SIGSTOP to a node: it hangs.
     pub(crate) fn freeze(&self, node: u64) {
-        signal("-STOP", self.pids[&node]);
+        self.cluster.signal(node, Signal::STOP).unwrap();
     }
 
     /// SIGCONT to a node.
     pub(crate) fn thaw(&self, node: u64) {
-        signal("-CONT", self.pids[&node]);
+        self.cluster.signal(node, Signal::CONT).unwrap();
     }
 
-    /// Waits until a node that was killed listens again.
+    /// Waits until a node that was killed listens again. Returns the parent's line about the restart.
     #[track_caller]
-    pub(crate) fn until_restarted(&mut self, node: u64) {
-        let line = self.said(&format!("node {node}: http://127.0.0.1:"));
-        self.pids.insert(node, pid_in(&line));
-        assert_eq!(self.until_listening(), node);
+    pub(crate) fn until_restarted(&mut self, node: u64) -> String {
+        let line = self.cluster.wait_for_start(node).unwrap();
+        assert_eq!(self.until_logged("listening"), node);
+        line
     }
 
     /// Stops all nodes; each must end with code 0.
     #[track_caller]
     pub(crate) fn stop(mut self) {
-        self.signal("-TERM");
-        for _ in &self.pids {
+        self.cluster.parent.stop(WAIT_MAX).unwrap();
+        for _ in &self.urls {
             let line = self.said("node ");
             assert!(line.ends_with(": stopped, exit status: 0"), "{line}");
         }
         self.said("stopped");
-        assert!(wait(&mut self.child).success());
     }
 
     /// The next line that starts so.
     #[track_caller]
     fn said(&self, start: &str) -> String {
-        loop {
-            let line = self
-                .said
-                .recv_timeout(WAIT_MAX)
-                .unwrap_or_else(|_| panic!("no line {start:?}"));
-            if line.starts_with(start) {
-                return line;
-            }
-        }
+        wait_for(WAIT_MAX, || self.cluster.parent.output.skip_to(start)).expect(start)
     }
 
-    /// The number of the next node that listens.
-    #[track_caller]
-    fn until_listening(&self) -> u64 {
-        self.until_logged("listening")
-    }
-
+    /// The number of the next node that logs `message`. No error may come before it.
     #[track_caller]
     fn until_logged(&self, message: &str) -> u64 {
-        loop {
-            let event = self.logged.recv_timeout(WAIT_MAX).expect(message);
+        let wanted = |event: &Value| {
             assert_ne!(event["level"], "ERROR", "{event}");
-            if event["fields"]["message"] == message {
-                return event["node"].as_u64().unwrap();
-            }
-        }
+            event["fields"]["message"] == message
+        };
+        let event = wait_for(WAIT_MAX, || self.new_events().find(wanted)).expect(message);
+        event["node"].as_u64().unwrap()
     }
 
-    fn signal(&self, name: &str) {
-        signal(name, self.child.id());
+    fn new_events(&self) -> impl Iterator<Item = Value> {
+        let lines = std::iter::from_fn(|| self.cluster.parent.log.next_line());
+        lines.filter_map(|line| serde_json::from_str(&line).ok())
     }
-}
 
-impl Drop for Parent {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    fn signal(&mut self, signal: Signal) {
+        self.cluster.parent.signal(signal).unwrap();
     }
-}
 
-fn signal(name: &str, pid: u32) {
-    let sent = Command::new("kill")
-        .args([name, &pid.to_string()])
-        .status()
-        .unwrap();
-    assert!(sent.success(), "{name} {pid}");
-}
-
-fn pid_in(line: &str) -> u32 {
-    let after = line.split_once(", pid ").unwrap().1;
-    let digits = after.split(|c: char| !c.is_ascii_digit()).next().unwrap();
-    digits.parse().unwrap()
-}
-
-fn url_in(line: &str) -> String {
-    let after = line.split_once(": ").unwrap().1;
-    after.split_once(", pid ").unwrap().0.to_owned()
+    fn pids(&self) -> Vec<u32> {
+        self.cluster.nodes.values().map(|node| node.pid).collect()
+    }
 }
 
 /// Whether the process runs; one that only nobody has waited for does not.
@@ -198,32 +135,30 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let mut parent = Parent::start(&data, 3);
-    let killed = parent.pids[&2];
-    signal("-KILL", killed);
+    let killed = parent.cluster.nodes[&2].pid;
+    parent.kill(2);
     let ended = parent.said("node 2: pid");
     let wanted = format!("pid {killed} ended with signal: 9 (SIGKILL); restarting in 2 s");
     assert!(ended.contains(&wanted), "{ended}");
-    let line = parent.said("node 2: http://127.0.0.1:");
+    let line = parent.until_restarted(2);
     assert!(
         line.contains(&format!("(restarted: pid {killed} ended with signal: 9")),
         "{line}"
     );
-    assert_eq!(parent.until_listening(), 2);
-    parent.pids.insert(2, pid_in(&line));
 
-    parent.signal("-TERM");
+    let pids = parent.pids();
+    parent.cluster.parent.stop(WAIT_MAX).unwrap();
     parent.said("SIGTERM: stopping all nodes");
     for _ in 1..=3 {
         let line = parent.said("node ");
         assert!(line.ends_with(": stopped, exit status: 0"), "{line}");
     }
     parent.said("stopped");
-    assert!(wait(&mut parent.child).success());
-    assert!(parent.pids.values().all(|pid| !runs(*pid)));
+    assert!(pids.iter().all(|pid| !runs(*pid)));
 
     // The same data serves again.
-    let parent = Parent::start(&data, 3);
-    parent.signal("-INT");
+    let mut parent = Parent::start(&data, 3);
+    parent.signal(Signal::INT);
     parent.said("SIGINT: stopping all nodes");
     parent.said("stopped");
 }
@@ -231,8 +166,8 @@ fn killed_node_is_started_again_and_all_stop_on_a_signal() {
 #[test]
 fn sighup_is_forwarded_to_every_node() {
     let dir = tempfile::tempdir().unwrap();
-    let parent = Parent::start(&dir.path().join("data"), 2);
-    parent.signal("-HUP");
+    let mut parent = Parent::start(&dir.path().join("data"), 2);
+    parent.signal(Signal::HUP);
     let reloaded = [(); 2].map(|()| parent.until_logged("reloaded keys and log level"));
     assert_ne!(reloaded[0], reloaded[1]);
     parent.stop();
@@ -263,16 +198,11 @@ fn status_fails_without_a_quorum() {
 #[test]
 fn nodes_do_not_outlive_a_killed_parent() {
     let dir = tempfile::tempdir().unwrap();
-    let parent = Parent::start(&dir.path().join("data"), 2);
-    let pids = parent.pids.clone();
-    assert!(pids.values().all(|pid| runs(*pid)));
-    parent.signal("-KILL");
-    let deadline = std::time::Instant::now() + WAIT_MAX;
-    while pids.values().any(|pid| runs(*pid)) {
-        assert!(std::time::Instant::now() < deadline, "{pids:?} still run");
-        // Nobody here is told of the end of a process that is not a child; this polls for it.
-        std::thread::park_timeout(Duration::from_millis(10));
-    }
+    let mut parent = Parent::start(&dir.path().join("data"), 2);
+    let pids = parent.pids();
+    assert!(pids.iter().all(|pid| runs(*pid)));
+    parent.signal(Signal::KILL);
+    eventually(|| pids.iter().all(|pid| !runs(*pid)).then_some(()));
 }
 
 #[test]

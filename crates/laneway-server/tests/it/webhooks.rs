@@ -1,17 +1,14 @@
 //! Webhooks of a real process: status, secrets, file limits and shutdown.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use laneway_core::time::WallTime;
-use laneway_node::access::{MasterKey, bootstrap_token};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::broker::{Broker, eventually, laneway, occurrences, output};
+use crate::broker::{Broker, eventually, laneway, occurrences, output, start_with_api_keys};
 use crate::http::Http;
 
 const FAILED: &str = "webhook delivery failed";
@@ -25,34 +22,10 @@ struct Cluster {
 
 impl Cluster {
     /// Starts nodes with API keys, further `settings`, and the queue `q`.
-    async fn start(nodes: usize, settings: &str, command: impl Fn() -> Command) -> Self {
+    async fn start(nodes: u16, settings: &str, command: impl Fn() -> Command) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
-        write("master.key", &"07".repeat(32));
-        let mut cluster = "partitions = 2\n".to_owned();
-        let ports: Vec<_> = (0..nodes)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        for (node, port) in (1..).zip(ports) {
-            cluster += &format!(
-                "[[nodes]]\nnode = {node}\npeer = '{}'\n",
-                port.local_addr().unwrap()
-            );
-            let file = format!(
-                "node = {node}\ndata_dir = '{node}'\nlisten = 'localhost:0'\nmaster_key_file = 'master.key'\n\
-                 storage.wal_segment_bytes = '1MiB'\nlimits.leader_wait_ms = '30s'\nhttp.api_keys = true\n\
-                 webhooks.allow = '127.0.0.1'\n{settings}"
-            );
-            write(&format!("{node}.toml"), &file);
-        }
-        write("cluster.toml", &cluster);
-        let serve = |node: usize| {
-            let data = dir.path().join(node.to_string());
-            Broker::serve_as(command(), &data.with_extension("toml"), &data, &[])
-        };
-        let brokers: Vec<_> = (1..=nodes).map(serve).collect();
-        let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
-        let token = bootstrap_token(&MasterKey::new([7; 32]), now);
+        let settings = format!("webhooks.allow = '127.0.0.1'\n{settings}");
+        let (brokers, token) = start_with_api_keys(dir.path(), nodes, ["", &settings], command);
         let admins: Vec<_> = brokers
             .iter()
             .map(|broker| Http::new(&broker.url, &token))
@@ -351,8 +324,7 @@ async fn shutdown_waits_for_a_slow_delivery() {
     cluster.brokers.remove(0).stop();
     slow.join().unwrap();
 
-    let data = cluster.dir.path().join("1");
-    let broker = Broker::serve(&data.with_extension("toml"), &data, &[]);
+    let broker = Broker::node(cluster.dir.path(), 1);
     let admin = Http::new(&broker.url, &cluster.admins[0].token);
     let counts = &admin.until(200, "approximate", "GET /v1/queues/q").await["approximate"];
     assert_eq!((&counts["visible"], &counts["inFlight"]), (&json!(0), &json!(0)));

@@ -61,6 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["laneway-core", "laneway-storage", "laneway-raft", "laneway-node"],
     ),
     ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
+    ("laneway-rig", &[]),
     ("laneway-bench", &[]),
     ("xtask", &[]),
     ("base2histogram", &[]),
@@ -97,7 +98,13 @@ const OWNERS: &[(&str, &[&str])] = &[
     ),
     (
         "anyhow",
-        &["laneway-bench", "laneway-server", "xtask", "chaos-tests"],
+        &[
+            "laneway-bench",
+            "laneway-rig",
+            "laneway-server",
+            "xtask",
+            "chaos-tests",
+        ],
     ),
     ("toml", &["laneway-server"]),
     (
@@ -126,8 +133,9 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("zstd", &["laneway-http"]),
 ];
 
-/// Crates whose whole list of outside dependencies is fixed: they stay pure data and pure machines.
-const CLOSED: [(&str, &[&str]); 2] = [
+/// Crates whose whole list of outside dependencies is fixed: pure data, pure machines, and the rig, which xtask must build quickly.
+const CLOSED: [(&str, &[&str]); 3] = [
+    ("laneway-rig", &["anyhow", "rustix", "serde_json"]),
     ("laneway-core", &["bytes", "serde", "thiserror", "xxhash-rust"]),
     ("laneway-wire", &["humantime", "schemars", "serde", "serde_json"]),
 ];

@@ -1,0 +1,19 @@
+//! Starts, watches and stops `laneway` processes for tests, repository tasks and benchmarks. Linux only.
+//!
+//! **Invariants.** Every wait has a deadline, and a process ends when its handle is dropped. The crate depends on none of the
+//! broker's crates and on no async runtime, so that xtask builds quickly. All calls block.
+
+mod config;
+mod dev;
+mod log;
+mod process;
+mod usage;
+mod wait;
+
+pub use config::{cluster_file, free_port, port_is_free, write_cluster};
+pub use dev::{DevCluster, DevNode};
+pub use log::Log;
+pub use process::Process;
+pub use rustix::process::Signal;
+pub use usage::Usage;
+pub use wait::{WAIT_MAX, wait_for};
