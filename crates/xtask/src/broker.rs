@@ -1,57 +1,103 @@
-//! A release build of the broker, running for a task.
+//! Brokers that run for a task, on free ports and with fresh data under the target folder.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use laneway_rig::{DevCluster, Process, Signal};
 
-use crate::repo;
+use crate::repo::{self, say};
 
-/// A running broker on a free port with a fresh data directory; ends, and its files go, when dropped.
+/// `laneway dev`; ends, and its files go, when dropped.
 pub(crate) struct Broker {
-    child: Child,
-    folder: PathBuf,
+    process: Process,
     /// Its base address.
     pub(crate) url: String,
+    _folder: Folder,
 }
 
 impl Broker {
-    /// Starts one and waits until it listens. `task` names its folder under the target folder.
+    /// Starts one and waits until it listens. `task` names its folder.
     pub(crate) fn start(task: &str, binary: &Path) -> Result<Self> {
-        let folder = scratch(task)?;
-        let log = fs::File::create(folder.join("broker.log"))?;
-        let mut command = Command::new(binary);
-        command
-            .args(["dev", "--listen", "127.0.0.1:0", "--log-format", "json", "--data"])
-            .arg(folder.join("data"));
-        let mut child = command
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("cannot start the broker")?;
-        let stderr = child.stderr.take().expect("it is piped");
-        let mut broker = Self {
-            child,
-            folder,
-            url: String::new(),
-        };
-        broker.url = follow(BufReader::new(stderr), log)?;
-        Ok(broker)
+        let folder = Folder(scratch(task)?);
+        let mut dev = Command::new(binary);
+        dev.args(["dev", "--listen", "127.0.0.1:0", "--log-format", "json", "--data"]);
+        let mut process = Process::spawn(dev.arg(folder.0.join("data")), &folder.0.join("broker.log"))?;
+        Ok(Self {
+            url: process.wait_for_url()?,
+            process,
+            _folder: folder,
+        })
     }
 
-    /// Where its log is, while it runs.
-    pub(crate) fn log(&self) -> PathBuf {
-        self.folder.join("broker.log")
+    pub(crate) fn log(&self) -> String {
+        self.process.log.text()
     }
 }
 
-impl Drop for Broker {
+/// `laneway dev --nodes`; ends, and its files go, when dropped.
+pub(crate) struct Cluster {
+    dev: DevCluster,
+    folder: Folder,
+}
+
+impl Cluster {
+    /// Starts them and waits until each is ready. `task` names their folder.
+    pub(crate) fn start(task: &str, binary: &Path, nodes: u16) -> Result<Self> {
+        Self::start_with(task, binary, nodes, |_| {})
+    }
+
+    /// `configure` adds flags or variables to `laneway dev`.
+    pub(crate) fn start_with(
+        task: &str,
+        binary: &Path,
+        nodes: u16,
+        configure: impl FnOnce(&mut Command),
+    ) -> Result<Self> {
+        let folder = Folder(scratch(task)?);
+        let mut command = Command::new(binary);
+        configure(command.arg("dev"));
+        let (data, log) = (folder.0.join("data"), folder.0.join("nodes.log"));
+        let mut dev = DevCluster::start(&mut command, nodes.into(), &data, &log)?;
+        dev.wait_until_ready()?;
+        Ok(Self { dev, folder })
+    }
+
+    /// Addresses, node 1 first.
+    pub(crate) fn urls(&self) -> Vec<&str> {
+        self.dev.nodes.values().map(|node| node.url.as_str()).collect()
+    }
+
+    pub(crate) fn node_file(&self, number: usize) -> Result<String> {
+        Ok(fs::read_to_string(
+            self.folder.0.join(format!("data/node-{number}.toml")),
+        )?)
+    }
+
+    pub(crate) fn log(&self) -> String {
+        self.dev.parent.log.text()
+    }
+
+    /// `kill -9` of node `number` (from 1).
+    pub(crate) fn kill(&self, number: usize) -> Result<()> {
+        say(format_args!("kill -9 of node {number}"));
+        self.dev.signal(number as u64, Signal::KILL)
+    }
+
+    /// Waits until a node that was killed runs and serves again.
+    pub(crate) fn restarted(&mut self, number: usize) -> Result<()> {
+        self.dev.wait_for_start(number as u64)?;
+        self.dev.wait_until_ready()
+    }
+}
+
+/// Deleted when dropped. As the last field of a struct, it outlives the processes that use it.
+struct Folder(PathBuf);
+
+impl Drop for Folder {
     fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -65,27 +111,4 @@ pub(crate) fn scratch(task: &str) -> Result<PathBuf> {
     }
     fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
     Ok(folder)
-}
-
-/// Reads the log up to the line that names the address; a thread writes that and the rest to `log`.
-fn follow(mut stderr: impl BufRead + Send + 'static, mut log: fs::File) -> Result<String> {
-    use std::io::Write;
-    let mut line = String::new();
-    let mut seen = String::new();
-    loop {
-        line.clear();
-        if stderr.read_line(&mut line)? == 0 {
-            bail!("the broker did not start: {seen}");
-        }
-        log.write_all(line.as_bytes())?;
-        seen.push_str(&line);
-        let event: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
-        let fields = &event["fields"];
-        if fields["message"] == "listening" {
-            let address = fields["address"].as_str().context("the log names no address")?;
-            let url = format!("http://{address}");
-            std::thread::spawn(move || std::io::copy(&mut stderr, &mut log));
-            return Ok(url);
-        }
-    }
 }

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use crate::broker::Broker;
-use crate::cluster::Cluster;
+use crate::broker::{Broker, Cluster};
 use crate::repo::{self, run, say};
 
 /// What pip installs.
@@ -77,10 +76,7 @@ fn with_one_node(python: &Path, binary: &Path) -> Result<usize> {
         say(format_args!("{}, one node:", script.display()));
         let mut command = script_of(python, script);
         command.env("LANEWAY_URL", &broker.url);
-        if let Err(error) = run(&mut command) {
-            let log = std::fs::read_to_string(broker.log()).unwrap_or_default();
-            bail!("{error:#}\nlog of the broker:\n{log}");
-        }
+        run(&mut command).with_context(|| format!("log of the broker:\n{}", broker.log()))?;
     }
     javascript(&broker.url)?;
     Ok(scripts.len() + 1)

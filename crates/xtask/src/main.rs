@@ -14,7 +14,6 @@ mod broker;
 mod chaos;
 mod ci;
 mod clients;
-mod cluster;
 mod config_reference;
 mod console;
 mod deploy;

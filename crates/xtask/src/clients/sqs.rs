@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::{run_and_kill, script_of};
-use crate::cluster::Cluster;
+use crate::broker::Cluster;
 use crate::repo::{self, command, run};
 
 const PYTHON_PACKAGES: [&str; 5] = [

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::{run_and_kill, script_of};
-use crate::cluster::Cluster;
+use crate::broker::Cluster;
 use crate::repo::{self, command, run};
 
 pub(super) const PYTHON_PACKAGE: &str = "tyo-mq-client==0.3.0";

@@ -1,18 +1,17 @@
 //! Runs containers as processes. Their ports become free loopback ports, and their mounts become scratch directories.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::net::TcpListener;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use laneway_rig::{Process, free_port, wait_for};
 
 use super::output;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Container {
@@ -38,21 +37,15 @@ pub(super) struct Sandbox {
     binary: PathBuf,
     dir: PathBuf,
     containers: Vec<Container>,
-    children: Vec<Child>,
+    children: Vec<Process>,
 }
 
 impl Sandbox {
     pub(super) fn new(binary: &Path, dir: &Path, mut containers: Vec<Container>) -> Result<Self> {
-        // Below the ephemeral range, so that no outgoing connection takes one while its node is down.
-        let first = 15_000 + u16::try_from(std::process::id() % 200)? * 20;
-        let mut free = (first..20_000).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
         let mut ports = BTreeMap::new();
         for container in &containers {
             for port in &container.ports {
-                ports.insert(
-                    format!("{}:{port}", container.host),
-                    free.next().context("no free port")?,
-                );
+                ports.insert(format!("{}:{port}", container.host), free_port()?);
             }
         }
         for container in &mut containers {
@@ -85,13 +78,9 @@ impl Sandbox {
                 checked.status.success() && !complaints.contains("names no setting"),
                 "{complaints}"
             );
-            let log = File::create(self.dir.join(&container.host).join("log"))?;
-            self.children.push(
-                self.laneway(container)
-                    .args(&container.args)
-                    .stderr(log)
-                    .spawn()?,
-            );
+            let log = self.dir.join(&container.host).join("log");
+            let process = Process::spawn(self.laneway(container).args(&container.args), &log)?;
+            self.children.push(process);
         }
         for container in &self.containers {
             for probe in &container.probes {
@@ -105,19 +94,11 @@ impl Sandbox {
     }
 
     pub(super) fn stop_and_wipe(&mut self) -> Result<()> {
-        self.stop();
+        self.children.clear();
         Ok(self
             .containers
             .iter()
             .try_for_each(|container| fs::remove_dir_all(&container.env["LANEWAY_DATA_DIR"]))?)
-    }
-
-    fn stop(&mut self) {
-        for mut child in self.children.drain(..) {
-            // It may have exited already.
-            drop(child.kill());
-            drop(child.wait());
-        }
     }
 
     /// Runs `laneway` in the first container.
@@ -141,12 +122,6 @@ impl Sandbox {
         let mut command = Command::new(&self.binary);
         command.current_dir(&self.dir).env_clear().envs(&container.env);
         command
-    }
-}
-
-impl Drop for Sandbox {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 
@@ -223,11 +198,6 @@ fn on_loopback(text: &str, own_host: &str, ports: &BTreeMap<String, u16>) -> Res
 }
 
 fn retry(command: &mut Command) -> Result<String> {
-    let started = Instant::now();
-    loop {
-        match output(command) {
-            Err(_) if started.elapsed() < WAIT_MAX => std::thread::sleep(POLL),
-            result => return result,
-        }
-    }
+    // One more attempt after the deadline gives the error.
+    wait_for(WAIT_MAX, || output(command).ok()).map_or_else(|| output(command), Ok)
 }

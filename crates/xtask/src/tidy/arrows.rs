@@ -63,7 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
     ("laneway-rig", &[]),
     ("laneway-bench", &[]),
-    ("xtask", &[]),
+    ("xtask", &["laneway-rig"]),
     ("base2histogram", &[]),
     (
         "laneway-fuzz",
