@@ -87,7 +87,7 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     run.unread_backlog().await?;
     run.stuck_lane().await?;
     run.many_lanes().await?;
-    run.server.kill()?;
+    run.server.process.kill()?;
     Ok(run.passed)
 }
 
@@ -200,7 +200,7 @@ impl Run<'_> {
 
     /// Kills the broker and starts it again.
     async fn restart(&mut self, what: &str) -> anyhow::Result<()> {
-        self.server.kill()?;
+        self.server.process.kill()?;
         self.server = Server::start(&self.server_options)?;
         let took = self.server.ready(READY_MAX).await?;
         let usage = self.server.usage()?;

@@ -1,23 +1,26 @@
 //! Very many of everything: pops that wait, queues with their lanes, and one lane that holds more than all others together.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use laneway_rig::WAIT_MAX;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::{PopAnswer, PopQuery, PushBody};
 use crate::http::{Call, Connection};
-use crate::load::start_servers;
 use crate::peer::Peer;
-use crate::server::Server;
+use crate::server::{Server, ServerOptions, Settings};
 use crate::stats::{Latencies, millis, say};
 
 const GROUP: &str = "crowd";
+
+/// Time for leadership to spread over the nodes.
+const SPREAD_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long idle nodes are watched.
 const IDLE_SPAN: Duration = Duration::from_secs(10);
@@ -72,8 +75,24 @@ async fn with_nodes<T>(
     let measured = measure(options, &servers)
         .await
         .with_context(|| name.to_owned())?;
-    servers.iter_mut().try_for_each(Server::kill)?;
+    servers.iter_mut().try_for_each(|server| server.process.kill())?;
     Ok(measured)
+}
+
+/// Starts one broker, or nodes whose leaderships are spread.
+async fn start_servers(binary: &Path, nodes: u16, dir: &Path) -> anyhow::Result<Vec<Server>> {
+    let each = match nodes {
+        1 => vec![ServerOptions::under(dir, binary.to_owned())?],
+        nodes => ServerOptions::cluster(dir, binary, nodes, Settings::Default)?,
+    };
+    let mut servers: Vec<Server> = each.iter().map(Server::start).collect::<Result<_, _>>()?;
+    for server in &mut servers {
+        server.ready(WAIT_MAX).await?;
+    }
+    if nodes > 1 {
+        sleep(SPREAD_PAUSE).await;
+    }
+    Ok(servers)
 }
 
 fn queue(number: usize) -> String {
@@ -182,7 +201,7 @@ async fn parked(servers: &[Server]) -> anyhow::Result<u64> {
 }
 
 fn usage(servers: &[Server]) -> anyhow::Result<Vec<f64>> {
-    let seconds = |server: &Server| Ok(server.usage()?.cpu_seconds());
+    let seconds = |server: &Server| Ok(server.usage()?.cpu_seconds);
     servers.iter().map(seconds).collect()
 }
 

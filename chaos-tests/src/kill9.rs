@@ -165,11 +165,14 @@ impl Run {
             let mut connection = Connection::new(self.server_options.authority());
             journals::take(&mut connection, 1, &options.dir).await?;
         }
-        self.server.kill()
+        self.server.process.kill()
     }
 
     async fn kill_and_restart(&mut self, round: u32) -> anyhow::Result<()> {
-        self.server.kill().with_context(|| format!("round {round}"))?;
+        self.server
+            .process
+            .kill()
+            .with_context(|| format!("round {round}"))?;
         self.fleet.set(Phase::Down);
         self.kills += 1;
         self.fleet.shared.recorder.note(format!("round {round}: killed"));
@@ -182,6 +185,7 @@ impl Run {
                 .unwrap_or(Duration::from_millis(100));
             tokio::time::sleep(usual.mul_f64(self.rng.random_range(0.0..1.0))).await;
             server
+                .process
                 .kill()
                 .with_context(|| format!("round {round}, while it started"))?;
             self.kills += 1;

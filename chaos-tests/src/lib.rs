@@ -2,8 +2,8 @@
 //!
 //! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its clients with the
 //! oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`] watches leases over changes of
-//! leadership; [`clock`] gives one node a wrong time of day; [`backlog`] weighs the disk, memory and restart time of large backlogs; [`load`] measures throughput and
-//! latency; [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed.
+//! leadership; [`clock`] gives one node a wrong time of day; [`backlog`] weighs the disk, memory and restart time of large backlogs;
+//! [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the directory it was
 //! given, and ends only processes that it started. Requests and answers are written from the wire contract and share no
@@ -23,7 +23,7 @@ pub mod journals;
 mod judge;
 pub mod kill9;
 pub mod leases;
-pub mod load;
+mod load;
 pub mod matrix;
 pub mod messages;
 pub mod peer;
@@ -35,7 +35,6 @@ pub mod server;
 pub mod soak;
 pub mod split_pause;
 pub mod stats;
-pub mod sync_rate;
 pub mod workload;
 
 pub use laneway_sim::workload::payload;

@@ -11,7 +11,7 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backlog, backup, clock, cluster, crowd, kill9, leases, load, matrix, messages, scale, soak, split_pause,
+    backlog, backup, clock, cluster, crowd, kill9, leases, matrix, messages, scale, soak, split_pause,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -45,8 +45,6 @@ enum Command {
     Soak(SoakArgs),
     /// Weighs disk, memory and restart of an unread backlog, a stuck lane and very many lanes.
     Backlog(BacklogArgs),
-    /// Measures throughput and latency of pushes and of push, pop and ack.
-    Load(LoadArgs),
     /// Measures very many waiting pops, very many queues, and one large lane beside many small ones.
     Crowd(CrowdArgs),
     /// Adds, replaces and removes nodes and splits partitions under load from all delivery models, with kills in each phase.
@@ -235,7 +233,7 @@ struct SoakArgs {
     minutes: f64,
     #[command(flatten)]
     nodes: NodesArg,
-    /// Which of the workloads of `load`.
+    /// Name of the workload; an unknown name lists them.
     #[arg(long, default_value = "cycle-batch-100")]
     workload: String,
     /// Worker threads of the generator.
@@ -252,36 +250,6 @@ struct BacklogArgs {
     scale: f64,
     #[command(flatten)]
     storage: StorageArgs,
-}
-
-#[derive(Debug, Args)]
-struct LoadArgs {
-    #[command(flatten)]
-    common: Common,
-    /// Nodes; with several the clients are spread over them.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
-    nodes: u16,
-    /// Runs of each workload.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
-    runs: u32,
-    /// Seconds before the measured window.
-    #[arg(long, default_value_t = 1.5)]
-    warm_up: f64,
-    /// Seconds of the measured window.
-    #[arg(long, default_value_t = 6.0)]
-    window: f64,
-    /// Lanes of each run's queue.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    lanes: u32,
-    /// Send a transaction id with each message, as the published clients do.
-    #[arg(long)]
-    transaction_ids: bool,
-    /// Only the workloads whose name contains this.
-    #[arg(long)]
-    only: Option<String>,
-    /// Worker threads of the generator.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
-    generator_threads: u8,
 }
 
 #[derive(Debug, Args)]
@@ -345,7 +313,6 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
         Command::Backlog(args) => run_backlog(&args),
-        Command::Load(args) => run_load(args),
         Command::Crowd(args) => run_crowd(&args),
         Command::Scale(args) => run_scale(&args, false),
         Command::Upgrade(args) => run_scale(&args, true),
@@ -563,25 +530,6 @@ fn run_backlog(args: &BacklogArgs) -> anyhow::Result<bool> {
             dir: dir.to_owned(),
         };
         until_stopped(THREADS, backlog::run(&options))
-    })
-}
-
-fn run_load(args: LoadArgs) -> anyhow::Result<bool> {
-    let (warm_up, window) = (seconds(args.warm_up)?, seconds(args.window)?);
-    in_folder(&args.common, |dir, binary| {
-        let options = load::Options {
-            binary,
-            nodes: args.nodes,
-            runs: args.runs,
-            warm_up,
-            window,
-            lanes: args.lanes,
-            transaction_ids: args.transaction_ids,
-            only: args.only,
-            dir: dir.to_owned(),
-        };
-        until_stopped(args.generator_threads.into(), load::run(&options))?;
-        Ok(true)
     })
 }
 

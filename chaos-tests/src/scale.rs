@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Error, ensure};
+use laneway_rig::free_port;
 use laneway_sim::workload::messages::{Scenario, Size};
 use laneway_sim::workload::{Forwards, GroupPlan, QueuePlan};
 
@@ -19,7 +20,7 @@ use self::operator::Operator;
 use crate::cluster::nodes::Nodes;
 use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::judge::judge;
-use crate::server::{Settings, free_port};
+use crate::server::Settings;
 use crate::stats::say;
 use crate::workload::setup::Fleet;
 

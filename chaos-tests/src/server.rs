@@ -1,23 +1,14 @@
-//! One `laneway` process: started, waited for, measured, killed. Only ever this process is ended, by its handle.
+//! The configuration of a node under test, and its process.
 
-use std::collections::BTreeSet;
-use std::fmt::Write;
-use std::fs::OpenOptions;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
-use rand::Rng;
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, ensure};
+use laneway_rig::{Process, Usage, cluster_file, free_port};
 
 use crate::http::{Call, Connection};
-
-/// Ports tried for the broker: below the range from which the kernel takes outgoing ports, so that a client which
-/// connects while the broker is down cannot meet itself.
-const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
 /// Partitions of every cluster that is started here.
 pub const PARTITIONS: u16 = 4;
@@ -35,7 +26,7 @@ pub struct ServerOptions {
     pub binary: PathBuf,
     /// Data directory.
     pub data: PathBuf,
-    /// Standard output and error are appended here.
+    /// Standard error is appended here.
     pub log: PathBuf,
     /// Where it listens for clients, as its configuration says.
     pub listen: String,
@@ -114,11 +105,9 @@ impl ServerOptions {
 
     /// `nodes` nodes of one cluster, each with data and log of its own under `dir`.
     pub fn cluster(dir: &Path, binary: &Path, nodes: u16, settings: Settings) -> anyhow::Result<Vec<Self>> {
-        let mut ports = BTreeSet::new();
-        while ports.len() < usize::from(nodes) * 2 {
-            ports.insert(free_port()?);
-        }
-        let ports: Vec<u16> = ports.into_iter().collect();
+        let ports = (0..nodes * 2)
+            .map(|_| free_port())
+            .collect::<anyhow::Result<Vec<_>>>()?;
         let (peers, own) = ports.split_at(usize::from(nodes));
         let peers: Arc<[String]> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let member = |(node, port): (u16, &u16)| Self {
@@ -143,7 +132,9 @@ impl ServerOptions {
     pub(crate) fn write_config(&self) -> anyhow::Result<PathBuf> {
         let node = self.log.with_extension("toml");
         let cluster = self.log.with_extension("cluster.toml");
-        std::fs::write(&cluster, self.cluster_text())?;
+        let peers = self.member.iter().flat_map(|member| member.peers.iter().cloned());
+        let settings = format!("name = \"chaos\"\npartitions = {PARTITIONS}");
+        std::fs::write(&cluster, cluster_file(&settings, (1..).zip(peers)))?;
         let data = self.data.display();
         let listen = &self.listen;
         let number = self.member.as_ref().map_or(1, |member| member.node);
@@ -161,16 +152,6 @@ impl ServerOptions {
         );
         std::fs::write(&node, text)?;
         Ok(node)
-    }
-
-    fn cluster_text(&self) -> String {
-        let mut text = format!("name = \"chaos\"\npartitions = {PARTITIONS}\n");
-        let peers = self.member.iter().flat_map(|member| member.peers.iter());
-        for (node, peer) in (1..).zip(peers) {
-            let node: u16 = node;
-            let _infallible = write!(text, "\n[[nodes]]\nnode = {node}\npeer = {peer:?}\n");
-        }
-        text
     }
 
     /// `host:port`.
@@ -197,41 +178,18 @@ impl ServerOptions {
     }
 }
 
-/// CPU time, memory and writes of a process.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Usage {
-    /// Seconds of its own code since its start.
-    pub user_seconds: f64,
-    /// Seconds of the kernel on its behalf.
-    pub system_seconds: f64,
-    /// Bytes that it caused to be written to disks.
-    pub written_bytes: u64,
-    /// Resident bytes now.
-    pub rss_bytes: u64,
-    /// Most resident bytes so far.
-    pub rss_bytes_peak: u64,
-}
-
-impl Usage {
-    /// User and system seconds.
-    pub fn cpu_seconds(&self) -> f64 {
-        self.user_seconds + self.system_seconds
-    }
-}
-
 /// A running broker; dropped, it is killed.
 #[derive(Debug)]
 pub struct Server {
-    child: Child,
+    /// For signals, and for its log.
+    pub process: Process,
     authority: Arc<str>,
     started: Instant,
-    log: PathBuf,
 }
 
 impl Server {
     /// Starts the process; it may not be ready yet.
     pub fn start(options: &ServerOptions) -> anyhow::Result<Self> {
-        let log = OpenOptions::new().create(true).append(true).open(&options.log)?;
         let started = Instant::now();
         let mut command = options.command();
         match (options.settings, &options.member) {
@@ -243,17 +201,10 @@ impl Server {
                 .arg(&options.listen),
             _ => command.arg("serve").arg("--config").arg(options.write_config()?),
         };
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("cannot start {}", options.binary.display()))?;
         Ok(Self {
-            child,
+            process: Process::spawn(&mut command, &options.log)?,
             authority: options.authority(),
             started,
-            log: options.log.clone(),
         })
     }
 
@@ -269,15 +220,14 @@ impl Server {
             {
                 return Ok(self.started.elapsed());
             }
-            if let Some(status) = self.child.try_wait()? {
-                bail!(
-                    "the broker ended with {status} before it was ready:\n{}",
-                    self.log_tail()
-                );
-            }
-            if asked.elapsed() > within {
-                bail!("the broker was not ready within {within:?}:\n{}", self.log_tail());
-            }
+            self.process
+                .ensure_running()
+                .context("the broker never became ready")?;
+            ensure!(
+                asked.elapsed() <= within,
+                "the broker was not ready within {within:?}:\n{}",
+                self.process.log.tail()
+            );
             tokio::time::sleep(READY_POLL).await;
         }
     }
@@ -287,161 +237,8 @@ impl Server {
         Arc::clone(&self.authority)
     }
 
-    /// Of the process, while it runs.
-    pub fn process_id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// SIGKILL, then waits for the end. Errors if the process had ended by itself: it should not have.
-    pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.begin_kill()?;
-        self.end_kill()
-    }
-
-    /// Sends SIGKILL and does not wait. Errors if the process had ended by itself.
-    pub fn begin_kill(&mut self) -> anyhow::Result<()> {
-        if let Some(status) = self.child.try_wait()? {
-            bail!("the broker ended by itself with {status}:\n{}", self.log_tail());
-        }
-        self.child.kill()?;
-        Ok(())
-    }
-
-    /// Waits for the end after [`Self::begin_kill`].
-    pub fn end_kill(&mut self) -> anyhow::Result<()> {
-        self.child.wait()?;
-        Ok(())
-    }
-
-    /// SIGSTOP: it keeps its connections and answers nothing.
-    pub fn freeze(&mut self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
-    }
-
-    /// SIGCONT.
-    pub fn thaw(&mut self) -> anyhow::Result<()> {
-        self.signal(Signal::CONT)
-    }
-
-    fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
-        if let Some(status) = self.child.try_wait()? {
-            bail!("the broker ended by itself with {status}:\n{}", self.log_tail());
-        }
-        // It was not waited for, so the id is still its own.
-        let id = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
-        kill_process(id.context("a process has an id above 0")?, signal)?;
-        Ok(())
-    }
-
-    /// SIGTERM, then waits up to `within` for the end. Errors if it ends in another way, or not.
-    pub fn stop(&mut self, within: Duration) -> anyhow::Result<()> {
-        self.signal(Signal::TERM)?;
-        match self.ended(within)? {
-            Some(status) if status.success() => Ok(()),
-            Some(status) => bail!(
-                "stopped by SIGTERM, the broker ended with {status}:\n{}",
-                self.log_tail()
-            ),
-            None => bail!(
-                "SIGTERM did not end the broker within {within:?}:\n{}",
-                self.log_tail()
-            ),
-        }
-    }
-
-    /// Waits up to `within` for the process to end by itself; `None` when it still runs.
-    pub fn ended(&mut self, within: Duration) -> anyhow::Result<Option<ExitStatus>> {
-        let asked = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(Some(status));
-            }
-            if asked.elapsed() >= within {
-                return Ok(None);
-            }
-            std::thread::sleep(READY_POLL);
-        }
-    }
-
-    /// What the process has used, from `/proc`.
+    /// What the process has used.
     pub fn usage(&self) -> anyhow::Result<Usage> {
-        process_usage(self.child.id())
-    }
-
-    /// The last lines of its log.
-    pub fn log_tail(&self) -> String {
-        const LINES: usize = 30;
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LINES)..].join("\n")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ended_already = self.child.kill();
-        let _reaped = self.child.wait();
-    }
-}
-
-/// CPU time, memory and writes of process `id`.
-pub fn process_usage(id: u32) -> anyhow::Result<Usage> {
-    let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-    let io = std::fs::read_to_string(format!("/proc/{id}/io"))?;
-    let (user, system) = cpu_ticks(&stat).context("unexpected form of /proc/ID/stat")?;
-    let per_second = crate::stats::float(rustix::param::clock_ticks_per_second());
-    Ok(Usage {
-        user_seconds: crate::stats::float(user) / per_second,
-        system_seconds: crate::stats::float(system) / per_second,
-        written_bytes: io
-            .lines()
-            .find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok())
-            .unwrap_or(0),
-        rss_bytes: status_bytes(&status, "VmRSS:").unwrap_or(0),
-        rss_bytes_peak: status_bytes(&status, "VmHWM:").unwrap_or(0),
-    })
-}
-
-/// User and system ticks: fields 14 and 15 of `/proc/ID/stat`, counted after the name, which may hold spaces.
-fn cpu_ticks(stat: &str) -> Option<(u64, u64)> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
-}
-
-fn status_bytes(status: &str, key: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(key))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kib * 1024)
-}
-
-pub(crate) fn free_port() -> anyhow::Result<u16> {
-    const TRIES: usize = 100;
-    for _ in 0..TRIES {
-        let port = rand::rng().random_range(PORTS);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("found no free port in {PORTS:?}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cpu_and_memory_are_read_from_proc() {
-        let stat = "42 (a ) b) S 1 42 42 0 -1 4194560 100 0 0 0 250 150 0 0 20 0 8 0 1 1 1";
-        assert_eq!(cpu_ticks(stat), Some((250, 150)));
-        assert_eq!(cpu_ticks("nothing"), None);
-        assert_eq!(
-            status_bytes("Name:\tx\nVmRSS:\t  2048 kB\n", "VmRSS:"),
-            Some(2048 * 1024)
-        );
-        let own = process_usage(std::process::id()).unwrap();
-        assert!(own.rss_bytes > 0 && own.rss_bytes_peak >= own.rss_bytes);
+        Usage::of([self.process.id()])
     }
 }

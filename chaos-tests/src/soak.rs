@@ -36,7 +36,7 @@ pub struct Options {
     pub nodes: u16,
     /// How long.
     pub length: Duration,
-    /// Name of the workload, as `load` has them.
+    /// Name of the workload.
     pub workload: String,
     /// Data and logs go here; it must be empty.
     pub dir: PathBuf,
@@ -45,7 +45,9 @@ pub struct Options {
 /// Runs the load; false when there was an election. Errors: the run could not be done, or a request failed.
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let workload = WORKLOADS.iter().find(|it| it.name == options.workload);
-    let workload = workload.with_context(|| format!("there is no workload {}", options.workload))?;
+    let names = WORKLOADS.map(|it| it.name).join(", ");
+    let workload = workload
+        .with_context(|| format!("there is no workload {}; choose from {names}", options.workload))?;
     let mut nodes = Nodes::new(&options.dir, &options.binary, options.nodes, Settings::Default)?;
     nodes.start_all()?;
     nodes.ready_all(READY_MAX).await?;
@@ -110,7 +112,11 @@ async fn under_load(
     before: BTreeMap<String, u64>,
 ) -> anyhow::Result<(u64, Tally)> {
     let authorities: Vec<_> = nodes.servers().map(crate::server::Server::authority).collect();
-    let target = Target::of(authorities, "soak", options.length);
+    let target = Target {
+        authorities,
+        queue: "soak".to_owned(),
+        end: Instant::now() + options.length,
+    };
     target
         .prepare(&mut Peer::new(&nodes.addresses()[0].authority), workload)
         .await?;

@@ -19,12 +19,6 @@ impl Latencies {
         self.sorted = false;
     }
 
-    /// Adds all of another's.
-    pub fn merge(&mut self, other: Self) {
-        self.micros.extend(other.micros);
-        self.sorted = false;
-    }
-
     /// How many.
     pub fn count(&self) -> usize {
         self.micros.len()
@@ -85,9 +79,7 @@ mod tests {
         assert_eq!(latencies.percentile(500), Duration::from_micros(50));
         assert_eq!(latencies.percentile(990), Duration::from_micros(99));
         assert_eq!(latencies.percentile(1000), Duration::from_micros(100));
-        let mut more = Latencies::default();
-        more.add(Duration::from_secs(10_000)); // over the bound
-        latencies.merge(more);
+        latencies.add(Duration::from_secs(10_000)); // over the bound
         assert_eq!(latencies.count(), 101);
         assert_eq!(
             latencies.percentile(1000),

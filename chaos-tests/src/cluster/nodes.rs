@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use laneway_rig::Signal;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -240,7 +241,7 @@ impl Nodes {
             .iter()
             .any(|(key, _)| key == "LD_PRELOAD")
         {
-            slot.leftovers.push(Leftovers::of(server.process_id()));
+            slot.leftovers.push(Leftovers::of(server.process.id()));
         }
         slot.server = Some(server);
         slot.frozen = false;
@@ -248,7 +249,7 @@ impl Nodes {
     }
 
     pub(crate) fn process_id(&mut self, node: u16) -> anyhow::Result<u32> {
-        Ok(self.server(node)?.process_id())
+        Ok(self.server(node)?.process.id())
     }
 
     /// Starts all that do not run.
@@ -265,7 +266,7 @@ impl Nodes {
     pub(crate) fn begin_kill(&mut self, nodes: &[u16]) -> anyhow::Result<Instant> {
         let at = Instant::now();
         for node in nodes {
-            let killed = self.server(*node)?.begin_kill();
+            let killed = self.server(*node)?.process.signal(Signal::KILL);
             killed.with_context(|| format!("node {node}"))?;
         }
         Ok(at)
@@ -274,7 +275,7 @@ impl Nodes {
     /// Waits for their ends.
     pub(crate) fn end_kill(&mut self, nodes: &[u16]) -> anyhow::Result<()> {
         for node in nodes {
-            self.server(*node)?.end_kill()?;
+            self.server(*node)?.process.reap()?;
             let slot = self.slot(*node)?;
             slot.server = None;
             slot.tracer = None;
@@ -292,14 +293,14 @@ impl Nodes {
     /// SIGSTOP; gives the moment.
     pub(crate) fn freeze(&mut self, node: u16) -> anyhow::Result<Instant> {
         let at = Instant::now();
-        self.server(node)?.freeze()?;
+        self.server(node)?.process.signal(Signal::STOP)?;
         self.slot(node)?.frozen = true;
         Ok(at)
     }
 
     /// SIGCONT.
     pub(crate) fn thaw(&mut self, node: u16) -> anyhow::Result<()> {
-        self.server(node)?.thaw()?;
+        self.server(node)?.process.signal(Signal::CONT)?;
         self.slot(node)?.frozen = false;
         Ok(())
     }

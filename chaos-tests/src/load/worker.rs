@@ -1,20 +1,21 @@
 //! Producers and consumers of a load run.
 
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::Context;
+use anyhow::ensure;
 use tokio::sync::Semaphore;
 
 use super::{Workload, messages};
 use crate::api::{PopQuery, PushBody};
 use crate::payload::{read_sized_payload, sized_payload};
 use crate::peer::Peer;
-use crate::stats::Latencies;
 
 /// Bytes of a message.
 const PAYLOAD_BYTES: usize = 256;
+
+/// Lanes of the queue.
+const LANES: u64 = 16;
 
 /// Lanes of one pop.
 const POP_LANES: u32 = 4;
@@ -41,27 +42,11 @@ pub(crate) struct Target {
     /// The nodes; the workers are spread over them.
     pub(crate) authorities: Vec<Arc<str>>,
     pub(crate) queue: String,
-    pub(crate) lanes: u32,
-    pub(crate) transaction_ids: bool,
-    /// Times of a run count from here.
-    pub(crate) epoch: Instant,
-    /// Since `epoch`: what ends in here counts, and work stops at its end.
-    pub(crate) measured: Range<Duration>,
+    /// When work stops.
+    pub(crate) end: Instant,
 }
 
 impl Target {
-    /// A run that is measured from its begin.
-    pub(crate) fn of(authorities: Vec<Arc<str>>, queue: &str, length: Duration) -> Self {
-        Self {
-            authorities,
-            queue: queue.to_owned(),
-            lanes: 16,
-            transaction_ids: false,
-            epoch: Instant::now(),
-            measured: Duration::ZERO..length,
-        }
-    }
-
     /// Makes the queue and registers the group.
     pub(crate) async fn prepare(&self, peer: &mut Peer, workload: &Workload) -> anyhow::Result<()> {
         if workload.message_queue {
@@ -88,19 +73,17 @@ impl Target {
     }
 }
 
-/// What one worker did in the measured window.
+/// What one worker did before the end of the run.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) pushed: u64,
     pub(crate) acked: u64,
-    pub(crate) latencies: Latencies,
 }
 
 impl Tally {
     pub(crate) fn merge(&mut self, other: Self) {
         self.pushed += other.pushed;
         self.acked += other.acked;
-        self.latencies.merge(other.latencies);
     }
 }
 
@@ -127,64 +110,39 @@ impl Worker {
         }
     }
 
-    /// Pushes each batch into the next lane. Without consumers, the latency is that of the call.
+    /// Pushes each batch into the next lane.
     pub(super) async fn produce(mut self, workload: Workload) -> anyhow::Result<Tally> {
-        let (batch, timed) = (workload.batch, workload.consumers == 0);
-        let lanes: Vec<String> = (0..self.target.lanes).map(|lane| format!("{lane}")).collect();
+        let (batch, end) = (u64::from(workload.batch), self.target.end);
         let mut sent = 0_u64;
-        while self.target.epoch.elapsed() < self.target.measured.end {
+        while Instant::now() < end {
             if let Some(room) = &self.room {
-                let open = tokio::time::timeout(self.left(), room.0.acquire_many(batch)).await;
+                let open = tokio::time::timeout_at(end.into(), room.0.acquire_many(workload.batch)).await;
                 let Ok(open) = open else { break };
                 open?.forget();
             }
-            let started = self.target.epoch.elapsed();
-            let turn = u64::from(self.number) + sent;
-            let lane = &lanes[usize::try_from(turn % lanes.len() as u64)?];
-            let first = u64::from(self.number) << 40 | (sent * u64::from(batch));
-            let numbers = first..first + u64::from(batch);
-            let micros = u64::try_from(started.as_micros())?;
+            let first = u64::from(self.number) << 40 | (sent * batch);
+            let payloads = (first..first + batch).map(|number| sized_payload(number, 0, PAYLOAD_BYTES));
             if workload.message_queue {
-                let bodies: Vec<_> = numbers
-                    .map(|number| sized_payload(number, micros, PAYLOAD_BYTES))
-                    .collect();
-                messages::send(&mut self.peer, &self.target.queue, &bodies).await?;
+                messages::send(&mut self.peer, &self.target.queue, &Vec::from_iter(payloads)).await?;
             } else {
-                self.peer.push(self.body(lane, numbers, micros)).await?;
+                let lane = ((u64::from(self.number) + sent) % LANES).to_string();
+                let mut body = PushBody::default();
+                for payload in payloads {
+                    body.item(&self.target.queue, &lane, None, &payload);
+                }
+                self.peer.push(body).await?;
             }
             sent += 1;
-            let ended = self.target.epoch.elapsed();
-            if self.target.measured.contains(&ended) {
-                self.tally.pushed += u64::from(batch);
-                if timed {
-                    self.tally.latencies.add(ended.saturating_sub(started));
-                }
+            if Instant::now() < end {
+                self.tally.pushed += batch;
             }
         }
         Ok(self.tally)
     }
 
-    fn body(&self, lane: &str, numbers: Range<u64>, micros: u64) -> PushBody {
-        let mut body = PushBody::default();
-        for number in numbers {
-            // As long as the text of a UUID.
-            let id = self
-                .target
-                .transaction_ids
-                .then(|| format!("{number:016x}-{number:019x}"));
-            body.item(
-                &self.target.queue,
-                lane,
-                id.as_deref(),
-                &sized_payload(number, micros, PAYLOAD_BYTES),
-            );
-        }
-        body
-    }
-
-    /// Pops and completes; the latency is from the push call to the receipt.
+    /// Pops and completes.
     pub(super) async fn consume(mut self, workload: Workload) -> anyhow::Result<Tally> {
-        while self.target.epoch.elapsed() < self.target.measured.end {
+        while Instant::now() < self.target.end {
             let count = match workload.message_queue {
                 true => self.receive_and_ack(workload.pop_batch).await?,
                 false => self.pop_and_ack(workload.pop_batch).await?,
@@ -192,7 +150,7 @@ impl Worker {
             if let Some(room) = &self.room {
                 room.0.add_permits(count);
             }
-            if self.target.measured.contains(&self.target.epoch.elapsed()) {
+            if Instant::now() < self.target.end {
                 self.tally.acked += count as u64;
             }
         }
@@ -203,7 +161,7 @@ impl Worker {
         let query = self.target.query(batch, Some(POP_WAIT_MS));
         let popped = self.peer.pop(&query).await?;
         if !popped.messages.is_empty() {
-            self.add_latencies(popped.messages.iter().map(|message| message.data.get()))?;
+            check_payloads(popped.messages.iter().map(|message| message.data.get()))?;
             self.peer.complete(&popped, Some(GROUP)).await?;
         }
         Ok(popped.messages.len())
@@ -212,29 +170,17 @@ impl Worker {
     async fn receive_and_ack(&mut self, batch: u32) -> anyhow::Result<usize> {
         let received = messages::receive(&mut self.peer, &self.target.queue, batch).await?;
         if !received.is_empty() {
-            self.add_latencies(received.iter().map(|message| message.body.get()))?;
+            check_payloads(received.iter().map(|message| message.body.get()))?;
             messages::ack(&mut self.peer, &self.target.queue, &received).await?;
         }
         Ok(received.len())
     }
+}
 
-    fn add_latencies<'a>(&mut self, payloads: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
-        let now = self.target.epoch.elapsed();
-        if self.target.measured.contains(&now) {
-            for payload in payloads {
-                let (_, micros) = read_sized_payload(payload).context("unknown payload")?;
-                self.tally
-                    .latencies
-                    .add(now.saturating_sub(Duration::from_micros(micros)));
-            }
-        }
-        Ok(())
-    }
-
-    fn left(&self) -> Duration {
-        self.target
-            .measured
-            .end
-            .saturating_sub(self.target.epoch.elapsed())
-    }
+fn check_payloads<'a>(mut payloads: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
+    ensure!(
+        payloads.all(|payload| read_sized_payload(payload).is_some()),
+        "unknown payload"
+    );
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use laneway_rig::free_port;
 use laneway_sim::oracle::history::{Fault, FaultKind, Record};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -13,7 +14,6 @@ use tokio::time::sleep;
 use crate::cluster::READY_MAX;
 use crate::cluster::nodes::{CATALOG, Nodes};
 use crate::recorder::Recorder;
-use crate::server::free_port;
 use crate::stats::say;
 
 const PLACEMENT: &str = "/admin/v1/cluster/placement";

@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use laneway_rig::Signal;
 
 use super::Nodes;
 use crate::clock::faketime;
@@ -64,7 +65,7 @@ impl Nodes {
         let at = Instant::now();
         for node in nodes {
             // So that the disk loses at the moment at which the process ends.
-            self.server(*node)?.freeze()?;
+            self.server(*node)?.process.signal(Signal::STOP)?;
         }
         for node in nodes {
             self.disk(*node)?.power_off()?;
@@ -107,7 +108,7 @@ impl Nodes {
 
     /// SIGTERM; the node must end, and say that all went well.
     pub(crate) fn stop(&mut self, node: u16) -> anyhow::Result<()> {
-        let stopped = self.server(node)?.stop(STOP_MAX);
+        let stopped = self.server(node)?.process.stop(STOP_MAX);
         stopped.with_context(|| format!("node {node}"))?;
         self.slot(node)?.server = None;
         Ok(())
@@ -115,7 +116,7 @@ impl Nodes {
 
     /// Waits up to `within` for a node to end by itself; `None` when it still runs.
     pub(crate) fn ended(&mut self, node: u16, within: Duration) -> anyhow::Result<Option<ExitStatus>> {
-        let ended = self.server(node)?.ended(within)?;
+        let ended = self.server(node)?.process.wait_for_exit(within)?;
         if ended.is_some() {
             let slot = self.slot(node)?;
             slot.server = None;

@@ -60,7 +60,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         "laneway-sim",
         &["laneway-core", "laneway-storage", "laneway-raft", "laneway-node"],
     ),
-    ("chaos-tests", &["laneway-client", "laneway-wire", "laneway-sim"]),
+    (
+        "chaos-tests",
+        &["laneway-client", "laneway-wire", "laneway-rig", "laneway-sim"],
+    ),
     ("laneway-rig", &[]),
     ("laneway-bench", &[]),
     ("xtask", &["laneway-rig"]),
