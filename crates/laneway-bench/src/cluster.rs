@@ -1,13 +1,13 @@
 //! Three local nodes of either broker, and what they use of the machine.
 
-use std::fs::{self, File};
-use std::net::TcpListener;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use laneway_client::Client;
+use laneway_rig::{DevCluster, Process, Usage, free_port, port_is_free};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,54 +23,89 @@ const SETTLE: Duration = Duration::from_secs(8);
 /// Dropping it stops the nodes and deletes their data.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    children: Vec<Child>,
-    node_pids: Vec<u32>,
+    dev: Option<DevCluster>,
+    /// The nodes, unless `dev` started them.
+    nodes: Vec<Process>,
     dir: TempDir,
 }
 
 impl Cluster {
-    fn new(ports: [u16; 3]) -> Result<Self> {
-        // The load must not reach a broker that somebody else started.
-        for port in ports {
-            TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port} is not free"))?;
-        }
+    fn new() -> Result<Self> {
         Ok(Self {
-            children: Vec::new(),
-            node_pids: Vec::new(),
+            dev: None,
+            nodes: Vec::new(),
             dir: tempfile::tempdir()?,
         })
     }
 
     pub(crate) async fn laneway(binary: &Path, partitions: Option<u16>) -> Result<(Self, Laneway)> {
-        let mut cluster = Self::new([6632, 6633, 6634])?;
-        cluster.spawn(
-            Command::new(binary)
-                .args(["dev", "--nodes", "3", "--data"])
-                .arg(cluster.path("data"))
-                .args(partitions.map(|count| format!("--partitions={count}"))),
-        )?;
-        let client = Laneway::default();
-        for node in 0..3 {
-            cluster
-                .wait_for(async || client.get(node, "/readyz").await)
-                .await?;
-        }
-        cluster.node_pids = cluster
-            .log()
-            .lines()
-            .filter_map(|line| line.split_once(", pid ")?.1.parse().ok())
-            .collect();
-        ensure!(
-            cluster.node_pids.len() == 3,
-            "expected three nodes:\n{}",
-            cluster.log()
-        );
+        let mut cluster = Self::new()?;
+        let mut command = Command::new(binary);
+        command
+            .arg("dev")
+            .args(partitions.map(|count| format!("--partitions={count}")));
+        let mut dev = DevCluster::start(&mut command, 3, &cluster.path("data"), &cluster.path("log"))?;
+        dev.wait_until_ready()?;
+        let client = Laneway::new([1, 2, 3].map(|node| dev.nodes[&node].url.replace("http://", "")));
+        cluster.dev = Some(dev);
         sleep(SETTLE).await;
         Ok((cluster, client))
     }
 
+    /// A cluster from `laneway init`, with TLS on all ports or on none, and a client for each node.
+    pub(crate) async fn initialized(binary: &Path, tls: bool) -> Result<(Self, Vec<Client>)> {
+        let mut cluster = Self::new()?;
+        // `init` gives the nodes consecutive ports, and peer ports 1,000 above them.
+        let mut port = free_port()?;
+        while ![1, 2, 1000, 1001, 1002]
+            .iter()
+            .all(|offset| port_is_free(port + offset))
+        {
+            port = free_port()?;
+        }
+        let mut init = Command::new(binary);
+        init.args(["init", "--nodes", "3", "--port", &port.to_string()]);
+        let init = init
+            .arg(cluster.dir.path())
+            .output()
+            .with_context(|| format!("cannot start {}", binary.display()))?;
+        ensure!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
+        let ca = fs::read_to_string(cluster.path("ca.crt"))?;
+        let token = fs::read_to_string(cluster.path("admin.token"))?;
+        let mut clients = Vec::new();
+        for node in 1..=3 {
+            let file = cluster.path(&format!("node-{node}/node.toml"));
+            if !tls {
+                let text = fs::read_to_string(&file)?;
+                fs::write(&file, text.split_once("[tls]").context("no [tls] table")?.0)?;
+            }
+            cluster.spawn(
+                Command::new(binary)
+                    .args(["serve", "--until-input-ends", "--config"])
+                    .arg(file),
+            )?;
+            let scheme = if tls { "https" } else { "http" };
+            let client = Client::new(&format!("{scheme}://127.0.0.1:{}", port + node - 1))?;
+            clients.push(
+                client
+                    .with_token(token.trim())
+                    .with_ca_certificates(&ca)
+                    .context("invalid CA")?,
+            );
+        }
+        for client in &clients {
+            cluster.wait_for(async || Ok(client.ready().await?)).await?;
+        }
+        sleep(SETTLE).await;
+        Ok((cluster, clients))
+    }
+
     pub(crate) async fn nats(binary: &Path) -> Result<(Self, Nats)> {
-        let mut cluster = Self::new([4221, 4222, 4223])?;
+        // The load must not reach a broker that somebody else started.
+        for port in [4221, 4222, 4223] {
+            ensure!(port_is_free(port), "port {port} is not free");
+        }
+        let mut cluster = Self::new()?;
         for node in 1..=3 {
             let (file, store) = (
                 cluster.path(&format!("{node}.conf")),
@@ -85,7 +120,6 @@ impl Cluster {
             fs::write(&file, config)?;
             cluster.spawn(Command::new(binary).arg("-c").arg(file))?;
         }
-        cluster.node_pids = cluster.children.iter().map(Child::id).collect();
         let client = cluster.wait_for(Nats::connect).await?;
         sleep(SETTLE).await;
         cluster
@@ -101,15 +135,8 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-
     fn spawn(&mut self, command: &mut Command) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.path("log"))?;
-        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        self.children
-            .push(child.with_context(|| format!("cannot start {}", command.get_program().display()))?);
+        self.nodes.push(Process::spawn(command, &self.path("log"))?);
         Ok(())
     }
 
@@ -119,75 +146,31 @@ impl Cluster {
             if let Ok(Ok(value)) = timeout(Duration::from_secs(5), probe()).await {
                 return Ok(value);
             }
-            let runs = self
-                .children
-                .iter_mut()
-                .all(|child| matches!(child.try_wait(), Ok(None)));
+            self.nodes.iter_mut().try_for_each(Process::ensure_running)?;
             ensure!(
-                runs && Instant::now() < deadline,
+                Instant::now() < deadline,
                 "the cluster did not start:\n{}",
-                self.log()
+                self.nodes[0].log.tail()
             );
             sleep(Duration::from_millis(200)).await;
         }
     }
 
-    /// Sums a figure of `/proc/PID/file` over the nodes.
-    fn sum(&self, file: &str, parse: fn(&str) -> Option<f64>) -> Result<f64> {
-        let read = |pid| parse(&fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?);
-        self.node_pids
-            .iter()
-            .map(read)
-            .sum::<Option<f64>>()
-            .context("a node has exited")
+    /// The sum over the nodes.
+    pub(crate) fn usage(&self) -> Result<Usage> {
+        let dev_nodes = self.dev.iter().flat_map(|dev| dev.nodes.values());
+        Usage::of(
+            dev_nodes
+                .map(|node| node.pid)
+                .chain(self.nodes.iter().map(Process::id)),
+        )
     }
 
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {
-        // User and system time, in hundredths of a second.
-        self.sum("stat", |stat| {
-            stat.rsplit_once(')')?
-                .1
-                .split_whitespace()
-                .skip(11)
-                .take(2)
-                .map(|ticks| Some(ticks.parse::<f64>().ok()? / 100.0))
-                .sum()
-        })
-    }
-
-    pub(crate) fn written_bytes(&self) -> Result<f64> {
-        self.sum("io", |io| {
-            io.lines()
-                .find_map(|line| line.strip_prefix("write_bytes: "))?
-                .parse()
-                .ok()
-        })
+        Ok(self.usage()?.cpu_seconds)
     }
 
     pub(crate) fn resident_mib(&self) -> Result<f64> {
-        self.sum("status", |status| {
-            Some(
-                status
-                    .split_once("VmRSS:")?
-                    .1
-                    .split_whitespace()
-                    .next()?
-                    .parse::<f64>()
-                    .ok()?
-                    / 1024.0,
-            )
-        })
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            // After SIGTERM, `laneway dev` waits for its nodes, so their ports are free for the next round.
-            if matches!(child.try_wait(), Ok(None)) {
-                let _ = kill_process(Pid::from_child(child), Signal::TERM);
-            }
-            let _ = child.wait();
-        }
+        Ok(self.usage()?.rss_bytes as f64 / f64::from(1 << 20))
     }
 }

@@ -17,13 +17,13 @@ use tokio::time::Instant;
 
 use crate::broker::{Broker, PREFETCH, Tally, filler, stamp};
 
-const ADDRESSES: [&str; 3] = ["127.0.0.1:6632", "127.0.0.1:6633", "127.0.0.1:6634"];
 const LANES: u32 = 16;
 
 type Pool = Mutex<Vec<SendRequest<Full<Bytes>>>>;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Laneway {
+    addresses: Arc<[String; 3]>,
     idle: Arc<[Pool; 3]>,
 }
 
@@ -55,15 +55,22 @@ struct Acked {
 }
 
 impl Laneway {
+    pub(crate) fn new(addresses: [String; 3]) -> Self {
+        Self {
+            addresses: Arc::new(addresses),
+            idle: Arc::default(),
+        }
+    }
+
     /// The error of a rejected request downcasts to its [`StatusCode`].
     pub(crate) async fn call(&self, client: usize, method: &str, path: &str, body: String) -> Result<Bytes> {
-        let node = client % ADDRESSES.len();
+        let node = client % self.addresses.len();
         let idle = || self.idle[node].lock().unwrap_or_else(PoisonError::into_inner);
         let pooled = idle().pop().filter(|sender| !sender.is_closed());
         let mut sender = match pooled {
             Some(sender) => sender,
             None => {
-                let stream = TcpStream::connect(ADDRESSES[node]).await?;
+                let stream = TcpStream::connect(&self.addresses[node]).await?;
                 stream.set_nodelay(true)?;
                 let (sender, connection) = handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(connection);
@@ -73,7 +80,7 @@ impl Laneway {
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header("host", ADDRESSES[node])
+            .header("host", &self.addresses[node])
             .header("content-type", "application/json")
             .body(body.into())?;
         sender.ready().await?;

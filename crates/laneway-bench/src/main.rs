@@ -9,6 +9,7 @@ mod messages;
 mod nats;
 mod resources;
 mod sizing;
+mod tls;
 mod workload;
 
 use std::io::Write;
@@ -18,14 +19,14 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand, value_parser};
 
-/// Benchmarks on three local nodes. Uses ports 6632 to 6634 and 7632 to 7634, and keeps data under TMPDIR.
+/// Benchmarks on three local nodes. Uses free loopback ports, and keeps data under TMPDIR.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask bench")]
 struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `compare`, `messages` and `partitions`, which report the median.
+    /// Rounds of `compare`, `messages`, `partitions` and `tls`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -66,6 +67,12 @@ enum Benchmark {
     Overload,
     /// The cost of an HTTP request that does nothing, and of one sync.
     Floor,
+    /// Throughput and CPU with TLS on all ports and without it, in alternating rounds.
+    Tls {
+        /// Messages per push and per pop.
+        #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=1_000))]
+        batch: u32,
+    },
 }
 
 impl Args {
@@ -87,11 +94,14 @@ async fn main() -> Result<()> {
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Overload => resources::overload(&args).await,
             Benchmark::Floor => resources::floor(&args).await,
+            Benchmark::Tls { batch } => tls::run(&args, *batch).await,
         }
     };
     // Dropping the run stops its cluster and deletes the data.
     tokio::select! {
-        table = Box::pin(run) => Ok(std::io::stdout().write_all(table?.as_bytes())?),
+        // Starting a cluster blocks, so the signal handler must be installed first.
+        biased;
         _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+        table = Box::pin(run) => Ok(std::io::stdout().write_all(table?.as_bytes())?),
     }
 }

@@ -41,10 +41,8 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
         client.create("sizing").await?;
         let usage = || {
-            anyhow::Ok([
-                cluster.resident_mib()? * f64::from(1 << 20),
-                cluster.written_bytes()?,
-            ])
+            let usage = cluster.usage()?;
+            anyhow::Ok([usage.rss_bytes as f64, usage.written_bytes as f64])
         };
         fill(&client, WARM_UP_MESSAGES, BATCHED).await?;
         let before = usage()?;

@@ -65,7 +65,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["laneway-client", "laneway-wire", "laneway-rig", "laneway-sim"],
     ),
     ("laneway-rig", &[]),
-    ("laneway-bench", &[]),
+    ("laneway-bench", &["laneway-client", "laneway-rig"]),
     ("xtask", &["laneway-rig"]),
     ("base2histogram", &[]),
     (
