@@ -47,7 +47,11 @@ impl Admission {
 
     /// False for a client without a token in a realm that nobody has set up.
     pub(crate) fn is_trusted(&self, auth: &AuthSettings) -> bool {
-        !auth.enabled || auth.has_realm(&self.grant.realm) || !matches!(self.credential, Credential::Key(_))
+        !auth.enabled || auth.has_realm(&self.grant.realm) || self.has_token()
+    }
+
+    pub(crate) fn has_token(&self) -> bool {
+        !matches!(self.credential, Credential::Key(_))
     }
 
     pub(crate) fn realm_was_removed(&self, auth: &AuthSettings) -> bool {

@@ -8,7 +8,7 @@ use laneway_node::Node;
 use laneway_tls::Acceptor;
 
 use crate::auth::AuthSettings;
-use crate::budget::Budget;
+use crate::budget::{Budget, Shares};
 use crate::client::Client;
 use crate::delivery::Commands;
 use crate::directory::Directory;
@@ -53,6 +53,7 @@ pub(crate) struct Broker {
     /// The settings in force.
     pub(crate) auth: Mutex<Arc<AuthSettings>>,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) shares: Shares,
     pub(crate) health: Mutex<Health>,
     pub(crate) store: Store,
     pub(crate) metrics: Metrics,
@@ -71,10 +72,12 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Broker {
     pub(crate) fn new(node: Node, options: Options) -> Self {
+        let budget = Budget::new(options.buffers_bytes_max);
         Self {
             node_id: node.relay().node_id(),
             auth: Mutex::new(Arc::new(options.auth.clone())),
-            budget: Budget::new(options.buffers_bytes_max),
+            shares: Shares::new(&budget),
+            budget,
             health: Mutex::default(),
             store: Store::new(&node),
             outboxes: Mutex::default(),

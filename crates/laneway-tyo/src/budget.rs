@@ -1,44 +1,107 @@
 //! One memory budget for what a node's sockets have sent and the node has not yet stored.
 //!
-//! Events that wait may take half of it, and chunked transfers three quarters. The rest is kept for frames, which the
-//! transfers need in order to finish.
+//! With authentication on, a socket is charged to its realm's share, which is a budget within the node's.
+//!
+//! Events that wait may take half of a budget, and chunked transfers seven eighths. The rest is kept for frames, which
+//! the transfers need in order to finish.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::broker::lock;
 
 /// Room for the largest frame, and for the largest transfer.
 pub const BUFFERS_BYTES_MIN: usize = 64 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 50 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     capacity: usize,
-    used: AtomicUsize,
+    /// Locked before the parent's.
+    used: Mutex<usize>,
+    parent: Option<Arc<Budget>>,
 }
 
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Arc<Self> {
         Arc::new(Self {
             capacity: capacity.max(BUFFERS_BYTES_MIN),
-            used: AtomicUsize::new(0),
+            used: Mutex::new(0),
+            parent: None,
+        })
+    }
+
+    fn share(self: &Arc<Self>, capacity: usize) -> Arc<Self> {
+        Arc::new(Self {
+            capacity: capacity.max(FRAME_BYTES_MAX),
+            used: Mutex::new(0),
+            parent: Some(Arc::clone(self)),
         })
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        *lock(&self.used)
     }
 
     pub(crate) fn allows_read_ahead(&self) -> bool {
-        self.used() < self.capacity / 2
+        self.used() < self.capacity / 2 && self.parent.as_deref().is_none_or(Self::allows_read_ahead)
     }
 
     /// Never fails, because the memory is already in use.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        self.used.fetch_add(bytes, Relaxed);
-        Charge {
+        let mut charge = Charge {
             budget: Arc::clone(self),
-            bytes,
+            bytes: 0,
+        };
+        charge.resize(bytes);
+        charge
+    }
+
+    /// Replaces `old` bytes with `new`, unless that grows this budget or a parent beyond `limit` of its capacity.
+    fn replace(&self, old: usize, new: usize, limit: fn(usize) -> usize) -> bool {
+        if old == new {
+            return true;
         }
+        let mut used = lock(&self.used);
+        let total = *used - old + new;
+        // Small events are never refused and can overfill a share. Other realms do not pay for that.
+        let (before, after) = (self.capacity.min(*used), self.capacity.min(total));
+        let fits = (new < old || total <= limit(self.capacity))
+            && (self.parent.as_ref()).is_none_or(|parent| parent.replace(before, after, limit));
+        if fits {
+            *used = total;
+        }
+        fits
+    }
+}
+
+/// Gives each realm a third of the node's budget. Sockets without a token have separate shares, so that they cannot
+/// delay a realm's token holders, and half of the budget in all.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    node: Arc<Budget>,
+    tokenless: Arc<Budget>,
+    realms: Mutex<HashMap<(String, bool), Weak<Budget>>>,
+}
+
+impl Shares {
+    pub(crate) fn new(node: &Arc<Budget>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            tokenless: node.share(node.capacity / 2),
+            realms: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn get(&self, realm: &str, has_token: bool) -> Arc<Budget> {
+        let (mut realms, key) = (lock(&self.realms), (realm.to_owned(), has_token));
+        realms.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let parent = if has_token { &self.node } else { &self.tokenless };
+            let share = parent.share(self.node.capacity / 3);
+            realms.retain(|_, share| share.strong_count() > 0);
+            realms.insert(key, Arc::downgrade(&share));
+            share
+        })
     }
 }
 
@@ -50,33 +113,24 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
     pub(crate) fn resize(&mut self, bytes: usize) {
-        if bytes > self.bytes {
-            self.budget.used.fetch_add(bytes - self.bytes, Relaxed);
-        } else if bytes < self.bytes {
-            self.budget.used.fetch_sub(self.bytes - bytes, Relaxed);
-        }
-        self.bytes = bytes;
+        self.try_resize(bytes, |_| usize::MAX);
     }
 
     pub(crate) fn try_resize_for_frame(&mut self, bytes: usize) -> bool {
-        self.try_resize(bytes, self.budget.capacity)
+        self.try_resize(bytes, |capacity| capacity)
     }
 
     pub(crate) fn try_resize_for_transfers(&mut self, bytes: usize) -> bool {
-        self.try_resize(bytes, self.budget.capacity / 4 * 3)
+        self.try_resize(bytes, |capacity| capacity / 8 * 7)
     }
 
-    fn try_resize(&mut self, bytes: usize, used_max: usize) -> bool {
-        if bytes <= self.bytes {
-            self.resize(bytes);
-            return true;
-        }
-        let grow = |used: usize| {
-            used.checked_add(bytes - self.bytes)
-                .filter(|sum| *sum <= used_max)
-        };
-        let fits = self.budget.used.fetch_update(Relaxed, Relaxed, grow).is_ok();
+    fn try_resize(&mut self, bytes: usize, limit: fn(usize) -> usize) -> bool {
+        let fits = self.budget.replace(self.bytes, bytes, limit);
         if fits {
             self.bytes = bytes;
         }

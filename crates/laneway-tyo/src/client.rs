@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
 use serde_json::value::RawValue;
@@ -14,6 +15,7 @@ use tokio::sync::Notify;
 use crate::admission::Admission;
 use crate::auth::AuthSettings;
 use crate::broker::lock;
+use crate::budget::Budget;
 use crate::delivery::Isolation;
 use crate::error::Error;
 use crate::fields::{Fields, to_json};
@@ -27,7 +29,7 @@ pub(crate) const SMALL_BYTES: usize = CONTROL_BYTES_MAX + 1_024;
 const CHUNK_BYTES: usize = 262_144;
 
 /// Counts a socket's bytes. The library bounds its queue by packets only.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Flow {
     pub(crate) unprocessed: AtomicUsize,
     pub(crate) queued: AtomicUsize,
@@ -38,11 +40,29 @@ pub(crate) struct Flow {
     pub(crate) draining: AtomicBool,
     /// Whether the socket may exceed [`SMALL_BYTES`]. See [`Admission::is_trusted`].
     pub(crate) trusted: AtomicBool,
+    /// When the node last declined to read.
+    pub(crate) paused_at: Mutex<Option<Instant>>,
+    /// Pays for what the socket sends. Admission may replace it.
+    pub(crate) budget: Mutex<Arc<Budget>>,
     /// The reading task of each of its connections.
     readers: Mutex<Vec<Weak<AtomicWaker>>>,
 }
 
 impl Flow {
+    fn new(budget: Arc<Budget>) -> Self {
+        Self {
+            unprocessed: AtomicUsize::new(0),
+            queued: AtomicUsize::new(0),
+            written: AtomicUsize::new(0),
+            aborted: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
+            trusted: AtomicBool::new(false),
+            paused_at: Mutex::default(),
+            budget: Mutex::new(budget),
+            readers: Mutex::default(),
+        }
+    }
+
     pub(crate) fn add_reader(&self, reader: &Arc<AtomicWaker>) {
         let (mut readers, new) = (lock(&self.readers), Arc::downgrade(reader));
         readers.retain(|old| old.strong_count() > 0 && !old.ptr_eq(&new));
@@ -90,11 +110,11 @@ pub(crate) fn public_id(socket_id: &str) -> String {
 }
 
 impl Client {
-    pub(crate) fn new(socket: SocketRef) -> Self {
+    pub(crate) fn new(socket: SocketRef, budget: Arc<Budget>) -> Self {
         Self {
             id: public_id(socket.id.as_str()),
             socket,
-            flow: Arc::default(),
+            flow: Arc::new(Flow::new(budget)),
             closing: Notify::new(),
             admission: OnceLock::new(),
             isolation: Mutex::default(),

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use crate::auth::DEFAULT_REALM;
 use crate::broker::{Broker, lock};
+use crate::client::Client;
 use crate::error::{Error, Result, UNAVAILABLE};
 use crate::store::{FAILOVER_WAIT, RETRY_PAUSE, retry};
 
@@ -23,6 +25,7 @@ pub(crate) struct Health {
     rejecting: bool,
     stopping: bool,
     drop_logged: Option<Instant>,
+    pause_logged: Option<Instant>,
 }
 
 impl Broker {
@@ -105,6 +108,21 @@ impl Broker {
             if !had_outage || !result.as_ref().is_err_and(|error| error.code == UNAVAILABLE) {
                 return result;
             }
+        }
+    }
+
+    pub(crate) fn record_paused_disconnect(&self, client: &Client) {
+        let admission = client.admission.get();
+        let realm = admission.map_or(DEFAULT_REALM, |admission| &admission.grant.realm);
+        self.metrics.paused_disconnects.count(realm);
+        let logged = &mut lock(&self.health).pause_logged;
+        if logged.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *logged = Some(Instant::now());
+            warn!(
+                realm,
+                buffered_bytes = self.budget.used(),
+                "a tyo-mq socket timed out while reading was paused; its unread messages are lost"
+            );
         }
     }
 

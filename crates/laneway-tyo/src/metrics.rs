@@ -22,6 +22,7 @@ pub(crate) struct Metrics {
     pub(crate) dead_lettered: Counter,
     pub(crate) ack_timeouts: Counter,
     pub(crate) store_failures: Counter,
+    pub(crate) paused_disconnects: Counter,
     pub(crate) connections: AtomicU64,
     pub(crate) oversized_frames: AtomicU64,
 }
@@ -77,6 +78,7 @@ impl Broker {
             ("messages_dead_lettered_total", &metrics.dead_lettered),
             ("ack_timeout_total", &metrics.ack_timeouts),
             ("store_failures_total", &metrics.store_failures),
+            ("paused_disconnects_total", &metrics.paused_disconnects),
         ] {
             write(name, "counter", &lock(&counter.0));
         }

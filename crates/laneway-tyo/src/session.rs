@@ -92,6 +92,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(broker: Arc<Broker>, client: Arc<Client>, ip: IpAddr) -> Self {
+        let budget = Arc::clone(&lock(&client.flow.budget));
         Self {
             address: Address {
                 node: broker.node_id,
@@ -99,8 +100,8 @@ impl Session {
             },
             realm: DEFAULT_REALM.to_owned(),
             role: None,
-            chunks_charge: broker.budget.charge(0),
-            batch_charge: broker.budget.charge(0),
+            chunks_charge: budget.charge(0),
+            batch_charge: budget.charge(0),
             ip,
             broker,
             client,

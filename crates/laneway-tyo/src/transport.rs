@@ -18,7 +18,7 @@ use laneway_node::Node;
 use socketioxide::adapter::LocalAdapter;
 use socketioxide::extract::{AckSender, SocketRef};
 use socketioxide::handler::{ConnectHandler, FromMessageParts, MessageHandler, Value};
-use socketioxide::socket::Socket;
+use socketioxide::socket::{DisconnectReason, Socket};
 use socketioxide::{ParserConfig, SocketIo, TransportType};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -26,12 +26,13 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
+use crate::auth::DEFAULT_REALM;
 use crate::broker::{Broker, Options, lock};
-use crate::budget::Budget;
+use crate::budget::FRAME_BYTES_MAX;
 use crate::client::{BUFFER_BYTES_MAX, Client, SMALL_BYTES};
 use crate::error::Error;
 use crate::session::{Event, Session};
-use connection::{Connection, FRAME_BYTES_MAX};
+use connection::Connection;
 use frames::FrameScanner;
 use stream::MeteredStream;
 
@@ -39,6 +40,7 @@ const BUFFER_PACKETS_MAX: usize = 262_144;
 /// Unprocessed bytes of a socket that is not trusted. Reading pauses far earlier, but polling can open more connections.
 const UNTRUSTED_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 
 /// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have arrived.
@@ -56,7 +58,7 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, shutdown: im
     tasks.spawn(Arc::clone(&broker).watch_sockets());
     let (sockets, io) = SocketIo::builder()
         .ping_interval(Duration::from_secs(5))
-        .ping_timeout(Duration::from_secs(10))
+        .ping_timeout(PING_TIMEOUT)
         .connect_timeout(HANDSHAKE_TIMEOUT)
         .max_buffer_size(BUFFER_PACKETS_MAX)
         .max_payload(FRAME_BYTES_MAX as u64)
@@ -139,9 +141,14 @@ async fn drain(broker: &Broker) {
 fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static str> {
     let connection = socket.req_parts().extensions.get::<Arc<Connection>>();
     let connection = connection.ok_or("The handshake must not have a body")?;
-    let client = Arc::new(Client::new(socket.clone()));
+    let auth = broker.local_auth();
+    let budget = match &auth {
+        Ok(auth) if !auth.enabled => Arc::clone(&broker.budget),
+        _ => broker.shares.get(DEFAULT_REALM, false),
+    };
+    let client = Arc::new(Client::new(socket.clone(), budget));
     // Such a socket's first event may be a large PRODUCE.
-    let is_open = broker.local_auth().is_ok_and(|auth| auth.admits_any_producer());
+    let is_open = auth.is_ok_and(|auth| auth.admits_any_producer());
     client.flow.trusted.store(is_open, SeqCst);
     let mut clients = lock(&broker.clients);
     if clients.len() >= broker.options.connections_max {
@@ -163,7 +170,6 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
     let weak = Arc::downgrade(&client);
     socket.on_fallback(Inbox {
         client: weak.clone(),
-        budget: Arc::clone(&broker.budget),
         events,
     });
     let close_if_gone = move || {
@@ -172,7 +178,22 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
         }
         ready(())
     };
-    socket.on_disconnect(close_if_gone.clone());
+    let (shared, paused, close) = (
+        Arc::downgrade(broker),
+        Arc::downgrade(&client),
+        close_if_gone.clone(),
+    );
+    socket.on_disconnect(move |reason: DisconnectReason| {
+        // The pong may be behind what the node did not read, and the library cannot suspend its ping timeout.
+        if matches!(reason, DisconnectReason::HeartbeatTimeout)
+            && let Some(client) = paused.upgrade()
+            && lock(&client.flow.paused_at).is_some_and(|at| at.elapsed() < PING_TIMEOUT)
+            && let Some(broker) = shared.upgrade()
+        {
+            broker.record_paused_disconnect(&client);
+        }
+        close()
+    });
     // The library reports no disconnect for a socket that broke during its handshake.
     tokio::spawn(async move {
         sleep(HANDSHAKE_TIMEOUT).await;
@@ -192,7 +213,6 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
 /// Queues events on the reading task. The library's usual handlers run concurrently and would reorder them.
 struct Inbox {
     client: Weak<Client>,
-    budget: Arc<Budget>,
     events: UnboundedSender<Event>,
 }
 
@@ -209,7 +229,7 @@ impl MessageHandler<LocalAdapter, Self> for Inbox {
         let mut event = Event {
             packet,
             callback,
-            charge: self.budget.charge(0),
+            charge: lock(&client.flow.budget).charge(0),
         };
         // Strangers must not use up the budget of the others.
         let mut bytes_max = UNTRUSTED_BYTES_MAX;

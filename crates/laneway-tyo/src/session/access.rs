@@ -8,6 +8,7 @@ use socketioxide::extract::AckSender;
 use super::Session;
 use crate::admission::{Admission, Credential};
 use crate::auth::{AuthSettings, DEFAULT_REALM, Grant, Role};
+use crate::broker::lock;
 use crate::error::{Error, Result};
 use crate::fields::{Fields, to_json};
 use crate::store::retry;
@@ -80,7 +81,13 @@ impl Session {
             .client
             .admission
             .get_or_init(|| Admission::new(auth, grant, credential));
-        self.client.flow.trusted.store(admission.is_trusted(auth), SeqCst);
+        let is_trusted = admission.is_trusted(auth);
+        if auth.enabled && is_trusted {
+            let share = self.broker.shares.get(&self.realm, admission.has_token());
+            (self.chunks_charge, self.batch_charge) = (share.charge(0), share.charge(0));
+            *lock(&self.client.flow.budget) = share;
+        }
+        self.client.flow.trusted.store(is_trusted, SeqCst);
     }
 
     fn admit_without_authentication(&mut self, auth: &AuthSettings) {

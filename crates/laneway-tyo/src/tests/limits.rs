@@ -10,6 +10,8 @@ use laneway_node::messages::{ErrorCode, ReceiveRequest};
 
 use super::socket::http;
 use super::*;
+use crate::broker::lock;
+use crate::budget::{Budget, Shares};
 use crate::store::queue_of;
 
 const TEXT: u8 = 0x81;
@@ -114,6 +116,90 @@ fn large_frames_share_one_budget() {
     assert_eq!(waiting.take("CONSUME")["message"], "small");
     drop(full);
     assert_eq!(waiting.take("CONSUME")["message"], "x".repeat(100_000));
+}
+
+/// Has each socket start a frame of 16 MiB, and returns how many of the frames got memory.
+fn stall(server: &Server, sockets: &[Socket]) -> usize {
+    for socket in sockets {
+        socket.write_raw(frame(TEXT, 16 << 20, 70_000));
+    }
+    let mut charged = 0;
+    eventually(|| {
+        let clients = server.broker.all_clients();
+        let paused = clients
+            .iter()
+            .filter(|client| lock(&client.flow.paused_at).is_some());
+        charged = server.broker.budget.used() / (16 << 20);
+        charged + paused.count() == sockets.len()
+    });
+    charged
+}
+
+#[test]
+fn stalled_frames_leave_room_for_other_realms() {
+    let open = json!({"required": false});
+    let tokens = ["a", "b"].map(|name| json!({"token": name, "realm": name, "role": "both"}));
+    let auth = json!({"enabled": true, "realms": {"default": open, "x": open, "y": open}, "tokens": tokens});
+    let crowds: [fn(&Server, usize) -> Socket; 3] = [
+        |server, _| server.connect(),
+        |server, number| {
+            let realm = ["x", "y"][number % 2];
+            server.login(&json!({"realm": realm, "role": "producer"}))
+        },
+        |server, _| server.login(&json!({"token": "a"})),
+    ];
+    for connect in crowds {
+        let server = Server::start(&auth);
+        let crowd: Vec<_> = (0..6).map(|number| connect(&server, number)).collect();
+        assert_eq!(stall(&server, &crowd), 3);
+        let (mut producer, data) = (server.login(&json!({"token": "b"})), "x".repeat(200_000));
+        producer.confirm("PRODUCE", &message("a", data.as_str()));
+        let chunk = json!({"transferId": "t", "index": 0, "total": 10, "data": data});
+        producer.confirm("PRODUCE_CHUNK", &chunk);
+    }
+}
+
+#[test]
+fn without_authentication_one_realm_has_the_whole_budget() {
+    let server = Server::start(&json!({}));
+    let crowd: Vec<_> = (0..6).map(|_| server.login(&json!({}))).collect();
+    assert_eq!(stall(&server, &crowd), 4);
+}
+
+#[test]
+fn overfull_shares_take_only_their_part_of_the_budget() {
+    let node = Budget::new(300 << 20);
+    let shares = Shares::new(&node);
+    let overfill = |realm, has_token| shares.get(realm, has_token).charge(400 << 20);
+    let first = overfill("x", false);
+    assert_eq!(node.used(), 100 << 20);
+    assert!(!shares.get("x", false).charge(0).try_resize_for_frame(1));
+    assert!(shares.get("y", false).charge(0).try_resize_for_frame(50 << 20));
+    let second = overfill("y", false);
+    assert_eq!(node.used(), 150 << 20);
+    let third = overfill("x", true);
+    assert_eq!(node.used(), 250 << 20);
+    drop((first, second, third));
+    assert_eq!(node.used(), 0);
+}
+
+#[test]
+fn ping_timeout_during_a_pause_is_counted() {
+    let server = start_with_token();
+    let (paused, silent) = (
+        server.login(&json!({"token": "t"})),
+        server.login(&json!({"token": "t"})),
+    );
+    // This one's pongs vanish in its own unfinished frame, which is no fault of the node.
+    silent.write_raw(frame(TEXT, 60_000, 0));
+    let _full = server.broker.budget.charge(BUFFERS_BYTES_MIN);
+    paused.write_raw(frame(TEXT, 200_000, 70_000));
+    eventually(|| server.broker.all_clients().is_empty());
+    let metrics = server.runtime.block_on(server.broker.render_metrics());
+    assert!(
+        metrics.contains("tyo_mq_paused_disconnects_total{realm=\"r\"} 1\n"),
+        "{metrics}"
+    );
 }
 
 #[test]

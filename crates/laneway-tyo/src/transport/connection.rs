@@ -8,10 +8,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::task::AtomicWaker;
 
 use crate::broker::{Broker, lock};
-use crate::budget::Charge;
+use crate::budget::{Charge, FRAME_BYTES_MAX};
 use crate::client::{Flow, SMALL_BYTES, public_id};
 
-pub(super) const FRAME_BYTES_MAX: usize = 50 << 20;
 /// Above this many unprocessed bytes, reading pauses, which slows the producer down.
 const READ_AHEAD_BYTES: usize = 8 << 20;
 
@@ -94,17 +93,22 @@ impl Connection {
     pub(super) fn may_read(&self, flow: Option<&Flow>) -> io::Result<bool> {
         // In this order, because an event that admits the socket counts as unprocessed until it has done so.
         let unprocessed = flow.map_or(0, |flow| flow.unprocessed.load(SeqCst));
-        let is_trusted = flow.is_some_and(|flow| flow.trusted.load(SeqCst));
+        let trusted = flow.filter(|flow| flow.trusted.load(SeqCst));
         let may_read_ahead =
-            is_trusted && unprocessed <= READ_AHEAD_BYTES && self.broker.budget.allows_read_ahead();
-        if unprocessed > SMALL_BYTES && !may_read_ahead {
+            |flow: &Flow| unprocessed <= READ_AHEAD_BYTES && lock(&flow.budget).allows_read_ahead();
+        if unprocessed > SMALL_BYTES && !trusted.is_some_and(may_read_ahead) {
             return Ok(false);
         }
         let state = &mut *lock(&self.state);
-        match state.incoming {
-            ..=SMALL_BYTES => Ok(true),
-            bytes @ ..=FRAME_BYTES_MAX if is_trusted => Ok(state.charge.try_resize_for_frame(bytes)),
-            ..=FRAME_BYTES_MAX if unprocessed > 0 => Ok(false),
+        match (state.incoming, trusted) {
+            (..=SMALL_BYTES, _) => Ok(true),
+            (bytes @ ..=FRAME_BYTES_MAX, Some(flow)) => {
+                if state.charge.is_empty() {
+                    state.charge = lock(&flow.budget).charge(0);
+                }
+                Ok(state.charge.try_resize_for_frame(bytes))
+            }
+            (..=FRAME_BYTES_MAX, None) if unprocessed > 0 => Ok(false),
             _ => {
                 self.broker.metrics.oversized_frames.fetch_add(1, Relaxed);
                 Err(io::Error::other("the frame is too large"))

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -13,6 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
 use super::connection::Connection;
+use crate::broker::lock;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_PAUSE: Duration = Duration::from_millis(10);
@@ -55,6 +56,9 @@ impl AsyncRead for MeteredStream {
             }
             if self.connection.may_read(flow.as_deref())? {
                 return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            }
+            if let Some(flow) = flow {
+                *lock(&flow.paused_at) = Some(Instant::now());
             }
             ready!(
                 self.read_pause
