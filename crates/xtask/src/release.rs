@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::repo::{self, run};
 
-/// Release 0.2. It has the whole API of 0.1.
+/// Release 0.2.
 pub(crate) const PREVIOUS: &str = "3da7454";
 
 #[derive(Debug, Args)]
