@@ -7,7 +7,7 @@ use std::process::Command;
 fn run(seed: u64) -> serde_json::Value {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_laneway-sim"))
-        .args(["--nodes", "3", "--seconds", "8", "--seed", &seed])
+        .args(["--nodes", "3", "--seconds", "12", "--seed", &seed])
         .output()
         .expect("the simulation starts");
     let error = String::from_utf8_lossy(&output.stderr);
