@@ -18,7 +18,7 @@ use laneway_wire::limits::{
 use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
-use super::router::{self, Miss, Route, UNROUTED_LABEL};
+use super::router::{self, Route, UNROUTED_LABEL};
 use super::{charged, console, guard};
 use crate::access::caller;
 use crate::browser::Cors;
@@ -28,21 +28,14 @@ use crate::gateway::body::discard;
 use crate::names::only_value;
 use crate::{sqs, warning};
 
-pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response {
+pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
     let cors = Cors::of(&request, &gateway.settings.allowed_origins);
     if let Some(preflight) = cors.as_ref().and_then(|cors| cors.preflight(&request)) {
         return preflight;
     }
-    let started = Instant::now();
-    let (label, mut response) = match sqs::Protocol::of(&request) {
+    let mut response = match sqs::Protocol::of(&request) {
         Some(protocol) => Box::pin(run_sqs(&gateway, protocol, request)).await,
-        None => match router::find(&mut request) {
-            Ok(route) => (route.label, run(&gateway, route, request).await),
-            Err(miss) => match console::serve(&gateway, &request) {
-                Some(page) => (UNROUTED_LABEL, page.await),
-                None => (UNROUTED_LABEL, Box::pin(unrouted(miss, request)).await),
-            },
-        },
+        None => router::call(gateway, request).await,
     };
     if let Some(cors) = cors {
         cors.allow(&mut response);
@@ -52,6 +45,43 @@ pub(super) async fn respond(gateway: Gateway, mut request: Request) -> Response 
         .headers_mut()
         .entry(header::CACHE_CONTROL)
         .or_insert(const { HeaderValue::from_static("no-store") });
+    response
+}
+
+/// The router's handler for every route.
+pub(super) async fn routed(route: &'static Route, mut request: Request) -> Response {
+    let (gateway, started) = (take_gateway(&mut request), Instant::now());
+    let response = run(&gateway, route, request).await;
+    record(&gateway, route.label, started, response)
+}
+
+/// The router adds the `Allow` header.
+pub(super) async fn wrong_method(mut request: Request) -> Response {
+    let (gateway, started) = (take_gateway(&mut request), Instant::now());
+    let response = reject(ApiError::wrong_method(request.uri().path()), request).await;
+    record(&gateway, UNROUTED_LABEL, started, response)
+}
+
+/// Serves the console, or routes the request again without stray slashes.
+pub(super) async fn unknown_path(mut request: Request) -> Response {
+    let (gateway, started) = (take_gateway(&mut request), Instant::now());
+    let response = if let Some(page) = console::serve(&gateway, &request) {
+        page.await
+    } else if router::remove_stray_slashes(&mut request) {
+        return router::call(gateway, request).await;
+    } else {
+        reject(ApiError::no_such_route(request.uri().path()), request).await
+    };
+    record(&gateway, UNROUTED_LABEL, started, response)
+}
+
+fn take_gateway(request: &mut Request) -> Gateway {
+    let gateway = request.extensions_mut().remove();
+    gateway.expect("router::call adds the gateway")
+}
+
+/// Counts the response, and logs it if it is a failure.
+fn record(gateway: &Gateway, label: &'static str, started: Instant, response: Response) -> Response {
     gateway
         .counts
         .record(label, response.status().as_u16(), started.elapsed());
@@ -108,8 +138,8 @@ async fn handle_audited(
 }
 
 /// An SQS request has no route: its action and signature depend on its body, so the adapter authorizes and audits it.
-async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> (&'static str, Response) {
-    let bytes = expected_body_bytes(&request);
+async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> Response {
+    let (bytes, started) = (expected_body_bytes(&request), Instant::now());
     let mut handler = Box::pin(sqs::respond(
         gateway,
         protocol,
@@ -120,7 +150,8 @@ async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -
         .responses
         .scope(offload_future(bytes, handler.as_mut()))
         .await;
-    (label, response.map(|body| charged::body(body, charge)))
+    let response = response.map(|body| charged::body(body, charge));
+    record(gateway, label, started, response)
 }
 
 async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response {
@@ -159,17 +190,6 @@ fn expected_body_bytes(request: &Request) -> usize {
     exact
         .and_then(|bytes| usize::try_from(bytes).ok())
         .unwrap_or(usize::MAX)
-}
-
-async fn unrouted(miss: Miss, request: Request) -> Response {
-    match miss {
-        Miss::Path => reject(ApiError::no_such_route(request.uri().path()), request).await,
-        Miss::Method { allowed } => {
-            let mut response = reject(ApiError::wrong_method(request.uri().path()), request).await;
-            response.headers_mut().insert(header::ALLOW, allowed);
-            response
-        }
-    }
 }
 
 pub(super) fn reject(error: ApiError, request: Request) -> Pin<Box<impl Future<Output = Response>>> {

@@ -18,8 +18,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinError, JoinSet};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
@@ -74,11 +74,7 @@ pub async fn serve_with(
                 let permit = Arc::clone(&permits).try_acquire_owned().ok();
                 let is_overflow = permit.is_none();
                 let connection = Connection { stream, peer, own, is_overflow, gateway: gateway.clone() };
-                let closing = closing.clone();
-                let task = connections.spawn(async move {
-                    connection.run(closing).await;
-                    drop(permit);
-                });
+                let task = connection.spawn(&mut connections, closing.clone(), permit);
                 if is_overflow {
                     overflow.add(task, gateway.options.connections_max);
                 }
@@ -142,6 +138,19 @@ struct Connection {
 }
 
 impl Connection {
+    /// Neither generic nor async, so the code that serves requests is compiled in this crate, at its optimization level.
+    fn spawn(
+        self,
+        tasks: &mut JoinSet<()>,
+        closing: watch::Receiver<bool>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> AbortHandle {
+        tasks.spawn(async move {
+            self.run(closing).await;
+            drop(permit);
+        })
+    }
+
     async fn run(self, mut closing: watch::Receiver<bool>) {
         let Self {
             stream,

@@ -1,4 +1,4 @@
-//! Finds the route of a request in the tables of `laneway-wire`.
+//! Builds the axum router from the tables of `laneway-wire`.
 //!
 //! Paths are matched before percent-decoding; handlers decode their segments ([`crate::names::Segments`]).
 
@@ -6,11 +6,16 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::LazyLock;
 
+use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method};
+use axum::http::{Method, Uri};
 use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter};
+use futures_util::FutureExt;
 use laneway_wire::Operation;
+use tower_service::Service;
 
+use super::dispatch;
 use super::guard::Permission;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -28,13 +33,6 @@ pub(crate) struct Route {
     /// The `verb` of metrics and log lines.
     pub(crate) label: &'static str,
     pub(super) handler: Handler,
-}
-
-/// Why a request has no route.
-#[derive(Debug)]
-pub(crate) enum Miss {
-    Path,
-    Method { allowed: HeaderValue },
 }
 
 macro_rules! bind {
@@ -59,20 +57,23 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes
 });
 
-static BY_PATH: LazyLock<matchit::Router<Vec<&Route>>> = LazyLock::new(|| {
-    let mut grouped: BTreeMap<String, Vec<&Route>> = BTreeMap::new();
+static ROUTER: LazyLock<Router> = LazyLock::new(|| {
+    let mut by_path: BTreeMap<String, MethodRouter> = BTreeMap::new();
     for route in ROUTES.iter() {
+        let method: Method = route.operation.method.to_uppercase().parse().expect("a method");
+        let filter = MethodFilter::try_from(method).expect("a standard method");
         for pattern in patterns(route.operation) {
-            grouped.entry(pattern).or_default().push(route);
+            let methods = by_path
+                .remove(&pattern)
+                .unwrap_or_else(|| MethodRouter::new().fallback(dispatch::wrong_method));
+            let handler = move |request: Request| dispatch::routed(route, request);
+            by_path.insert(pattern, methods.on(filter, handler));
         }
     }
-    let mut router = matchit::Router::new();
-    for (pattern, routes) in grouped {
-        router
-            .insert(pattern, routes)
-            .expect("the route tables have no conflicts");
-    }
-    router
+    let add = |router: Router, (pattern, methods): (String, _)| router.route(&pattern, methods);
+    // `with_state` builds each handler's service now, instead of for every request.
+    let router = by_path.into_iter().fold(Router::new(), add);
+    router.fallback(dispatch::unknown_path).with_state(())
 });
 
 /// All metric labels, with repeats.
@@ -84,47 +85,48 @@ pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
         .chain([UNROUTED_LABEL])
 }
 
-/// Finds the route. If it matches only without stray slashes, they are removed from the request's URI.
-pub(crate) fn find(request: &mut Request) -> Result<&'static Route, Miss> {
-    let routes = at(request.uri().path())
-        .or_else(|| without_stray_slashes(request))
-        .ok_or(Miss::Path)?;
-    let method = if request.method() == Method::HEAD {
-        "GET"
-    } else {
-        request.method().as_str()
+/// Passes the request to the function in [`dispatch`] that its path and method call for.
+pub(super) fn call(gateway: Gateway, mut request: Request) -> impl Future<Output = Response> + Send {
+    request.extensions_mut().insert(gateway);
+    let response = Router::clone(&ROUTER).call(request);
+    response.map(|Ok(response)| response)
+}
+
+/// The targets still to try for a request whose path has no route, last first.
+#[derive(Clone)]
+struct Fallbacks {
+    original: Uri,
+    remaining: Vec<Uri>,
+}
+
+/// Removes more stray slashes from the request's URI. Once none is left, it restores the URI and returns false.
+pub(super) fn remove_stray_slashes(request: &mut Request) -> bool {
+    let tried = request.extensions_mut().remove::<Fallbacks>();
+    let mut fallbacks = tried.unwrap_or_else(|| Fallbacks {
+        original: request.uri().clone(),
+        remaining: without_stray_slashes(request.uri()).into_iter().rev().collect(),
+    });
+    let Some(next) = fallbacks.remaining.pop() else {
+        *request.uri_mut() = fallbacks.original;
+        return false;
     };
-    let found = routes
-        .iter()
-        .find(|route| route.operation.method.eq_ignore_ascii_case(method));
-    found.copied().ok_or_else(|| {
-        let methods: Vec<&str> = routes.iter().map(|route| route.operation.method).collect();
-        let allowed = methods.join(",").replace("get", "get,head").to_uppercase();
-        Miss::Method {
-            allowed: allowed.try_into().expect("method names are ASCII"),
-        }
-    })
+    *request.uri_mut() = next;
+    request.extensions_mut().insert(fallbacks);
+    true
 }
 
-fn at(path: &str) -> Option<&'static [&'static Route]> {
-    BY_PATH.at(path).ok().map(|found| found.value.as_slice())
-}
-
-/// Removes as few slashes as it can, because an empty segment may be an empty name.
-fn without_stray_slashes(request: &mut Request) -> Option<&'static [&'static Route]> {
-    let path = request.uri().path().trim_start_matches('/');
+/// Removes as few slashes as it can first, because an empty segment may be an empty name.
+fn without_stray_slashes(uri: &Uri) -> Vec<Uri> {
+    let path = uri.path().trim_start_matches('/');
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
-    let collapsed = segments.join("/");
-    let candidates = [path, path.strip_suffix('/').unwrap_or(path), &collapsed];
-    let (routes, mut target) = candidates.iter().find_map(|path| {
-        let path = format!("/{path}");
-        Some((at(&path)?, path))
-    })?;
-    if let Some(query) = request.uri().query() {
-        target = format!("{target}?{query}");
-    }
-    *request.uri_mut() = target.parse().ok()?;
-    Some(routes)
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut targets: Vec<Uri> = [path, path.strip_suffix('/').unwrap_or(path), &segments.join("/")]
+        .iter()
+        .filter_map(|path| format!("/{path}{query}").parse().ok())
+        .filter(|target: &Uri| target.path() != uri.path())
+        .collect();
+    targets.dedup();
+    targets
 }
 
 fn operation(method: &str, path: &str) -> &'static Operation {
@@ -154,51 +156,27 @@ fn patterns(operation: &Operation) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
-
     use super::*;
-
-    fn routed(method: &str, target: &str) -> (&'static str, String) {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(target)
-            .body(Body::empty())
-            .unwrap();
-        (
-            find(&mut request).unwrap().operation.path,
-            request.uri().to_string(),
-        )
-    }
 
     #[test]
     fn every_documented_operation_has_a_handler() {
+        assert!(ROUTER.has_routes());
         for operation in laneway_wire::operations() {
-            let target = operation.path.replace(['{', '}'], "_");
-            assert_eq!(
-                routed(&operation.method.to_uppercase(), &target).0,
-                operation.path
-            );
+            let is_bound = |route: &Route| std::ptr::eq(route.operation, operation);
+            assert!(ROUTES.iter().any(is_bound), "{}", operation.path);
         }
-        assert_eq!(
-            routed("DELETE", "/api/v1/consumer-groups/lagging").0,
-            "/api/v1/consumer-groups/{group}"
-        );
     }
 
     #[test]
-    fn stray_slashes_are_removed_and_empty_names_kept() {
-        for (given, meant) in [
-            ("/health/", "/health"),
-            ("//api/v1//dlq/?queue=a//b", "/api/v1/dlq?queue=a//b"),
-            ("/api/v1/pop/queue/q/", "/api/v1/pop/queue/q"),
-            ("/api/v1/resources/queues/", "/api/v1/resources/queues/"),
-            ("//api/v1/pop/queue/", "/api/v1/pop/queue/"),
-            (
-                "/api/v1/pop/queue//partition/p/",
-                "/api/v1/pop/queue//partition/p",
-            ),
-        ] {
-            assert_eq!(routed("GET", given).1, meant);
-        }
+    fn fewest_slashes_are_removed_first() {
+        let check = |given: &str, expected: &[&str]| {
+            assert_eq!(without_stray_slashes(&given.parse().unwrap()), expected);
+        };
+        check("/health", &[]);
+        check("/health/", &["/health"]);
+        check(
+            "//a//b/?q=a//b",
+            &["/a//b/?q=a//b", "/a//b?q=a//b", "/a/b?q=a//b"],
+        );
     }
 }

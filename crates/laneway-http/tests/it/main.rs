@@ -26,6 +26,7 @@ mod queen;
 mod queues;
 mod redrive;
 mod resources;
+mod routing;
 mod seek;
 mod sqs;
 mod traces;
