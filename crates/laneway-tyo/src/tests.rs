@@ -69,8 +69,7 @@ impl Server {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         self.address = listener.local_addr().unwrap().to_string();
         let (stop, stopped) = oneshot::channel();
-        let serving =
-            crate::transport::run(listener, Arc::clone(&self.broker), async { drop(stopped.await) });
+        let serving = crate::transport::run(listener, Arc::clone(&self.broker), stopped);
         self.listener = Some((stop, self.runtime.spawn(serving)));
     }
 

@@ -6,11 +6,12 @@ mod http;
 mod stream;
 
 use std::future::ready;
-use std::pin::pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -21,8 +22,8 @@ use socketioxide::handler::{ConnectHandler, FromMessageParts, MessageHandler, Va
 use socketioxide::socket::{DisconnectReason, Socket};
 use socketioxide::{ParserConfig, SocketIo, TransportType};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 
@@ -45,10 +46,21 @@ const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 
 /// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have arrived.
 pub async fn serve(listener: TcpListener, node: Node, options: Options, shutdown: impl Future<Output = ()>) {
-    run(listener, Arc::new(Broker::new(node, options)), shutdown).await;
+    let (stop, stopped) = oneshot::channel();
+    let serving = run(listener, Arc::new(Broker::new(node, options)), stopped);
+    tokio::join!(serving, shutdown.map(|()| drop(stop)));
 }
 
-pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, shutdown: impl Future<Output = ()>) {
+/// Boxed, so that it is compiled in this crate, at its optimization level, and not in the caller's.
+pub(crate) fn run(
+    listener: TcpListener,
+    broker: Arc<Broker>,
+    shutdown: oneshot::Receiver<()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept_until(listener, broker, shutdown))
+}
+
+async fn accept_until(listener: TcpListener, broker: Arc<Broker>, mut shutdown: oneshot::Receiver<()>) {
     let permits = Arc::new(Semaphore::new(
         broker.options.connections_max.min(Semaphore::MAX_PERMITS),
     ));
@@ -72,10 +84,10 @@ pub(crate) async fn run(listener: TcpListener, broker: Arc<Broker>, shutdown: im
         "/",
         (|| ready(())).with(move |socket: SocketRef| ready(open_session(&shared, socket))),
     );
-    let (mut shutdown, mut evictions) = (pin!(shutdown), interval(Duration::from_secs(60)));
+    let mut evictions = interval(Duration::from_secs(60));
     loop {
         let accepted = tokio::select! {
-            () = &mut shutdown => break,
+            _ = &mut shutdown => break,
             Some(_) = tasks.join_next() => continue,
             _ = evictions.tick() => { broker.directory().evict_idle(); continue; }
             accepted = listener.accept() => accepted,
