@@ -1,4 +1,7 @@
-//! Lane queues, one file per verb: the gateway's side is a method of [`Lanes`], the leader's side an `AtLeader` request.
+//! Lane queues, with one file per verb.
+//!
+//! A verb has two halves. The gateway, which is the node that received the request, runs a method of [`Lanes`] that
+//! validates and routes it. The partition's leader, on the same node or another, runs a type that implements `AtLeader`.
 
 pub(crate) mod ack;
 pub(crate) mod backlog;
@@ -49,7 +52,7 @@ use crate::encryption::Keyring;
 use crate::routing::{Router, unexpected};
 use crate::waiting::Waiters;
 
-/// How often a request is tried again after a refusal that a new look at the queue cures.
+/// How often a push is retried after a partition rejected it because the queue had changed or was deleted.
 const STALE_RETRIES_MAX: u32 = 5;
 
 /// Serves the requests on lane queues. Cheap to clone.
@@ -76,13 +79,13 @@ impl Lanes {
     /// Starts the background tasks that finish abandoned transactions.
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
         let lanes = self.clone();
-        vec![
-            self.replicas
-                .spawn_per_partition(move |partition| overdue::end_overdue_bundles(lanes.clone(), partition)),
-        ]
+        vec![self.replicas.spawn_per_partition(move |partition| {
+            overdue::finish_overdue_transactions(lanes.clone(), partition)
+        })]
     }
 
-    /// The queue's row as known here, if it is listed.
+    /// The queue's row in the local catalog replica, which may lag. `None` also for an unlisted queue, which only a pop has
+    /// named.
     pub(crate) fn known_queue(&self, name: &str) -> Option<QueueRow> {
         self.replicas
             .catalog
@@ -92,7 +95,7 @@ impl Lanes {
             .cloned()
     }
 
-    /// The queue's row, created when there is none.
+    /// The queue's row. Creates the queue if it does not exist.
     pub(crate) async fn queue_for_push(&self, name: &str) -> Result<Arc<QueueRow>, RequestError> {
         if let Some(row) = self.known_queue(name) {
             return Ok(Arc::new(row));

@@ -1,4 +1,4 @@
-//! Ack and extend: one command per (lane, group, lease), answers in request order.
+//! Ack and extend. An ack request becomes one command per lane, group and lease, and its replies keep the request's order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::nack::{self, first_error, is_failure};
 use super::names::check_request_id;
 use super::plain::PlainCommand;
 use super::resolve::{Resolved, resolve};
-use super::whole::whole_refusal;
+use super::whole::error_if_all_failed;
 use crate::api::{
     AckItem, AckOutcome, AckReply, AckRequest, ErrorClass, ErrorCode, ExtendReply, RequestError, RequestId,
 };
@@ -31,40 +31,42 @@ use crate::hash::content_hash;
 use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
-/// Stands for a text that is no lease id: never live, so the machine refuses it like any lease that has ended.
+/// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired lease.
 pub(super) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 
-/// Targets of one request that are worked on at one time: enough to fill a log entry, and none of its memory goes by the
-/// length of the request.
-const TARGETS_AT_ONCE_MAX: usize = 4_096;
+/// The most targets of one request that are in flight. This is enough to fill a log entry, and bounds the memory that a
+/// long request uses for them.
+const TARGETS_IN_FLIGHT_MAX: usize = 4_096;
 
-/// Items of one request with the same lane, group and lease, in order.
+/// The items of one request that have the same lane, group and lease.
 struct Target {
     lane: LaneId,
     group: Arc<str>,
     lease: Option<LeaseId>,
-    places: Vec<usize>,
+    /// The items' indexes in the request, in order.
+    indexes: Vec<usize>,
 }
 
-/// What became of a target.
-struct Done {
+/// The result of a target that the partition applied.
+struct Applied {
     acked: Acked,
-    /// Older messages that were settled along with the newest, which alone was delivered.
+    /// For a conflating group: how many older messages were settled with the newest one, which alone was delivered.
     conflated: Option<u64>,
 }
 
 impl Lanes {
-    /// Settles or fails messages; each (lane, group, lease) atomically, none affecting another.
+    /// Settles or fails messages. The items of each lane, group and lease are applied atomically, and independently of the
+    /// others.
     pub(crate) async fn ack(&self, request: AckRequest) -> Result<Vec<AckReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         self.check_ack_items(request.items.len())?;
-        let targets = split(&request.items);
+        let targets = group_by_target(&request.items);
         let error = first_error(&request.items);
         let mut waiting = (0u32..).zip(&targets);
         let mut running = FuturesOrdered::new();
         let mut outcomes = Vec::with_capacity(targets.len());
         loop {
-            while running.len() < TARGETS_AT_ONCE_MAX
+            while running.len() < TARGETS_IN_FLIGHT_MAX
                 && let Some((part, target)) = waiting.next()
             {
                 running.push_back(self.ack_target(target, part, &request, error));
@@ -74,7 +76,7 @@ impl Lanes {
             };
             outcomes.push(outcome);
         }
-        put_together(request.items.len(), &targets, outcomes)
+        merge_replies(request.items.len(), &targets, outcomes)
     }
 
     pub(super) fn check_ack_items(&self, items: usize) -> Result<(), RequestError> {
@@ -98,8 +100,12 @@ impl Lanes {
         part: u32,
         request: &AckRequest,
         request_error: Option<&Arc<str>>,
-    ) -> Result<Done, RequestError> {
-        let items: Vec<&AckItem> = target.places.iter().map(|place| &request.items[*place]).collect();
+    ) -> Result<Applied, RequestError> {
+        let items: Vec<&AckItem> = target
+            .indexes
+            .iter()
+            .map(|index| &request.items[*index])
+            .collect();
         let mut ack = AckTarget::new(target.lane, &target.group, target.lease, &items, request_error);
         ack.request = request.request_id.as_ref().map(|id| RequestKey {
             id: id.0.to_string(),
@@ -120,13 +126,13 @@ impl Lanes {
             }
             note(position);
             return match answer {
-                Reply::Acked(mut acked) if acked.items.len() == target.places.len() => {
+                Reply::Acked(mut acked) if acked.items.len() == target.indexes.len() => {
                     if target.lease.is_none() && !acked.lease_released {
                         reject_ignored_failures(&items, &mut acked);
                     }
                     let completes = items.iter().all(|item| item.status == AckStatus::Completed);
                     let conflated = conflated.filter(|_| acked.lease_released && completes);
-                    Ok(Done { acked, conflated })
+                    Ok(Applied { acked, conflated })
                 }
                 Reply::Refused(refusal) => Err(refused(refusal)),
                 reply => Err(unexpected(&reply)),
@@ -134,7 +140,7 @@ impl Lanes {
         }
     }
 
-    /// Lengthens every live lease with this id; never shortens one.
+    /// Extends the lease on every lane where it is live. A lease is never shortened.
     pub(crate) async fn extend(
         &self,
         request_id: Option<RequestId>,
@@ -172,7 +178,7 @@ impl Lanes {
         Ok(sum)
     }
 
-    /// `None`: the lease has no lane there.
+    /// Extends the lease in one partition. `None` if it has no lane there.
     async fn extend_in(&self, route: Route, extend: Extend) -> Result<Option<Extended>, RouteError> {
         let send = |request| {
             let command = PlainCommand::Extend(Extend {
@@ -196,13 +202,13 @@ impl Lanes {
     }
 
     /// The route to the first partition in which the lease is live, if any.
-    pub(super) async fn home_of(
+    pub(super) async fn find_live_lease(
         &self,
         table: &RouteTable,
         lease: LeaseId,
     ) -> Result<Option<Route>, RouteError> {
         for route in routes_of_lease(table, lease) {
-            // Never shortens: an extension by nothing only tells.
+            // A lease is never shortened, so extending it by zero only checks that it is live.
             let extend = Extend {
                 request: None,
                 lease_id: lease,
@@ -225,7 +231,7 @@ fn routes_of_lease(table: &RouteTable, lease: LeaseId) -> Vec<Route> {
     }
 }
 
-/// The acknowledgments of one (lane, group, lease).
+/// Asks a partition's leader to apply the acks of one lane, group and lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AckTarget {
     request: Option<RequestKey>,
@@ -309,7 +315,7 @@ impl AckTarget {
     }
 }
 
-/// One of them.
+/// One ack of an [`AckTarget`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct AckPart {
     transaction_id: Arc<str>,
@@ -324,7 +330,7 @@ impl AtLeader for AckTarget {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
-        // Before, it may not know messages that an earlier leader has handed out.
+        // Until a new leader is serving, it may not know messages that the previous leader delivered.
         partition.until_serving().await?;
         let (lane, lease) = (self.lane, self.lease);
         let needs_v2 =
@@ -360,11 +366,11 @@ fn reject_ignored_failures(items: &[&AckItem], acked: &mut Acked) {
     }
 }
 
-/// Groups items by (lane, group, lease), keeping their order; items without a lane stay out.
-fn split(items: &[AckItem]) -> Vec<Target> {
+/// Groups items by lane, group and lease, keeping their order. Items with an invalid lane id are left out.
+fn group_by_target(items: &[AckItem]) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut known: HashMap<(LaneId, &str, Option<LeaseId>), usize> = HashMap::new();
-    for (place, item) in items.iter().enumerate() {
+    for (index, item) in items.iter().enumerate() {
         let Ok(lane) = item.lane else { continue };
         let lease = item.lease_id.map(|lease| lease.unwrap_or(NO_SUCH_LEASE));
         let at = *known.entry((lane, &item.group, lease)).or_insert_with(|| {
@@ -372,21 +378,22 @@ fn split(items: &[AckItem]) -> Vec<Target> {
                 lane,
                 group: Arc::clone(&item.group),
                 lease,
-                places: Vec::new(),
+                indexes: Vec::new(),
             });
             targets.len() - 1
         });
-        targets[at].places.push(place);
+        targets[at].indexes.push(index);
     }
     targets
 }
 
-fn put_together(
+/// Returns one reply per item in request order, or an error if every target failed.
+fn merge_replies(
     count: usize,
     targets: &[Target],
-    outcomes: Vec<Result<Done, RequestError>>,
+    outcomes: Vec<Result<Applied, RequestError>>,
 ) -> Result<Vec<AckReply>, RequestError> {
-    if let Some(error) = whole_refusal(&outcomes).filter(|_| !targets.is_empty()) {
+    if let Some(error) = error_if_all_failed(&outcomes).filter(|_| !targets.is_empty()) {
         return Err(error.clone());
     }
     let not_a_lane_id = AckReply {
@@ -397,9 +404,9 @@ fn put_together(
     let mut replies = vec![not_a_lane_id; count];
     for (target, outcome) in targets.iter().zip(outcomes) {
         match outcome {
-            Ok(Done { acked, conflated }) => {
-                for (place, item) in target.places.iter().zip(acked.items) {
-                    replies[*place] = AckReply {
+            Ok(Applied { acked, conflated }) => {
+                for (index, item) in target.indexes.iter().zip(acked.items) {
+                    replies[*index] = AckReply {
                         outcome: AckOutcome::Applied(item),
                         lease_released: acked.lease_released,
                         conflated: conflated.filter(|_| item == AckedItem::Done),
@@ -407,9 +414,9 @@ fn put_together(
                 }
             }
             Err(error) => {
-                let error = with_ack_remedy(error);
-                for place in &target.places {
-                    replies[*place].outcome = AckOutcome::Refused(error.clone());
+                let error = with_retry_advice(error);
+                for index in &target.indexes {
+                    replies[*index].outcome = AckOutcome::Refused(error.clone());
                 }
             }
         }
@@ -417,8 +424,8 @@ fn put_together(
     Ok(replies)
 }
 
-/// What to do about one item of a call that was done in part.
-fn with_ack_remedy(mut error: RequestError) -> RequestError {
+/// Tells the client what to do about a failed item of a request whose other items succeeded.
+fn with_retry_advice(mut error: RequestError) -> RequestError {
     error.message.push_str(match error.class {
         ErrorClass::OutcomeUnknown => ", or retry the ack: it may have been applied",
         ErrorClass::Conflict => "; this ack was not applied: retry it with a new request id",
@@ -433,7 +440,7 @@ fn with_ack_remedy(mut error: RequestError) -> RequestError {
     error
 }
 
-/// Hash of the items as the client sent them: a repeat has the same one.
+/// The hash of the items as the client sent them. A retry has the same hash.
 fn hash_items(group: &str, items: &[&AckItem]) -> u128 {
     let mut hash = Xxh3::new();
     let mut put = |text: &str| {
@@ -465,12 +472,12 @@ impl AckOutcome {
 mod tests {
     use super::*;
 
-    fn target(places: &[usize]) -> Target {
+    fn target(indexes: &[usize]) -> Target {
         Target {
             lane: LaneId(1),
             group: Arc::from("g"),
             lease: None,
-            places: places.to_vec(),
+            indexes: indexes.to_vec(),
         }
     }
 
@@ -479,23 +486,23 @@ mod tests {
     }
 
     #[test]
-    fn items_of_refused_targets_say_what_to_do_when_others_are_done() {
+    fn failed_items_get_retry_advice_when_others_succeed() {
         let targets = [target(&[0, 2]), target(&[3]), target(&[4]), target(&[5])];
         let acked = Acked {
             items: vec![AckedItem::Done, AckedItem::Noop],
             lease_released: true,
         };
-        let done = Done {
+        let applied_target = Applied {
             acked,
             conflated: None,
         };
         let outcomes = vec![
-            Ok(done),
+            Ok(applied_target),
             Err(refusal(ErrorClass::Overloaded)),
             Err(refusal(ErrorClass::OutcomeUnknown)),
             Err(refusal(ErrorClass::Conflict)),
         ];
-        let replies = put_together(6, &targets, outcomes).unwrap();
+        let replies = merge_replies(6, &targets, outcomes).unwrap();
         let applied = |item| AckReply {
             outcome: AckOutcome::Applied(item),
             lease_released: true,
@@ -515,15 +522,15 @@ mod tests {
     }
 
     #[test]
-    fn call_is_refused_when_no_target_is_done() {
+    fn request_fails_when_every_target_fails() {
         let targets = [target(&[0]), target(&[2])];
         let outcomes = vec![
             Err(refusal(ErrorClass::Overloaded)),
             Err(refusal(ErrorClass::OutcomeUnknown)),
         ];
-        let error = put_together(3, &targets, outcomes).unwrap_err();
+        let error = merge_replies(3, &targets, outcomes).unwrap_err();
         assert_eq!(error, refusal(ErrorClass::OutcomeUnknown));
-        let replies = put_together(1, &[], Vec::new()).unwrap();
+        let replies = merge_replies(1, &[], Vec::new()).unwrap();
         assert_eq!(replies[0].outcome, AckOutcome::NotALaneId);
     }
 }

@@ -1,4 +1,4 @@
-//! Looking through messages, newest first.
+//! Lists retained messages, newest first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
@@ -18,30 +18,31 @@ use serde::{Deserialize, Serialize};
 
 use super::Lanes;
 use super::page::{Page, Row, candidates_for};
-use super::read::{LaneStanding, describe};
+use super::read::{LaneProgress, describe};
 use crate::api::{MessageFilter, MessageInfo, MessageStatus, RequestError};
 use crate::routing::{AtLeader, unreadable};
 
-/// Messages of a partition whose status is looked at for a filter by it.
+/// The most messages per partition that are checked against a status filter.
 const CANDIDATES_MAX: usize = 20_000;
 
-/// Messages of a lane looked at together.
+/// How many of a lane's message headers are read at a time.
 const HEADERS_PER_READ: u64 = 64;
 
-/// Neighbours described together: a push is read once for all of them.
-const NEIGHBOURS_MAX: usize = 32;
+/// The most consecutive messages that one request describes. Messages of one push are then read from disk only once.
+const RUN_MESSAGES_MAX: usize = 32;
 
-/// Consumer groups looked at in one go: while the partition's actor does that, nothing else of the partition is done.
-const LOOKS_AT_ONCE: usize = 10_000;
+/// The most groups and leases that one step of a status filter examines. The partition's actor does nothing else during a
+/// step.
+const STEP_WORK_MAX: usize = 10_000;
 
-/// What a message's standing takes of the answer for each consumer group, roughly.
+/// The approximate bytes that each consumer group adds to a message in the response.
 const GROUP_BYTES: usize = 100;
 
-/// How far back a listing reaches that does not say it, in µs.
+/// How far back a listing reaches by default, in microseconds.
 const WINDOW_US: u64 = 3_600_000_000;
 
 impl Lanes {
-    /// Retained messages, newest first; fewer than asked for when they are over `pop_bytes_max` together.
+    /// Retained messages, newest first. Returns fewer than the limit if together they exceed `pop_bytes_max`.
     pub(crate) async fn messages(&self, filter: MessageFilter) -> Result<Vec<MessageInfo>, RequestError> {
         self.message_page(filter).await?.read().await
     }
@@ -54,7 +55,7 @@ impl Lanes {
         self.router.catalog_up_to_date().await?;
         let candidates = candidates_for(filter.limit);
         let browse = Browse {
-            queues: self.queues_meant(&filter),
+            queues: self.selected_queues(&filter),
             lane: filter.lane,
             status: filter.status,
             from: filter.from,
@@ -65,14 +66,14 @@ impl Lanes {
             return Ok(Page::new(self, Vec::new(), filter.limit));
         }
         let parts = self.router.ask_all(browse.clone()).await?;
-        let mut found: Vec<Place> = parts.into_iter().flat_map(At::noted).collect();
-        found.sort_by_key(|place| Reverse(*place));
-        let places = found.iter().skip(filter.skip).take(candidates).copied();
-        Ok(Page::new(self, places.collect(), filter.limit))
+        let mut found: Vec<MessageKey> = parts.into_iter().flat_map(At::noted).collect();
+        found.sort_by_key(|key| Reverse(*key));
+        let keys = found.iter().skip(filter.skip).take(candidates).copied();
+        Ok(Page::new(self, keys.collect(), filter.limit))
     }
 
-    /// The queues that a filter names; `None` = all.
-    fn queues_meant(&self, filter: &MessageFilter) -> Option<BTreeSet<QueueId>> {
+    /// The queues that a filter selects. `None` means all.
+    fn selected_queues(&self, filter: &MessageFilter) -> Option<BTreeSet<QueueId>> {
         let MessageFilter {
             queue,
             namespace,
@@ -82,28 +83,28 @@ impl Lanes {
         if queue.is_none() && namespace.is_none() && task.is_none() {
             return None;
         }
-        let is =
+        let matches =
             |wanted: &Option<Arc<str>>, name: &str| wanted.as_deref().is_none_or(|wanted| wanted == name);
         let catalog = self.replicas.catalog.machine();
-        let meant = catalog.queues().filter(|row| {
+        let selected = catalog.queues().filter(|row| {
             row.is_shown()
-                && is(queue, &row.name)
-                && is(namespace, &row.settings.namespace)
-                && is(task, &row.settings.task)
+                && matches(queue, &row.name)
+                && matches(namespace, &row.settings.namespace)
+                && matches(task, &row.settings.task)
         });
-        Some(meant.map(|row| row.id).collect())
+        Some(selected.map(|row| row.id).collect())
     }
 }
 
-/// When a message was pushed, and where it is. The newest is the greatest.
-type Place = (WallTime, LaneId, Offset);
+/// A message's push time, lane and offset. The newest message has the greatest key.
+type MessageKey = (WallTime, LaneId, Offset);
 
 impl Row for MessageInfo {
-    type Key = Place;
-    const AT_ONCE_MAX: usize = NEIGHBOURS_MAX;
+    type Key = MessageKey;
+    const AT_ONCE_MAX: usize = RUN_MESSAGES_MAX;
 
-    async fn load(lanes: &Lanes, places: &[Place]) -> Result<Vec<Self>, RequestError> {
-        let reads = neighbours(places)
+    async fn load(lanes: &Lanes, keys: &[MessageKey]) -> Result<Vec<Self>, RequestError> {
+        let reads = consecutive_runs(keys)
             .into_iter()
             .map(|run| lanes.router.at_slot(run.lane.slot(), run));
         let mut infos: Vec<Self> = try_join_all(reads).await?.into_iter().flatten().collect();
@@ -118,7 +119,7 @@ impl Row for MessageInfo {
     }
 }
 
-/// The newest messages of a partition.
+/// Asks a partition for the keys of its newest matching messages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Browse {
     queues: Option<BTreeSet<QueueId>>,
@@ -131,7 +132,7 @@ pub(crate) struct Browse {
 
 impl AtLeader for Browse {
     const WRITES: bool = false;
-    type Answer = At<Vec<Place>>;
+    type Answer = At<Vec<MessageKey>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
@@ -148,65 +149,65 @@ impl AtLeader for Browse {
         let lanes = answer.lanes;
         let an_hour_before = WallTime(to.unwrap_or(now).0.saturating_sub(WINDOW_US));
         let from = from.unwrap_or(an_hour_before);
-        let span = Span { from, to };
+        let range = TimeRange { from, to };
         let candidates = if status.is_some() { CANDIDATES_MAX } else { wanted };
         let stores = partition.stores()?;
         let vfs = Arc::clone(&stores.vfs);
-        let read = move || newest(&stores.payloads, lanes, span, candidates);
+        let read = move || newest_keys(&stores.payloads, lanes, range, candidates);
         let found = run_blocking(&*vfs, read)
             .await
             .map_err(|error| unreadable(&error))?;
         let mut answer = found.map_err(|error| unreadable(&error))?;
         if let Some(status) = status {
-            let mut sieve = Sieve {
-                places: answer.into(),
+            let mut filter = StatusFilter {
+                keys: answer.into(),
                 status,
                 wanted,
                 found: Vec::new(),
             };
-            while !sieve.places.is_empty() && sieve.found.len() < wanted {
-                sieve = partition.look(move |running| sieve.some(running)).await?;
+            while !filter.keys.is_empty() && filter.found.len() < wanted {
+                filter = partition.look(move |running| filter.step(running)).await?;
             }
-            answer = sieve.found;
+            answer = filter.found;
         }
         Ok(At { position, answer })
     }
 }
 
-/// Picks the messages with a status out of others, some at a time.
-struct Sieve {
-    places: VecDeque<Place>,
+/// Filters messages by status in bounded steps, so that the partition's actor can do other work in between.
+struct StatusFilter {
+    keys: VecDeque<MessageKey>,
     status: MessageStatus,
     wanted: usize,
-    found: Vec<Place>,
+    found: Vec<MessageKey>,
 }
 
-impl Sieve {
-    fn some(mut self, running: &Running) -> Self {
-        let mut lanes: HashMap<LaneId, LaneStanding> = HashMap::new();
-        let mut looks = 0;
-        while looks < LOOKS_AT_ONCE
+impl StatusFilter {
+    fn step(mut self, running: &Running) -> Self {
+        let mut lanes: HashMap<LaneId, LaneProgress> = HashMap::new();
+        let mut work = 0;
+        while work < STEP_WORK_MAX
             && self.found.len() < self.wanted
-            && let Some(place) = self.places.pop_front()
+            && let Some(key) = self.keys.pop_front()
         {
-            let (_, lane, offset) = place;
-            let standing = lanes.entry(lane).or_insert_with(|| {
-                let standing = LaneStanding::of(running, lane);
-                looks += standing.groups;
-                standing
+            let (_, lane, offset) = key;
+            let progress = lanes.entry(lane).or_insert_with(|| {
+                let progress = LaneProgress::of(running, lane);
+                work += progress.groups;
+                progress
             });
-            looks += 1 + standing.leased.len();
-            if standing.status(running, lane, offset) == self.status {
-                self.found.push(place);
+            work += 1 + progress.leased.len();
+            if progress.status(running, lane, offset) == self.status {
+                self.found.push(key);
             }
         }
         self
     }
 }
 
-/// A time of pushes; without `to` it has no end.
+/// A range of push times, including both ends. Without `to` it is open-ended.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+struct TimeRange {
     from: WallTime,
     to: Option<WallTime>,
 }
@@ -233,68 +234,68 @@ impl LaneVisitor for MatchingLanes {
     }
 }
 
-/// What is to be looked at next: the one with the newest messages.
+/// An entry of the heap that merges lanes by push time: either one message, or a range whose headers are not read yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Next {
-    /// When the message was pushed; of several the newest, or later.
+struct HeapEntry {
+    /// The message's push time. For a range, an upper bound of its push times.
     wall: WallTime,
-    /// The messages of the lane before `offset` down to this one; `None` = the message at `offset` alone. Several of the
-    /// same time come first, for a message of that time may be among them.
-    down_to: Option<Offset>,
+    /// `Some(start)` for the range `[start, offset)`, and `None` for the message at `offset`. At equal times a range is
+    /// popped first, because it may hold a message with that time.
+    range_start: Option<Offset>,
     lane: LaneId,
     offset: Offset,
 }
 
-/// The `wanted` newest messages of some lanes. Reads little more than these.
-fn newest(
+/// The keys of the `wanted` newest messages in `lanes`. It reads few headers beyond theirs.
+fn newest_keys(
     payloads: &PayloadStore,
     lanes: Vec<(LaneId, Offset, Offset)>,
-    span: Span,
+    range: TimeRange,
     wanted: usize,
-) -> Result<Vec<Place>, PayloadError> {
-    let mut next = BinaryHeap::new();
+) -> Result<Vec<MessageKey>, PayloadError> {
+    let mut heap = BinaryHeap::new();
     for (lane, head, tail) in lanes {
-        let end = match span.to {
+        let end = match range.to {
             Some(to) => payloads.offset_at(lane, WallTime(to.0.saturating_add(1)), tail)?,
             None => tail,
         };
         let Some(last) = end.0.checked_sub(1).map(Offset).filter(|last| *last >= head) else {
             continue;
         };
-        // One that is not there any more says nothing of those before it.
+        // If the last message is gone, the times of the earlier ones are unknown, so read this lane first.
         let wall = payloads.stamp_near(lane, last).unwrap_or(WallTime(u64::MAX));
-        next.push(Next {
+        heap.push(HeapEntry {
             wall,
-            down_to: Some(head),
+            range_start: Some(head),
             lane,
             offset: end,
         });
     }
     let mut found = Vec::new();
-    while let Some(newest) = next.pop() {
-        if newest.wall < span.from || found.len() == wanted {
+    while let Some(entry) = heap.pop() {
+        if entry.wall < range.from || found.len() == wanted {
             break;
         }
-        let Next { lane, offset, .. } = newest;
-        let Some(head) = newest.down_to else {
-            found.push((newest.wall, lane, offset));
+        let HeapEntry { lane, offset, .. } = entry;
+        let Some(head) = entry.range_start else {
+            found.push((entry.wall, lane, offset));
             continue;
         };
         let first = head.max(Offset(offset.0.saturating_sub(HEADERS_PER_READ)));
-        let mut oldest = newest.wall;
+        let mut oldest = entry.wall;
         for header in payloads.headers(lane, first, offset, usize::MAX)? {
             oldest = oldest.min(header.wall);
-            next.push(Next {
+            heap.push(HeapEntry {
                 wall: header.wall,
-                down_to: None,
+                range_start: None,
                 lane,
                 offset: header.offset,
             });
         }
         if first > head {
-            next.push(Next {
+            heap.push(HeapEntry {
                 wall: oldest,
-                down_to: Some(head),
+                range_start: Some(head),
                 lane,
                 offset: first,
             });
@@ -303,13 +304,13 @@ fn newest(
     Ok(found)
 }
 
-/// Groups places that follow each other, newest first.
-fn neighbours(page: &[Place]) -> Vec<DescribeMessages> {
+/// Groups keys, which are sorted newest first, into runs of consecutive offsets in one lane.
+fn consecutive_runs(page: &[MessageKey]) -> Vec<DescribeMessages> {
     let mut groups: Vec<DescribeMessages> = Vec::new();
     for (_, lane, offset) in page {
         match groups.last_mut() {
             Some(last)
-                if last.lane == *lane && last.first == offset.plus(1) && last.count < NEIGHBOURS_MAX =>
+                if last.lane == *lane && last.first == offset.plus(1) && last.count < RUN_MESSAGES_MAX =>
             {
                 last.first = *offset;
                 last.count += 1;
@@ -324,7 +325,7 @@ fn neighbours(page: &[Place]) -> Vec<DescribeMessages> {
     groups
 }
 
-/// All that is known of some messages of a lane, newest first.
+/// Asks a partition's leader to describe `count` consecutive messages of a lane, newest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DescribeMessages {
     lane: LaneId,
@@ -353,10 +354,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_neighbours_are_described_together() {
+    fn only_consecutive_messages_are_described_together() {
         let (a, b) = (LaneId::new(Slot(1), 0), LaneId::new(Slot(2), 0));
-        let place = |lane, offset| (WallTime(9), lane, Offset(offset));
-        let found = neighbours(&[place(a, 7), place(a, 6), place(b, 5), place(a, 5), place(a, 3)]);
+        let key = |lane, offset| (WallTime(9), lane, Offset(offset));
+        let found = consecutive_runs(&[key(a, 7), key(a, 6), key(b, 5), key(a, 5), key(a, 3)]);
         let found: Vec<(LaneId, u64, usize)> = found
             .iter()
             .map(|found| (found.lane, found.first.0, found.count))

@@ -1,4 +1,4 @@
-//! The lanes with the most to do.
+//! Lists the lanes with the most pending messages.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use crate::api::{BusyLane, RequestError};
 use crate::routing::{AtLeader, unreadable};
 
 impl Lanes {
-    /// Lanes of one queue, or of all, those with the most pending messages first; none when there is no such queue.
+    /// The lanes of one queue, or of all queues, with the most pending messages first. Empty if the queue does not exist.
     pub(crate) async fn busiest_lanes(
         &self,
         queue: Option<&str>,
@@ -40,7 +40,7 @@ impl Lanes {
     }
 }
 
-/// Those of one partition.
+/// Asks one partition for its busiest lanes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct BusiestLanes {
     queue: Option<QueueId>,
@@ -62,7 +62,7 @@ impl AtLeader for BusiestLanes {
         let At { position, answer } = partition.scan_lanes(scan, ranking).await?;
         let stores = partition.stores()?;
         let vfs = Arc::clone(&stores.vfs);
-        let stamp = move || {
+        let add_ages = move || {
             let with_age = |(mut lane, oldest): (BusyLane, Option<Offset>)| {
                 let pushed = oldest.and_then(|offset| stores.payloads.stamp_near(lane.lane, offset));
                 lane.oldest_age = pushed.map(|at| Duration::from_micros(now.0.saturating_sub(at.0)));
@@ -70,14 +70,14 @@ impl AtLeader for BusiestLanes {
             };
             answer.top.into_values().map(with_age).collect()
         };
-        let answer = run_blocking(&*vfs, stamp)
+        let answer = run_blocking(&*vfs, add_ages)
             .await
             .map_err(|error| unreadable(&error))?;
         Ok(At { position, answer })
     }
 }
 
-/// The busiest lanes so far, each with its first message that is not completed.
+/// The busiest lanes that the scan has seen so far, each with the offset of its oldest unsettled message.
 struct Ranking {
     request: BusiestLanes,
     top: BTreeMap<(Reverse<u64>, LaneId), (BusyLane, Option<Offset>)>,
@@ -90,7 +90,7 @@ impl LaneVisitor for Ranking {
             return Visit::SkipQueue;
         };
         let counts = running.machine.lane_counts(lane);
-        let open = counts.pending + counts.processing;
+        let unsettled = counts.pending + counts.processing;
         let busy = BusyLane {
             queue: queue.name.clone(),
             lane,
@@ -99,7 +99,7 @@ impl LaneVisitor for Ranking {
             processing: counts.processing,
             oldest_age: None,
         };
-        let oldest = (open > 0).then(|| Offset(view.tail.0.saturating_sub(open)));
+        let oldest = (unsettled > 0).then(|| Offset(view.tail.0.saturating_sub(unsettled)));
         self.top.insert((Reverse(counts.pending), lane), (busy, oldest));
         if self.top.len() > self.request.limit {
             self.top.pop_last();

@@ -1,4 +1,4 @@
-//! Gives a claim back, uncharged, unless its answer is on the way to the client.
+//! Releases a claim unless its response is on the way to the client. Such a release does not use up the retry budget.
 
 use laneway_core::ids::{LaneId, LeaseId, PartitionId};
 use laneway_core::reply::Claimed;
@@ -6,30 +6,33 @@ use laneway_core::reply::Claimed;
 use super::Lanes;
 use crate::api::{Conflation, PoppedLane};
 
-/// Answer of a pop. Dropping it before [`PopReply::delivered`] gives the claim back, uncharged.
+/// The reply to a pop. Dropping it before [`PopReply::delivered`] releases its leases, without using up the retry budget.
 #[derive(Debug)]
 pub struct PopReply {
     /// The lease; `None` under auto-ack or when nothing was claimed.
     pub lease_id: Option<LeaseId>,
-    /// The lanes claimed; empty when nothing was deliverable until the wait ran out.
+    /// The claimed lanes. Empty if nothing became deliverable before the wait ended.
     pub lanes: Vec<PoppedLane>,
     /// Whether the group gets only the newest message of each lane.
     pub conflation: Conflation,
-    /// One per partition claimed from.
+    /// One guard for each partition that the pop claimed from.
     pub(crate) guards: Vec<ClaimGuard>,
 }
 
 impl PopReply {
-    /// The first byte of the answer is on its way: from now on the claim runs to its deadline.
+    /// Call this when the first byte of the response is written. From then on, dropping the reply no longer releases its
+    /// leases.
     pub fn delivered(&mut self) {
         for guard in self.guards.drain(..) {
-            guard.keep();
+            guard.disarm();
         }
     }
 }
 
-/// Held by a pop's answer. Only the gateway that minted the claim may give it back, and only if it wrote no byte; the leader
-/// that reads the messages holds one until the gateway can.
+/// Releases the leases of a claim when it is dropped.
+///
+/// The leader holds a guard while it reads the messages. After that only the gateway that made the claim may release it,
+/// and only if it has written no byte of the response.
 pub(crate) struct ClaimGuard {
     gateway: Lanes,
     partition: PartitionId,
@@ -52,8 +55,8 @@ impl ClaimGuard {
         }
     }
 
-    /// Of all that was claimed.
-    pub(crate) fn of(gateway: &Lanes, partition: PartitionId, claimed: &Claimed) -> Self {
+    /// A guard for every lane of `claimed`.
+    pub(crate) fn for_claim(gateway: &Lanes, partition: PartitionId, claimed: &Claimed) -> Self {
         let lanes = claimed.lanes.iter().map(|lane| lane.lane).collect();
         Self::new(gateway, partition, claimed.lease_id, lanes)
     }
@@ -62,18 +65,18 @@ impl ClaimGuard {
         self.lease_id
     }
 
-    /// The lanes that would be given back.
+    /// The lanes that dropping the guard would release.
     pub(crate) fn lanes(&self) -> &[LaneId] {
         &self.lanes
     }
 
-    /// The lane is settled or given back.
-    pub(crate) fn keep_lane(&mut self, lane: LaneId) {
+    /// Stops guarding one lane, because it is settled, is already released, or must stay leased.
+    pub(crate) fn disarm_lane(&mut self, lane: LaneId) {
         self.lanes.retain(|held| *held != lane);
     }
 
-    /// The answer is on the way: the claim runs to its deadline.
-    pub(crate) fn keep(mut self) {
+    /// Drops the guard without releasing anything.
+    pub(crate) fn disarm(mut self) {
         self.lanes.clear();
     }
 }

@@ -1,4 +1,4 @@
-//! Configure and delete queues: through the catalog's log into every partition's.
+//! Configures and deletes queues. A change is committed in the catalog's log, and then copied into every partition's.
 
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::settings::QueueRow;
@@ -8,7 +8,7 @@ use crate::api::{ConfigureRequest, RequestError};
 use crate::routing::unexpected;
 
 impl Lanes {
-    /// Creates or changes a queue. At the answer every partition has applied it.
+    /// Creates or changes a queue. Returns once every partition has applied the change.
     pub(crate) async fn configure(&self, request: ConfigureRequest) -> Result<QueueRow, RequestError> {
         self.check_names(&request.queue, &[])?;
         let name = request.queue.to_string();
@@ -25,7 +25,8 @@ impl Lanes {
         Ok(row)
     }
 
-    /// Deletes a queue with all it has. At the answer every partition refuses it. True: it was there. Idempotent.
+    /// Deletes a queue and all its data, and returns whether it existed. By then every partition rejects requests for it.
+    /// Idempotent.
     pub(crate) async fn delete_queue(&self, queue: &str) -> Result<bool, RequestError> {
         self.check_names(queue, &[])?;
         let command = CatalogCommand::DeleteQueue {

@@ -1,4 +1,4 @@
-//! Reading lanes from an offset on, without a lease or a cursor.
+//! Fetch: reads lanes from given offsets, without a lease or a cursor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,20 +23,22 @@ use crate::api::{FetchRead, FetchRefusal, FetchRequest, Fetched, RequestError};
 use crate::budget::{self, Grant};
 use crate::routing::{AtLeader, Route, RouteError, RouteTable, unreadable};
 
-/// Messages that one answer holds.
+/// The most messages in one response.
 const MESSAGES_MAX: usize = 10_000;
 
-/// Pause between two looks at lanes that are waited for, while others of their partition are written to.
-const LOOK_PAUSE: Duration = Duration::from_millis(5);
+/// The least time between two checks of the awaited lanes, which bounds the work while other lanes of the partition are
+/// busy.
+const CHECK_PAUSE: Duration = Duration::from_millis(5);
 
-/// Pause when the replica here cannot say whether anything came.
-const BLIND_PAUSE: Duration = Duration::from_millis(100);
+/// The pause before reading again when the local replica cannot be queried.
+const REPLICA_ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often a waiting fetch asks the leader of a partition that has no replica here.
 const REMOTE_POLL: Duration = Duration::from_millis(100);
 
 impl Lanes {
-    /// Reads lanes, in the order asked. Waits until there is enough, a read is refused, or `stop_waiting` resolves.
+    /// Reads lanes, and returns the results in request order. Waits until it has `bytes_min` bytes, a read is refused, the
+    /// wait ends, or `stop_waiting` resolves.
     pub(crate) async fn fetch(
         &self,
         request: FetchRequest,
@@ -50,22 +52,22 @@ impl Lanes {
         let mut deadline = Instant::now() + wait;
         self.router.catalog_up_to_date().await?;
         let mut stop_waiting = std::pin::pin!(stop_waiting);
-        let mut slot = None;
+        let mut parking_slot = None;
         loop {
             let count = self.replicas.partition_count();
             let reads = &reads;
             let read = |table| async move {
-                let parts = self.parts(&table, reads);
+                let parts = self.group_by_route(&table, reads);
                 let mut fetched = vec![Fetched::unknown_queue(); reads.len()];
                 let grant = self.fetch_now(&parts, &mut fetched).await?;
                 Ok((parts, fetched, grant))
             };
             let (parts, mut fetched, grant) = self.router.routed(read).await?;
-            self.open_fetched(&mut fetched)?;
-            // What is refused, or has more than fits, gains nothing by waiting.
+            self.decrypt_fetched(&mut fetched)?;
+            // Waiting does not help a read that was refused, or that already has more messages than fit.
             let is_done = fetched
                 .iter()
-                .any(|found| found.refusal.is_some() || found.is_cut());
+                .any(|found| found.refusal.is_some() || found.is_truncated());
             if reads.is_empty()
                 || is_done
                 || payload_bytes(&fetched) >= bytes_min
@@ -75,24 +77,25 @@ impl Lanes {
                 return Ok(fetched);
             }
             drop(grant);
-            if slot.is_none() {
-                slot = Some(self.waiters.parking_slot()?);
+            if parking_slot.is_none() {
+                parking_slot = Some(self.waiters.parking_slot()?);
             }
-            // They are read again: who waits keeps no memory but for that.
+            // The messages are read again after the wait, so a waiting fetch holds no payloads.
             fetched.iter_mut().for_each(|found| found.messages = Vec::new());
             tokio::select! {
                 biased;
-                // Then a last look, at the leaders.
+                // When the wait ends, the loop reads from the leaders one last time.
                 () = &mut stop_waiting => deadline = Instant::now(),
                 () = tokio::time::sleep_until(deadline) => deadline = Instant::now(),
                 () = self.replicas.catalog.grown_beyond(count) => {}
-                () = self.written_to(&parts, &fetched) => {}
+                () = self.wait_for_messages(&parts, &fetched) => {}
             }
         }
     }
 
-    /// Decrypts what is sealed, up to the first message of each lane that cannot be read; it is an error when nothing can.
-    fn open_fetched(&self, fetched: &mut [Fetched]) -> Result<(), RequestError> {
+    /// Decrypts each lane's messages up to the first one that cannot be decrypted. Fails only if that leaves no message at
+    /// all.
+    fn decrypt_fetched(&self, fetched: &mut [Fetched]) -> Result<(), RequestError> {
         let mut unreadable = None;
         for found in fetched.iter_mut() {
             if let Err(error) = self.keyring.open_in_order(&mut found.messages) {
@@ -106,9 +109,9 @@ impl Lanes {
     }
 
     /// Groups the reads by route, leaving out those of unknown queues.
-    fn parts(&self, table: &RouteTable, reads: &[FetchRead]) -> BTreeMap<Route, Vec<Part>> {
+    fn group_by_route(&self, table: &RouteTable, reads: &[FetchRead]) -> BTreeMap<Route, Vec<Part>> {
         let mut parts: BTreeMap<Route, Vec<Part>> = BTreeMap::new();
-        for (place, read) in reads.iter().enumerate() {
+        for (index, read) in reads.iter().enumerate() {
             let Some(row) = self.known_queue(&read.queue) else {
                 continue;
             };
@@ -119,7 +122,7 @@ impl Lanes {
                 from: read.from,
                 bytes_max: read.bytes_max,
             };
-            parts.entry(route).or_default().push(Part { place, read });
+            parts.entry(route).or_default().push(Part { index, read });
         }
         parts
     }
@@ -144,22 +147,22 @@ impl Lanes {
         let (responses, grant) = budget::read(self.replicas.limits.pop_bytes_max, ask).await?;
         for (parts, found) in parts.values().zip(responses) {
             for (part, found) in parts.iter().zip(found.found.noted()) {
-                fetched[part.place] = found;
+                fetched[part.index] = found;
             }
         }
         Ok(grant)
     }
 
-    /// Resolves when the replicas here have more of a lane than was found.
-    async fn written_to(&self, parts: &BTreeMap<Route, Vec<Part>>, fetched: &[Fetched]) {
+    /// Resolves when a local replica has new messages in one of the lanes, or when it is time to poll a remote partition.
+    async fn wait_for_messages(&self, parts: &BTreeMap<Route, Vec<Part>>, fetched: &[Fetched]) {
         let waits = parts.iter().filter_map(|(route, parts)| {
             let partition = self.replicas.partition(route.partition())?;
             let tails = parts.iter().map(|part| Tail {
                 queue: part.read.queue,
                 lane: Arc::clone(&part.read.lane),
-                seen: fetched[part.place].tail,
+                seen: fetched[part.index].tail,
             });
-            Some(grows(partition, tails.collect()))
+            Some(wait_for_growth(partition, tails.collect()))
         });
         let mut waits: FuturesUnordered<_> = waits.collect();
         let remote_is_due = async {
@@ -178,7 +181,7 @@ impl Lanes {
     }
 }
 
-/// Where a lane ended.
+/// A lane's tail, as its leader last reported it.
 #[derive(Clone, Debug)]
 pub(super) struct Tail {
     pub(super) queue: QueueId,
@@ -186,15 +189,15 @@ pub(super) struct Tail {
     pub(super) seen: Offset,
 }
 
-/// Resolves when one of the lanes has grown in the replica here, or its queue is gone.
+/// Resolves when one of the lanes has grown past its tail in the local replica, or its queue is deleted.
 ///
-/// A replica that lags behind the leader has not grown: asking again at once would only load it.
-pub(super) async fn grows(partition: &Arc<PartitionHandle>, tails: Arc<[Tail]>) {
+/// A replica that is only catching up to that tail does not count, because the leader would return nothing new.
+pub(super) async fn wait_for_growth(partition: &Arc<PartitionHandle>, tails: Arc<[Tail]>) {
     let mut stored = partition.stored.subscribe();
     loop {
         stored.borrow_and_update();
         let tails = Arc::clone(&tails);
-        let look = move |running: &Running| {
+        let has_grown = move |running: &Running| {
             tails.iter().any(|tail| {
                 let machine = &running.machine;
                 let lane = machine.lane_id(tail.queue, &tail.lane);
@@ -202,29 +205,29 @@ pub(super) async fn grows(partition: &Arc<PartitionHandle>, tails: Arc<[Tail]>) 
                 machine.queue(tail.queue).is_none() || now.is_some_and(|now| now.tail > tail.seen)
             })
         };
-        match partition.look(look).await {
-            // The catalog here may know a deleted queue a little longer.
-            Ok(true) => return tokio::time::sleep(LOOK_PAUSE).await,
+        match partition.look(has_grown).await {
+            // Pause, because the local catalog may list a deleted queue a little longer, and the fetch would spin.
+            Ok(true) => return tokio::time::sleep(CHECK_PAUSE).await,
             Ok(false) => {
-                // An error would mean that the partition is gone, and so is the node.
+                // An error means that the partition is gone, which happens only when the node stops.
                 let _ = stored.changed().await;
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(CHECK_PAUSE).await;
             }
-            Err(_) => return tokio::time::sleep(BLIND_PAUSE).await,
+            Err(_) => return tokio::time::sleep(REPLICA_ERROR_PAUSE).await,
         }
     }
 }
 
-/// A read with its place in the request.
+/// A read and its index in the request.
 #[derive(Clone, Debug)]
 struct Part {
-    place: usize,
+    index: usize,
     read: LaneRead,
 }
 
 impl Fetched {
-    /// There is more than the answer had room for.
-    fn is_cut(&self) -> bool {
+    /// Whether the lane has more messages than the response had room for.
+    fn is_truncated(&self) -> bool {
         let last = self.messages.last();
         last.is_some_and(|last| last.offset.plus(1) < self.tail)
     }
@@ -242,7 +245,7 @@ fn payload_bytes(fetched: &[Fetched]) -> u64 {
     messages.map(|message| message.payload.len().max(1) as u64).sum()
 }
 
-/// Reads of lanes of one partition.
+/// Asks a partition's leader to read some of its lanes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fetch {
     reads: Vec<LaneRead>,
@@ -260,11 +263,11 @@ struct LaneRead {
     bytes_max: u64,
 }
 
-/// What they found, in order.
+/// The results of a [`Fetch`], in the order of its reads.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FetchedPart {
     found: At<Vec<Fetched>>,
-    /// Of each message in order, while the payloads travel by themselves.
+    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the other fields.
     payload_bytes: Vec<u32>,
 }
 
@@ -302,12 +305,12 @@ impl AtLeader for Fetch {
         }
         let vfs = Arc::clone(&stores.vfs);
         let read = move || {
-            let mut room = Room {
+            let mut capacity = Capacity {
                 bytes: bytes_max,
                 messages: messages_max,
             };
             let found = answer.into_iter().map(|(read, bounds)| match bounds {
-                Some(bounds) => room.fill(&stores.payloads, &read, bounds),
+                Some(bounds) => capacity.fill(&stores.payloads, &read, bounds),
                 None => Ok(Fetched::default()),
             });
             found.collect::<Result<Vec<_>, _>>()
@@ -340,17 +343,17 @@ impl AtLeader for Fetch {
             .answer
             .iter_mut()
             .flat_map(|found| &mut found.messages);
-        payloads::put_back(messages, payload_bytes, payload)
+        payloads::restore(messages, payload_bytes, payload)
     }
 }
 
-/// What the answer may still take.
-struct Room {
+/// What the response still has room for.
+struct Capacity {
     bytes: u64,
     messages: usize,
 }
 
-impl Room {
+impl Capacity {
     fn fill(
         &mut self,
         payloads: &PayloadStore,

@@ -1,10 +1,10 @@
-//! Bounds on names, checked before anything else happens.
+//! Length limits for names and ids, checked before a request has any effect.
 
 use super::Lanes;
 use crate::api::{ErrorClass, ErrorCode, REQUEST_ID_BYTES_MAX, RequestError, RequestId};
 
 impl Lanes {
-    /// Queue name and the longest of `others` (lane and group names) must fit the bound together.
+    /// Checks that the queue name and the longest of `others` (lane and group names) together fit `names_bytes_max`.
     pub(super) fn check_names(&self, queue: &str, others: &[&str]) -> Result<(), RequestError> {
         let longest = others.iter().map(|name| name.len()).max().unwrap_or(0);
         let bytes_max = self.replicas.limits.names_bytes_max;

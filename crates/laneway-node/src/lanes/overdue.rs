@@ -1,4 +1,4 @@
-//! Transactions whose gateway did not end them: their partitions do.
+//! Finishes transactions that their gateway abandoned. Each partition's leader does this for its own parts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,39 +15,44 @@ use super::Lanes;
 use super::plain::PlainCommand;
 use crate::api::RequestError;
 
-/// Age at which a step counts as overdue, in lease time.
+/// The age, in lease time, at which a prepared or committed part counts as abandoned.
 const OVERDUE_US: u64 = 1_000_000;
 
-/// Between two looks while there are transactions that are not finished.
-const LOOK: Duration = Duration::from_millis(200);
+/// How often a partition with unfinished transactions checks for overdue ones.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Where an overdue transaction stands in a partition.
+/// The state of an overdue transaction in one partition.
 enum Overdue {
-    Prepared { decider: PartitionId },
-    Committed { others: Vec<PartitionId> },
+    Prepared {
+        coordinator: PartitionId,
+    },
+    /// This partition is the coordinator and has committed. The participants may not have.
+    Committed {
+        participants: Vec<PartitionId>,
+    },
 }
 
-/// Ends what is overdue in one partition while it is led here. Runs until the task is aborted.
-pub(crate) async fn end_overdue_bundles(gateway: Lanes, partition: Arc<PartitionHandle>) {
+/// Finishes a partition's overdue transactions whenever this node leads it. Runs until the task is aborted.
+pub(crate) async fn finish_overdue_transactions(gateway: Lanes, partition: Arc<PartitionHandle>) {
     let mut open = partition.open_bundles.subscribe();
     while open.wait_for(|open| *open > 0).await.is_ok() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !partition.serving.load(Ordering::Acquire) {
             continue;
         }
-        let Ok(overdue) = partition.look(overdue).await else {
+        let Ok(overdue) = partition.look(find_overdue).await else {
             continue;
         };
         let ends = overdue
             .into_iter()
-            .map(|(id, state)| gateway.end_overdue(id, partition.id, state));
+            .map(|(id, state)| gateway.finish_overdue(id, partition.id, state));
         for error in join_all(ends).await.into_iter().filter_map(Result::err) {
             tracing::debug!(partition = %partition.id, %error, "an overdue transaction must wait");
         }
     }
 }
 
-fn overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
+fn find_overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
     let now = running.now().lease;
     let is_overdue = |since: u64| now.0.saturating_sub(since) >= OVERDUE_US;
     running
@@ -57,10 +62,10 @@ fn overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
         .map(|(id, row)| {
             let state = match &row.state {
                 BundleState::Prepared(prepared) => Overdue::Prepared {
-                    decider: prepared.decider,
+                    coordinator: prepared.decider,
                 },
-                BundleState::Committed(others) => Overdue::Committed {
-                    others: others.clone(),
+                BundleState::Committed(participants) => Overdue::Committed {
+                    participants: participants.clone(),
                 },
             };
             (id, state)
@@ -69,24 +74,27 @@ fn overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
 }
 
 impl Lanes {
-    async fn end_overdue(
+    async fn finish_overdue(
         &self,
         id: BundleId,
         partition: PartitionId,
         state: Overdue,
     ) -> Result<(), RequestError> {
         match state {
-            Overdue::Prepared { decider } => {
-                let asks = decider != partition;
-                // To ask is to have it dropped if it is not decided.
-                let commit = asks && {
-                    let end = self.end_bundle(id, decider, false, &[]).await?.answer;
+            Overdue::Prepared { coordinator } => {
+                let is_participant = coordinator != partition;
+                // A participant asks by telling the coordinator to abort, which has no effect if that has committed. The
+                // coordinator itself aborts what it has not committed.
+                let commit = is_participant && {
+                    let end = self.end_bundle(id, coordinator, false, &[]).await?.answer;
                     matches!(end, BundleEnd::Committed(_))
                 };
                 self.end_bundle(id, partition, commit, &[]).await?;
             }
-            Overdue::Committed { others } => {
-                let ends = others.iter().map(|other| self.end_bundle(id, *other, true, &[]));
+            Overdue::Committed { participants } => {
+                let ends = participants
+                    .iter()
+                    .map(|participant| self.end_bundle(id, *participant, true, &[]));
                 for end in join_all(ends).await {
                     end?;
                 }

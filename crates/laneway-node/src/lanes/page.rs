@@ -1,5 +1,5 @@
-//! One page of a listing with payloads. Clients take a short page for the last one, so a large page is read in parts that
-//! each fit the response budget.
+//! One page of a listing with payloads. Clients treat a short page as the last one, so a large page cannot be cut off. It
+//! is read in parts that each fit the response budget.
 
 use std::fmt;
 
@@ -12,16 +12,16 @@ use crate::budget::{self, Grant};
 /// What a [`Page`] lists.
 pub(super) trait Row: Sized + Send + 'static {
     type Key: Send + Sync + 'static;
-    /// Rows that are loaded together.
+    /// The most rows to load in one call.
     const AT_ONCE_MAX: usize;
 
-    /// The rows that still exist, in the order of their keys.
+    /// Loads the rows that still exist, in the order of `keys`.
     fn load(
         lanes: &Lanes,
         keys: &[Self::Key],
     ) -> impl Future<Output = Result<Vec<Self>, RequestError>> + Send;
 
-    /// Its approximate size in memory.
+    /// The row's approximate size in memory.
     fn bytes(&self) -> usize;
 }
 
@@ -54,8 +54,8 @@ impl<T> Page<T> {
             keys,
             next: 0,
             left: limit,
-            at_once: 1,
-            largest: 1,
+            batch_rows: 1,
+            row_bytes_max: 1,
         };
         Self {
             reader: Box::new(reader),
@@ -97,9 +97,9 @@ struct ByKey<T: Row> {
     /// Rows that the page still lacks.
     left: usize,
     /// Sizes are unknown before loading, so this starts at one row and doubles.
-    at_once: usize,
-    /// Bytes of the largest row so far.
-    largest: u64,
+    batch_rows: usize,
+    /// The size of the largest row so far, in bytes.
+    row_bytes_max: u64,
 }
 
 impl<T: Row> Reader<T> for ByKey<T> {
@@ -108,8 +108,8 @@ impl<T: Row> Reader<T> for ByKey<T> {
             let (mut rows, mut bytes) = (Vec::new(), 0);
             let start = (self.next, self.left);
             while !self.is_complete() && bytes < bytes_max {
-                let fitting = usize::try_from((bytes_max - bytes) / self.largest).unwrap_or(usize::MAX);
-                let count = fitting.clamp(1, self.at_once).min(self.left);
+                let fitting = usize::try_from((bytes_max - bytes) / self.row_bytes_max).unwrap_or(usize::MAX);
+                let count = fitting.clamp(1, self.batch_rows).min(self.left);
                 let end = self.keys.len().min(self.next + count);
                 let loaded = match T::load(&self.lanes, &self.keys[self.next..end]).await {
                     Ok(loaded) => loaded,
@@ -121,9 +121,9 @@ impl<T: Row> Reader<T> for ByKey<T> {
                 };
                 self.next = end;
                 self.left -= loaded.len();
-                self.at_once = (self.at_once * 2).min(T::AT_ONCE_MAX);
+                self.batch_rows = (self.batch_rows * 2).min(T::AT_ONCE_MAX);
                 for row in loaded {
-                    self.largest = self.largest.max(row.bytes() as u64);
+                    self.row_bytes_max = self.row_bytes_max.max(row.bytes() as u64);
                     bytes += row.bytes() as u64;
                     rows.push(row);
                 }

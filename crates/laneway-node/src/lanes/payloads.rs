@@ -1,10 +1,10 @@
-//! Payloads of an answer's messages, which travel between nodes beside its other fields.
+//! Detaches message payloads from a reply and restores them. Between nodes, payloads are sent apart from the other fields.
 
 use bytes::Bytes;
 
 use crate::api::PoppedMessage;
 
-/// Takes the payloads out; with them, how long each is.
+/// Takes the payloads out of `messages`. Returns them and their lengths.
 pub(super) fn take<'a>(messages: impl Iterator<Item = &'a mut PoppedMessage>) -> (Vec<Bytes>, Vec<u32>) {
     messages
         .map(|message| {
@@ -15,8 +15,8 @@ pub(super) fn take<'a>(messages: impl Iterator<Item = &'a mut PoppedMessage>) ->
         .unzip()
 }
 
-/// Puts them back; false when they do not fit the messages.
-pub(super) fn put_back<'a>(
+/// Cuts `payload` at the given lengths and puts the pieces back. Returns false if they do not match the messages.
+pub(super) fn restore<'a>(
     messages: impl Iterator<Item = &'a mut PoppedMessage>,
     payload_bytes: Vec<u32>,
     mut payload: Bytes,

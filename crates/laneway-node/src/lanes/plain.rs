@@ -1,4 +1,4 @@
-//! Requests that are proposed as they are.
+//! Commands that a leader proposes without further preparation, and the release of claims that reached no client.
 
 use std::time::Duration;
 
@@ -15,22 +15,22 @@ use super::Lanes;
 use crate::api::RequestError;
 use crate::routing::AtLeader;
 
-/// Before each try to give an unheard claim back.
-const TAKE_BACK_PAUSES: [Duration; 4] = [
+/// The pause before each attempt to release a claim whose outcome is unknown.
+const RELEASE_PAUSES: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(300),
     Duration::from_secs(1),
     Duration::from_secs(4),
 ];
 
-/// A command that needs nothing of the leader's.
+/// A command that needs no payloads or transaction ids from the leader's stores.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum PlainCommand {
     Ack(Ack),
     Extend(Extend),
     Release(ReleaseClaim),
-    /// Gives back whatever was claimed under a lease.
-    TakeBack(LeaseId),
+    /// Releases every lane that is claimed under this lease. The leader looks the lanes up.
+    ReleaseAll(LeaseId),
     FinishBundle(FinishBundle),
     ForgetBundle(ForgetBundle),
 }
@@ -42,9 +42,9 @@ impl AtLeader for PlainCommand {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<Reply>, RequestError> {
         let partition = replicas.own_partition(group)?;
         let command = match self {
-            Self::TakeBack(lease_id) => {
-                let under = move |running: &Running| running.machine.lanes_under(lease_id);
-                let lanes = partition.look_linear(under).await?;
+            Self::ReleaseAll(lease_id) => {
+                let leased_lanes = move |running: &Running| running.machine.lanes_under(lease_id);
+                let lanes = partition.look_linear(leased_lanes).await?;
                 let lanes = lanes.into_iter().map(|lane| (lane, None)).collect();
                 Command::ReleaseClaim(ReleaseClaim { lease_id, lanes })
             }
@@ -59,7 +59,8 @@ impl AtLeader for PlainCommand {
 }
 
 impl Lanes {
-    /// Gives a claim back, uncharged, if the leader can be reached; else it runs to its deadline.
+    /// Releases a claim in the background, without using up the retry budget. If the leader cannot be reached, the lease
+    /// expires instead.
     pub(crate) fn release(&self, partition: PartitionId, lease_id: LeaseId, lanes: Vec<LaneId>) {
         if self.replicas.leads(partition)
             && let Some(partition) = self.replicas.partition(partition)
@@ -67,7 +68,7 @@ impl Lanes {
             partition.release(lease_id, lanes);
             return;
         }
-        // Without a runtime the process ends.
+        // There is no runtime only while the process is exiting.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let lanes = lanes.into_iter().map(|lane| (lane, None)).collect();
             let gateway = self.clone();
@@ -80,16 +81,16 @@ impl Lanes {
         }
     }
 
-    /// Gives back the claim of a pop whose leader fell silent: nobody has its messages, and their lanes would stand still until the
-    /// lease ends. A leader that was only slow may claim after the first look, hence the others.
-    pub(super) async fn take_back(self, partition: PartitionId, lease_id: LeaseId) {
-        for pause in TAKE_BACK_PAUSES {
+    /// Releases a claim whose outcome is unknown. No client has its messages, and their lanes would be blocked until the
+    /// lease expires. It tries several times, because a slow leader may apply the claim after the first attempt.
+    pub(super) async fn release_unknown_claim(self, partition: PartitionId, lease_id: LeaseId) {
+        for pause in RELEASE_PAUSES {
             tokio::time::sleep(pause).await;
-            let taken = self
+            let released = self
                 .router
-                .at_group(partition, PlainCommand::TakeBack(lease_id))
+                .at_group(partition, PlainCommand::ReleaseAll(lease_id))
                 .await;
-            if matches!(taken, Ok(At { answer: Reply::Released(lanes), .. }) if lanes > 0) {
+            if matches!(released, Ok(At { answer: Reply::Released(lanes), .. }) if lanes > 0) {
                 return;
             }
         }

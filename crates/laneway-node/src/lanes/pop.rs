@@ -27,8 +27,8 @@ use round::Round;
 pub(super) use sources::SourceCache;
 use sources::{PopQueue, Sources};
 
-/// Before a waiting pop registers again after its queue or group was deleted several times in a row.
-const OUTDATED_PAUSE: Duration = Duration::from_millis(20);
+/// The pause before a waiting pop registers its group again, after its queue or group was deleted several times in a row.
+const REREGISTER_PAUSE: Duration = Duration::from_millis(20);
 
 impl Lanes {
     /// Claims deliverable messages, waiting for some if asked to.
@@ -36,8 +36,8 @@ impl Lanes {
         self.pop_until(request, Box::pin(std::future::pending())).await
     }
 
-    /// `Node::pop` that no longer waits once `stop_waiting` resolves: the answer is then empty. It ends the wait only; what
-    /// is being claimed or settled at that time is finished and answered, as nobody else could give those messages.
+    /// Like [`Self::pop`], but returns an empty reply once `stop_waiting` resolves. Only the wait is cut short: a claim or
+    /// auto-ack in progress completes and is returned, because no other pop could deliver those messages.
     pub(crate) async fn pop_until(
         &self,
         request: PopRequest,
@@ -45,17 +45,17 @@ impl Lanes {
     ) -> Result<PopReply, RequestError> {
         let (group, auto_ack) = (Arc::clone(&request.group), request.auto_ack);
         let mut reply = self.claim(request, stop_waiting).await?;
-        self.open_lanes(&mut reply)?;
+        self.decrypt_lanes(&mut reply)?;
         if auto_ack {
-            self.settle(&group, reply).await
+            self.auto_ack(&group, reply).await
         } else {
             Ok(reply)
         }
     }
 
     /// Decrypts the claimed messages. A lane that no node can read stays leased, so that the next pops get other lanes.
-    fn open_lanes(&self, reply: &mut PopReply) -> Result<(), RequestError> {
-        let mut unreadable = None;
+    fn decrypt_lanes(&self, reply: &mut PopReply) -> Result<(), RequestError> {
+        let mut decrypt_error = None;
         for lane in &mut reply.lanes {
             let Err(error) = self.keyring.open_in_order(&mut lane.messages) else {
                 continue;
@@ -68,20 +68,21 @@ impl Lanes {
                     error.message,
                 ));
             }
-            unreadable = Some(error);
+            decrypt_error = Some(error);
             reply
                 .guards
                 .iter_mut()
-                .for_each(|guard| guard.keep_lane(lane.lane));
+                .for_each(|guard| guard.disarm_lane(lane.lane));
         }
         reply.lanes.retain(|lane| !lane.messages.is_empty());
-        match unreadable {
+        match decrypt_error {
             Some(error) if reply.lanes.is_empty() => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Claims and reads.
+    /// Leases messages and reads their payloads. Runs one [`Round`] after another until it has messages or the wait is
+    /// over.
     async fn claim(
         &self,
         mut request: PopRequest,
@@ -93,18 +94,18 @@ impl Lanes {
         }
         request.batch = request.batch.clamp(1, self.replicas.limits.pop_messages_max);
         let deadline = request.wait.map(|wait| Instant::now() + wait);
-        let patience = Patience::new(
+        let timeout = LeaderTimeout::new(
             deadline,
             Duration::from_millis(self.replicas.limits.leader_wait_ms),
         );
-        let mut sources = self.sources(&request, None, patience).await?;
+        let mut sources = self.sources(&request, None, timeout).await?;
         let mut waiter = self.waiters.wait_for(sources.interest.clone());
         let mut stop_waiting = pin!(stop_waiting);
-        let mut slot = None;
+        let mut parking_slot = None;
         let mut may_refresh = true;
         loop {
             let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
-            let mut round = Round::new(self, &request, &sources, patience);
+            let mut round = Round::new(self, &request, &sources, timeout);
             round.claim_ready(&waiter).await;
             if wait_until.is_none() {
                 round.ask_leaders().await;
@@ -113,25 +114,25 @@ impl Lanes {
                 return Ok(reply);
             }
             match wait_until {
-                // A leader knows a newer catalog, in which the names may stand for other queues.
+                // A leader reported a newer catalog, in which the request's names may refer to other queues.
                 None if round.catalog_version > sources.version && std::mem::take(&mut may_refresh) => {
                     self.router.catalog_reaches(round.catalog_version.0).await?;
                 }
                 None => return round.into_empty_reply(),
                 Some(deadline) => {
-                    if slot.is_none() {
-                        slot = Some(self.waiters.parking_slot()?);
+                    if parking_slot.is_none() {
+                        parking_slot = Some(self.waiters.parking_slot()?);
                     }
                     tokio::select! {
                         biased;
-                        () = &mut stop_waiting => return Ok(empty(&request, &sources.queues)),
+                        () = &mut stop_waiting => return Ok(empty_reply(&request, &sources.queues)),
                         () = self.wait_for_change(&waiter, &sources) => {}
                         () = tokio::time::sleep_until(deadline) => {}
                     }
                 }
             }
             let seen = sources.seen.filter(|_| deadline.is_some());
-            sources = self.sources(&request, seen, patience).await?;
+            sources = self.sources(&request, seen, timeout).await?;
             if *waiter.interest() != sources.interest {
                 waiter = self.waiters.wait_for(sources.interest.clone());
             }
@@ -140,7 +141,7 @@ impl Lanes {
 
     async fn wait_for_change(&self, waiter: &Waiter<'_>, sources: &Sources) {
         if !sources.missing.is_empty() {
-            tokio::time::sleep(OUTDATED_PAUSE).await;
+            tokio::time::sleep(REREGISTER_PAUSE).await;
         } else if self.replicas.catalog.version() <= sources.version {
             waiter.changed().await;
         }
@@ -155,28 +156,30 @@ impl Lanes {
     }
 }
 
-/// How long the steps of one pop wait for leaders: each for `leader_wait_ms`, all together for that beyond the pop's own wait.
+/// Bounds how long a pop waits for leaders. Each step may wait `leader_wait_ms`, but no step waits for longer than that
+/// after the pop's own deadline.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
-    each: Duration,
+struct LeaderTimeout {
+    per_step: Duration,
     end: Instant,
 }
 
-impl Patience {
-    /// Of a pop that waits for messages until `deadline`, if at all.
-    fn new(deadline: Option<Instant>, each: Duration) -> Self {
-        let end = deadline.unwrap_or_else(Instant::now) + each;
-        Self { each, end }
+impl LeaderTimeout {
+    /// `deadline` is the end of the pop's long poll, if it has one.
+    fn new(deadline: Option<Instant>, per_step: Duration) -> Self {
+        let end = deadline.unwrap_or_else(Instant::now) + per_step;
+        Self { per_step, end }
     }
 
-    /// Until when a step that begins `now` looks for a leader.
+    /// The deadline for finding a leader, for a step that begins at `now`.
     fn leader_by(self, now: Instant) -> Instant {
-        self.end.min(now + self.each)
+        self.end.min(now + self.per_step)
     }
 }
 
-/// Nothing of any of `queues`.
-fn empty(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
+/// A reply without messages. It still reports whether the group conflates on `queues`, which means that it gets only the
+/// newest message of each lane.
+fn empty_reply(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
     let asked = request.conflation;
     let conflation = Conflation {
         applied: queues.iter().any(|queue| queue.conflates.is_some())
@@ -193,7 +196,8 @@ fn empty(request: &PopRequest, queues: &[PopQueue]) -> PopReply {
     }
 }
 
-fn pinned(source: &PopSource) -> Option<&Arc<str>> {
+/// The lane that the pop names, if it names one.
+fn named_lane(source: &PopSource) -> Option<&Arc<str>> {
     match source {
         PopSource::Lane(_, lane) => Some(lane),
         PopSource::Queue(_) | PopSource::Discovery { .. } => None,
@@ -240,17 +244,17 @@ mod tests {
     fn steps_of_a_pop_share_one_wait_for_leaders() {
         let second = Duration::from_secs(1);
         let began = Instant::now();
-        let at_once = Patience {
-            each: 3 * second,
+        let no_wait = LeaderTimeout {
+            per_step: 3 * second,
             end: began + 3 * second,
         };
-        assert_eq!(at_once.leader_by(began), began + 3 * second);
-        assert_eq!(at_once.leader_by(began + 2 * second), began + 3 * second);
-        let waits = Patience {
-            each: 3 * second,
+        assert_eq!(no_wait.leader_by(began), began + 3 * second);
+        assert_eq!(no_wait.leader_by(began + 2 * second), began + 3 * second);
+        let long_poll = LeaderTimeout {
+            per_step: 3 * second,
             end: began + 8 * second,
         };
-        assert_eq!(waits.leader_by(began), began + 3 * second);
-        assert_eq!(waits.leader_by(began + 7 * second), began + 8 * second);
+        assert_eq!(long_poll.leader_by(began), began + 3 * second);
+        assert_eq!(long_poll.leader_by(began + 7 * second), began + 8 * second);
     }
 }

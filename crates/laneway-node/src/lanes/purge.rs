@@ -1,4 +1,4 @@
-//! The deletion of all dead letters of a queue.
+//! Deletes all dead letters of a queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,15 +15,15 @@ use super::dead_letters::delete_row;
 use crate::api::RequestError;
 use crate::routing::{AtLeader, Route, RouteError};
 
-/// Rows deleted by one call, so that its answer comes in time.
+/// The most rows that one call to a leader deletes, so that the call does not time out.
 const ROWS_PER_CALL: usize = 4_000;
 
-/// Rows asked for together: they share entries of the log.
-const ROWS_AT_ONCE: usize = 500;
+/// Deletions that are proposed concurrently, so that they share log entries.
+const ROWS_IN_FLIGHT: usize = 500;
 
 impl Lanes {
-    /// Deletes the dead letters that a queue has now, those of one group if it is given; says how many. `None`: there is no
-    /// such queue. What is filed meanwhile stays.
+    /// Deletes a queue's dead letters, or only those of `group`, and returns how many. `None` if the queue does not exist.
+    /// Dead letters that are created meanwhile are kept.
     pub(crate) async fn purge_dead_letters(
         &self,
         queue: &str,
@@ -55,29 +55,29 @@ impl Lanes {
         loop {
             let purged = self.router.at_route(route, purge.clone()).await?.noted();
             rows.fetch_add(purged.rows, Ordering::Relaxed);
-            if purged.left.is_none() {
+            if purged.next_up_to.is_none() {
                 return Ok(());
             }
-            purge.up_to = purged.left;
+            purge.up_to = purged.next_up_to;
         }
     }
 }
 
-/// A deletion of some dead letters of a queue, the oldest first.
+/// Asks a partition to delete up to [`ROWS_PER_CALL`] dead letters of a queue, oldest first.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Purge {
     queue: QueueId,
     group: Option<Arc<str>>,
-    /// The newest one meant; `None` = the newest there is.
+    /// The newest dead letter to delete. `None` in the first call, which uses the newest that exists.
     up_to: Option<DeadLetterId>,
 }
 
-/// What one such deletion did.
+/// The result of one [`Purge`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Purged {
     rows: u64,
-    /// The newest one of those that are still to be deleted, if there are any.
-    left: Option<DeadLetterId>,
+    /// The `up_to` for the next call, or `None` if nothing is left to delete.
+    next_up_to: Option<DeadLetterId>,
 }
 
 impl AtLeader for Purge {
@@ -90,34 +90,34 @@ impl AtLeader for Purge {
         let found = partition
             .look_linear_at(move |running| self.find(running))
             .await?;
-        let (ids, left) = found.answer;
+        let (ids, next_up_to) = found.answer;
         let (mut position, mut rows) = (found.position, 0);
-        for ids in ids.chunks(ROWS_AT_ONCE) {
+        for ids in ids.chunks(ROWS_IN_FLIGHT) {
             let deletions = try_join_all(ids.iter().map(|id| delete_row(partition, None, *id)));
             for deleted in deletions.await? {
                 position = deleted.position;
                 rows += u64::from(deleted.answer);
             }
         }
-        let answer = Purged { rows, left };
+        let answer = Purged { rows, next_up_to };
         Ok(At { position, answer })
     }
 }
 
 impl Purge {
-    /// What to delete now, and the newest one of the rest.
+    /// The ids to delete in this call, and the `up_to` for the next one.
     fn find(&self, running: &Running) -> (Vec<DeadLetterId>, Option<DeadLetterId>) {
-        let meant = || {
+        let matching = || {
             let rows = running.machine.dead_letters(Some(self.queue));
             let of_group = rows.filter(|row| self.group.as_deref().is_none_or(|group| row.group == group));
             of_group.map(|row| row.id)
         };
-        let newest = self.up_to.or_else(|| meant().next_back());
-        let ids: Vec<DeadLetterId> = meant()
+        let newest = self.up_to.or_else(|| matching().next_back());
+        let ids: Vec<DeadLetterId> = matching()
             .take_while(|id| Some(*id) <= newest)
             .take(ROWS_PER_CALL)
             .collect();
-        let left = newest.filter(|newest| ids.len() == ROWS_PER_CALL && ids.last() != Some(newest));
-        (ids, left)
+        let next_up_to = newest.filter(|newest| ids.len() == ROWS_PER_CALL && ids.last() != Some(newest));
+        (ids, next_up_to)
     }
 }

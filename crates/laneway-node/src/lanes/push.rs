@@ -1,4 +1,4 @@
-//! Push: one command per lane and request, answers in request order.
+//! Push. A request becomes one command per lane, called a part, and its replies keep the request's order.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use laneway_storage::dedup::DedupStore;
 use tokio::time::Instant;
 
 use super::names::check_request_id;
-use super::whole::whole_refusal;
+use super::whole::error_if_all_failed;
 use super::{Lanes, STALE_RETRIES_MAX};
 use crate::api::{
     ErrorClass, ErrorCode, PushItem, PushReply, PushRequest, Pushed, QUEUE_MODE_GROUP, RequestError,
@@ -32,11 +32,11 @@ use crate::encryption::Keyring;
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, after_another_attempt, refused, unexpected};
 
-/// Bytes of one command: an entry, which holds some and one more, must fit a frame between nodes.
+/// The largest command. A log entry holds a batch of commands plus one more, and must fit into one frame between nodes.
 pub(super) const COMMAND_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Parts of one push under way: their partition has room for more, so that a push is not in its own way.
-const PARTS_AT_ONCE_MAX: usize = 4_096;
+/// The most parts of one push that are in flight. A partition admits more than this, so a push cannot overload it alone.
+const PARTS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// When a push encrypts its payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,31 +49,32 @@ pub(super) enum Encrypt {
 pub(super) struct LanePart {
     pub(super) queue: Arc<str>,
     pub(super) lane: Arc<str>,
-    /// Their places in the request.
-    pub(super) places: Vec<usize>,
+    /// The items' indexes in the request.
+    pub(super) indexes: Vec<usize>,
     frames: Bytes,
     frame_bytes: Vec<u32>,
+    /// For each item, the first earlier item of this part with the same transaction id.
     same_as: Vec<Option<u32>>,
 }
 
 impl LanePart {
-    /// What it takes in an entry.
+    /// The part's size in a log entry.
     pub(super) fn bytes(&self) -> usize {
         self.frames.len()
     }
 
-    /// The same with its payloads encrypted.
-    pub(super) fn sealed(&self, items: &[PushItem], keyring: &Keyring) -> Result<Self, RequestError> {
-        let items = self.places.iter().map(|place| &items[*place]);
+    /// A copy of the part with encrypted payloads.
+    pub(super) fn encrypted(&self, items: &[PushItem], keyring: &Keyring) -> Result<Self, RequestError> {
+        let items = self.indexes.iter().map(|index| &items[*index]);
         let payloads = items.clone().map(|item| keyring.seal(&self.queue, &item.payload));
         let payloads: Vec<Bytes> = payloads.collect::<Result<_, _>>()?;
-        let (frames, frame_bytes) = framed(items.zip(&payloads));
+        let (frames, frame_bytes) = encode_frames(items.zip(&payloads));
         Ok(Self {
             frames,
             frame_bytes,
             queue: Arc::clone(&self.queue),
             lane: Arc::clone(&self.lane),
-            places: self.places.clone(),
+            indexes: self.indexes.clone(),
             same_as: self.same_as.clone(),
         })
     }
@@ -110,7 +111,7 @@ impl Lanes {
     ) -> Result<Vec<PushReply>, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         for item in &request.items {
-            // Queue mode is a group of every queue.
+            // Every queue has the queue-mode group, so its name counts towards the limit.
             self.check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
             self.check_transaction_id(&item.transaction_id)?;
         }
@@ -119,7 +120,7 @@ impl Lanes {
         }
         self.router.check_gateway_disk()?;
         let queues = self.queues_for_push(&request.items).await?;
-        let parts = split(&request.items);
+        let parts = group_by_lane(&request.items);
         let id = request.request_id.as_ref();
         let keys = (0u32..).zip(&parts).map(|(number, part)| match id {
             Some(id) => request_key(id, number, part),
@@ -127,13 +128,14 @@ impl Lanes {
         });
         let keys: Vec<RequestKey> = keys.collect();
         let outcomes = self.push_parts(&request, &parts, &keys, &queues, encrypt).await;
-        if let Some(error) = self.call_to_repeat(&request, &queues, &outcomes) {
+        if let Some(error) = self.retryable_partial_failure(&request, &queues, &outcomes) {
             return Err(error);
         }
-        self.put_together(request.items.len(), &parts, outcomes)
+        self.merge_replies(request.items.len(), &parts, outcomes)
     }
 
-    /// Pushes the parts, many at once. Those that found no room beside the others are pushed again after them, as long as that helps.
+    /// Pushes the parts concurrently. Parts that were rejected as overloaded are retried after the others, for as long as
+    /// each round makes progress.
     async fn push_parts(
         &self,
         request: &PushRequest,
@@ -145,36 +147,37 @@ impl Lanes {
         let push = |at: usize| {
             let (part, key) = (&parts[at], keys[at].clone());
             self.push_part(part, key, Arc::clone(&queues[&part.queue]), request, encrypt)
-                .map_err(with_push_remedy)
+                .map_err(with_retry_advice)
         };
         if parts.len() == 1 {
             return vec![Box::pin(push(0)).await];
         }
-        let until = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.leader_wait_ms);
         let push_some = |parts: Vec<usize>| {
             stream::iter(parts)
                 .map(push)
-                .buffered(PARTS_AT_ONCE_MAX)
+                .buffered(PARTS_IN_FLIGHT_MAX)
                 .collect()
         };
         let mut outcomes: Vec<_> = push_some((0..parts.len()).collect()).await;
         let mut tried = parts.len();
         loop {
-            let had_no_room =
+            let was_overloaded =
                 |at: &usize| matches!(&outcomes[*at], Err(error) if error.is(ErrorCode::Overloaded));
-            let left: Vec<usize> = (0..parts.len()).filter(had_no_room).collect();
-            if left.is_empty() || left.len() == tried || Instant::now() >= until {
+            let overloaded: Vec<usize> = (0..parts.len()).filter(was_overloaded).collect();
+            if overloaded.is_empty() || overloaded.len() == tried || Instant::now() >= deadline {
                 return outcomes;
             }
-            tried = left.len();
-            let again: Vec<_> = push_some(left.clone()).await;
-            for (at, outcome) in left.into_iter().zip(again) {
+            tried = overloaded.len();
+            let retried: Vec<_> = push_some(overloaded.clone()).await;
+            for (at, outcome) in overloaded.into_iter().zip(retried) {
                 outcomes[at] = outcome;
             }
         }
     }
 
-    /// The rows of all queues named, created where there is none; new ones share the catalog's entries.
+    /// The rows of all queues that `items` name. Missing queues are created concurrently, so that they share log entries of
+    /// the catalog.
     pub(super) async fn queues_for_push(
         &self,
         items: &[PushItem],
@@ -193,16 +196,16 @@ impl Lanes {
         join_all(rows).await.into_iter().collect()
     }
 
-    /// The error of a call that is stored in part and does no harm when it is repeated as a whole. Clients look at the status of a call, and few
-    /// at those of its items.
-    fn call_to_repeat(
+    /// The error for a request that was stored only in part and is safe to retry as a whole. Such a request fails, because
+    /// most clients check the status of the request but not those of its items.
+    fn retryable_partial_failure(
         &self,
         request: &PushRequest,
         queues: &HashMap<Arc<str>, Arc<QueueRow>>,
         outcomes: &[Result<LanePushed, RequestError>],
     ) -> Option<RequestError> {
-        let trouble = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-        let passes = |class| {
+        let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+        let is_transient = |class| {
             matches!(
                 class,
                 ErrorClass::Unavailable
@@ -211,18 +214,18 @@ impl Lanes {
                     | ErrorClass::OutcomeUnknown
             )
         };
-        let error = trouble.clone().find(|error| passes(error.class))?;
-        // The repeat comes after this attempt, and takes as long.
+        let error = errors.clone().find(|error| is_transient(error.class))?;
+        // The dedup window must cover this attempt and the client's retry, which can take as long.
         let window_ms = self.replicas.limits.push_again_ms().saturating_mul(3);
-        let is_told_again = |item: &PushItem| {
+        let is_deduplicated = |item: &PushItem| {
             let window_seconds = queues[&item.queue].settings.dedup_window_seconds;
             !item.transaction_id.is_empty() && window_seconds.saturating_mul(1_000) >= window_ms
         };
-        // A request id is known for minutes, and a limit may stay reached for longer.
-        let lasts = trouble.clone().any(|error| error.is(ErrorCode::LimitReached));
-        let has_id = request.request_id.is_some() && !lasts;
-        let is_harmless = has_id || request.items.iter().all(is_told_again);
-        if !is_harmless || trouble.count() == outcomes.len() {
+        // A request id is remembered only for minutes, and a limit may stay reached for longer.
+        let limit_reached = errors.clone().any(|error| error.is(ErrorCode::LimitReached));
+        let has_id = request.request_id.is_some() && !limit_reached;
+        let is_safe_to_retry = has_id || request.items.iter().all(is_deduplicated);
+        if !is_safe_to_retry || errors.count() == outcomes.len() {
             return None;
         }
         let message = format!(
@@ -235,20 +238,21 @@ impl Lanes {
         ))
     }
 
-    fn put_together(
+    /// Returns one reply per item in request order, or an error if every part failed.
+    fn merge_replies(
         &self,
         count: usize,
         parts: &[LanePart],
         outcomes: Vec<Result<LanePushed, RequestError>>,
     ) -> Result<Vec<PushReply>, RequestError> {
-        if let Some(error) = whole_refusal(&outcomes) {
+        if let Some(error) = error_if_all_failed(&outcomes) {
             return Err(error.clone());
         }
         let mut replies: Vec<Option<PushReply>> = vec![None; count];
         let mut duplicates = 0;
         for (part, outcome) in parts.iter().zip(outcomes) {
-            for (at, place) in part.places.iter().enumerate() {
-                replies[*place] = Some(match &outcome {
+            for (at, index) in part.indexes.iter().enumerate() {
+                replies[*index] = Some(match &outcome {
                     Err(error) => PushReply::Refused(error.clone()),
                     Ok(pushed) => {
                         let item = pushed.items[at];
@@ -278,8 +282,9 @@ impl Lanes {
             .collect())
     }
 
-    /// Stores one part. When its leader falls silent it is sent again under the same key, so it is stored once and answered
-    /// like the first time. The published clients would not do so: they repeat whole calls, and no items.
+    /// Stores one part. After an unknown outcome it is sent again under the same key, so it is stored once and gets the
+    /// first attempt's reply. The gateway must do this, because the published clients retry only whole requests, never
+    /// items.
     async fn push_part(
         &self,
         part: &LanePart,
@@ -291,50 +296,53 @@ impl Lanes {
         let mut tries = 0;
         let mut retry = RetryDeadline::new(&self.replicas.limits);
         let first_sent = WallTime(self.replicas.clock.wall_us());
-        let again_by = Instant::now() + Duration::from_millis(self.replicas.limits.push_again_ms());
-        let mut unheard: Option<(RequestError, RetryDeadline)> = None;
+        let resend_deadline = Instant::now() + Duration::from_millis(self.replicas.limits.push_again_ms());
+        let mut unknown_outcome: Option<(RequestError, RetryDeadline)> = None;
         loop {
-            let sealed = row.settings.encryption_enabled || encrypt == Encrypt::Always;
-            let sealed = sealed.then(|| part.sealed(&request.items, &self.keyring));
-            let sealed = sealed.transpose()?;
-            let part = sealed.as_ref().unwrap_or(part);
+            let encrypted = row.settings.encryption_enabled || encrypt == Encrypt::Always;
+            let encrypted = encrypted.then(|| part.encrypted(&request.items, &self.keyring));
+            let encrypted = encrypted.transpose()?;
+            let part = encrypted.as_ref().unwrap_or(part);
             check_bytes(part.bytes())?;
             let transaction_ids = part
-                .places
+                .indexes
                 .iter()
-                .map(|place| &*request.items[*place].transaction_id);
+                .map(|index| &*request.items[*index].transaction_id);
             let mut ask = push_ask(part, Some(key.clone()), Arc::clone(&row), transaction_ids);
-            ask.first_sent = unheard.is_some().then_some(first_sent);
+            ask.first_sent = unknown_outcome.is_some().then_some(first_sent);
             let slot = Slot::of(row.id, &part.lane);
             let At { position, answer } = match self.router.at_slot(slot, ask).await {
-                Ok(answered) => answered,
+                Ok(reply) => reply,
                 Err(error) => {
-                    let (earlier, again) = unheard.take().unzip();
+                    let (earlier, resend) = unknown_outcome.take().unzip();
                     let error = after_another_attempt(earlier, error);
-                    let mut again = again.unwrap_or_else(|| {
-                        RetryDeadline::new(&self.replicas.limits).no_longer_than(again_by)
+                    let mut resend = resend.unwrap_or_else(|| {
+                        RetryDeadline::new(&self.replicas.limits).no_longer_than(resend_deadline)
                     });
-                    if error.class != ErrorClass::OutcomeUnknown || !again.wait().await {
+                    if error.class != ErrorClass::OutcomeUnknown || !resend.wait().await {
                         return Err(error);
                     }
-                    unheard = Some((error, again));
+                    unknown_outcome = Some((error, resend));
                     continue;
                 }
             };
             tries += 1;
             match answer {
-                Reply::Pushed(pushed) if pushed.items.len() == part.places.len() => {
+                Reply::Pushed(pushed) if pushed.items.len() == part.indexes.len() => {
                     note(position);
                     return Ok(pushed);
                 }
-                // What an earlier attempt stored may have been delivered before the queue was deleted.
-                Reply::Refused(Refusal::QueueGone) if tries <= STALE_RETRIES_MAX && unheard.is_none() => {
-                    // Deleted meanwhile: a push makes the queue anew.
+                // Not after an unknown outcome: that attempt's messages may have been delivered before the queue was
+                // deleted.
+                Reply::Refused(Refusal::QueueGone)
+                    if tries <= STALE_RETRIES_MAX && unknown_outcome.is_none() =>
+                {
+                    // The queue was deleted meanwhile, and a push creates it again.
                     Box::pin(self.router.catalog_up_to_date()).await?;
                     row = Box::pin(self.queue_for_push(&part.queue)).await?;
                 }
                 Reply::Refused(Refusal::PlanOutdated) if tries <= STALE_RETRIES_MAX => {
-                    // Its payloads may have to be encrypted by now.
+                    // The queue's settings have changed, and may now require encryption.
                     if Box::pin(self.router.catalog_up_to_date()).await.is_ok()
                         && let Some(known) = self.known_queue(&part.queue)
                         && known.id == row.id
@@ -345,7 +353,7 @@ impl Lanes {
                 Reply::Refused(Refusal::BundlePending) if retry.wait().await => {}
                 Reply::Refused(refusal) => {
                     note(position);
-                    let earlier = unheard.map(|(error, _)| error);
+                    let earlier = unknown_outcome.map(|(error, _)| error);
                     return Err(after_another_attempt(earlier, refused(refusal)));
                 }
                 reply => return Err(unexpected(&reply)),
@@ -369,7 +377,7 @@ impl AtLeader for PushAsk {
         vec![std::mem::take(&mut self.block)]
     }
 
-    /// Every replica will read these frames as it applies the entry, so they are proven first.
+    /// Validates the frames from a peer, because every replica will parse them when it applies the entry.
     fn set_payload(&mut self, payload: Bytes) -> bool {
         let mut frames = codec::frames(&payload);
         let fit = self.items.iter().all(|item| {
@@ -406,7 +414,7 @@ pub(super) fn push_ask<'a>(
     }
 }
 
-/// Of a push without a request id.
+/// A random key for a push without a request id, so that the gateway's own retries are deduplicated.
 fn new_key() -> RequestKey {
     RequestKey::of_gateway(rand::random())
 }
@@ -421,8 +429,8 @@ fn request_key(id: &RequestId, part: u32, lane: &LanePart) -> RequestKey {
     }
 }
 
-/// Groups items by (queue, lane), keeping their order, and frames their payloads.
-pub(super) fn split(items: &[PushItem]) -> Vec<LanePart> {
+/// Groups items by queue and lane, keeping their order, and encodes their frames.
+pub(super) fn group_by_lane(items: &[PushItem]) -> Vec<LanePart> {
     if let [first, rest @ ..] = items
         && rest
             .iter()
@@ -430,23 +438,23 @@ pub(super) fn split(items: &[PushItem]) -> Vec<LanePart> {
     {
         return vec![lane_part(first, (0..items.len()).collect(), items)];
     }
-    let mut places: Vec<(&PushItem, Vec<usize>)> = Vec::new();
+    let mut lanes: Vec<(&PushItem, Vec<usize>)> = Vec::new();
     let mut known: HashMap<(&str, &str), usize> = HashMap::new();
-    for (place, item) in items.iter().enumerate() {
+    for (index, item) in items.iter().enumerate() {
         let at = *known.entry((&item.queue, &item.lane)).or_insert_with(|| {
-            places.push((item, Vec::new()));
-            places.len() - 1
+            lanes.push((item, Vec::new()));
+            lanes.len() - 1
         });
-        places[at].1.push(place);
+        lanes[at].1.push(index);
     }
-    places
+    lanes
         .into_iter()
-        .map(|(first, places)| lane_part(first, places, items))
+        .map(|(first, indexes)| lane_part(first, indexes, items))
         .collect()
 }
 
-/// Frames of messages with these payloads, and the length of each.
-fn framed<'a>(messages: impl Iterator<Item = (&'a PushItem, &'a Bytes)> + Clone) -> (Bytes, Vec<u32>) {
+/// Encodes each item with the given payload. Returns the frames and the length of each.
+fn encode_frames<'a>(messages: impl Iterator<Item = (&'a PushItem, &'a Bytes)> + Clone) -> (Bytes, Vec<u32>) {
     let bytes = messages
         .clone()
         .map(|(item, payload)| payload.len() + item.transaction_id.len() + 16);
@@ -467,18 +475,18 @@ fn framed<'a>(messages: impl Iterator<Item = (&'a PushItem, &'a Bytes)> + Clone)
     (frames.freeze(), frame_bytes)
 }
 
-fn lane_part(first: &PushItem, places: Vec<usize>, items: &[PushItem]) -> LanePart {
-    let (frames, frame_bytes) = framed(
-        places
+fn lane_part(first: &PushItem, indexes: Vec<usize>, items: &[PushItem]) -> LanePart {
+    let (frames, frame_bytes) = encode_frames(
+        indexes
             .iter()
-            .map(|place| (&items[*place], &items[*place].payload)),
+            .map(|index| (&items[*index], &items[*index].payload)),
     );
-    let mut same_as = Vec::with_capacity(places.len());
+    let mut same_as = Vec::with_capacity(indexes.len());
     let mut seen: HashMap<&str, u32> = HashMap::new();
-    for (at, place) in (0u32..).zip(&places) {
-        let item = &items[*place];
+    for (at, index) in (0u32..).zip(&indexes) {
+        let item = &items[*index];
         let mut earlier = None;
-        if !item.transaction_id.is_empty() && places.len() > 1 {
+        if !item.transaction_id.is_empty() && indexes.len() > 1 {
             earlier = seen.get(&*item.transaction_id).copied();
             seen.entry(&item.transaction_id).or_insert(at);
         }
@@ -487,15 +495,15 @@ fn lane_part(first: &PushItem, places: Vec<usize>, items: &[PushItem]) -> LanePa
     LanePart {
         queue: Arc::clone(&first.queue),
         lane: Arc::clone(&first.lane),
-        places,
+        indexes,
         frames,
         frame_bytes,
         same_as,
     }
 }
 
-/// Few producers send request ids; of a push the transaction ids do as well.
-fn with_push_remedy(mut error: RequestError) -> RequestError {
+/// Tells the client that transaction ids also make a retry safe, because few producers send request ids.
+fn with_retry_advice(mut error: RequestError) -> RequestError {
     if error.class == ErrorClass::OutcomeUnknown {
         error
             .message
@@ -509,15 +517,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_frame_between_nodes_would_hold_is_refused() {
+    fn command_too_large_for_a_peer_frame_is_refused() {
         assert!(check_bytes(COMMAND_BYTES_MAX).is_ok());
         let error = check_bytes(COMMAND_BYTES_MAX + 1).unwrap_err();
         assert_eq!(error.class, ErrorClass::TooLarge);
     }
 
     #[test]
-    fn maybe_stored_part_names_the_transaction_ids() {
-        let message = |class| with_push_remedy(RequestError::of(class, ErrorCode::Retry, "why")).message;
+    fn unknown_outcome_advises_transaction_ids() {
+        let message = |class| with_retry_advice(RequestError::of(class, ErrorCode::Retry, "why")).message;
         assert!(message(ErrorClass::OutcomeUnknown).contains("same transaction ids"));
         assert_eq!(message(ErrorClass::Overloaded), "why");
     }

@@ -18,7 +18,7 @@ use crate::api::{MessageGroup, MessageInfo, MessageStatus, QUEUE_MODE_GROUP, Req
 use crate::routing::AtLeader;
 
 impl Lanes {
-    /// One message with all that is known of it; `None` when there is none with this transaction id on the lane.
+    /// One message with its status and each group's state. `None` if the lane has no message with this transaction id.
     pub(crate) async fn message(
         &self,
         lane: LaneId,
@@ -34,7 +34,7 @@ impl Lanes {
     }
 }
 
-/// All that is known of one message.
+/// Asks a partition's leader to find and describe one message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FindMessage {
     lane: LaneId,
@@ -75,7 +75,7 @@ impl AtLeader for FindMessage {
     }
 }
 
-/// All that is known of the messages in `[from, to)` that are still there.
+/// Describes the messages in `[from, to)` that are still retained.
 pub(super) async fn describe(
     partition: &Arc<PartitionHandle>,
     lane: LaneId,
@@ -83,27 +83,27 @@ pub(super) async fn describe(
     to: Offset,
 ) -> Result<Vec<MessageInfo>, RequestError> {
     let messages = read_some(partition, lane, from, to).await?;
-    let look = move |running: &Running| {
+    let add_state = move |running: &Running| {
         let infos = messages.into_iter().filter_map(|message| {
-            let standing = standing(running, lane, message.offset)?;
+            let state = message_state(running, lane, message.offset)?;
             Some(MessageInfo {
                 message,
-                queue: standing.queue,
+                queue: state.queue,
                 lane,
-                lane_name: standing.lane_name,
-                status: standing.status,
-                retries_used: standing.retries_used,
-                dead_letter: standing.dead_letter,
-                groups: standing.groups,
+                lane_name: state.lane_name,
+                status: state.status,
+                retries_used: state.retries_used,
+                dead_letter: state.dead_letter,
+                groups: state.groups,
             })
         });
         infos.collect()
     };
-    partition.look(look).await
+    partition.look(add_state).await
 }
 
-/// How the groups stand to one message.
-struct Standing {
+/// One message's state across the consumer groups.
+struct MessageState {
     queue: QueueRow,
     lane_name: String,
     groups: Vec<MessageGroup>,
@@ -112,7 +112,7 @@ struct Standing {
     status: MessageStatus,
 }
 
-fn standing(running: &Running, lane: LaneId, offset: Offset) -> Option<Standing> {
+fn message_state(running: &Running, lane: LaneId, offset: Offset) -> Option<MessageState> {
     let view = running.machine.lane(lane)?;
     let queue = running.machine.queue(view.queue)?.clone();
     let now = running.now();
@@ -130,43 +130,44 @@ fn standing(running: &Running, lane: LaneId, offset: Offset) -> Option<Standing>
             name: name.to_owned(),
             cursor: group.cursor,
             consumed: offset < group.cursor,
-            // What an undecided transaction holds has no end yet.
+            // A lease that an undecided transaction holds has no expiry time yet.
             lease_expires: live
                 .filter(|lease| !lease.is_held())
                 .map(|lease| as_wall(now, lease.deadline)),
         });
     }
     let dead_letter = running.machine.dead_letters_of_message(lane, offset).last();
-    Some(Standing {
+    Some(MessageState {
         queue,
         lane_name: view.name.to_owned(),
-        status: LaneStanding::of(running, lane).status(running, lane, offset),
+        status: LaneProgress::of(running, lane).status(running, lane, offset),
         retries_used: dead_letter.map_or(retries_used, |row| row.retries_used),
         dead_letter: dead_letter.cloned(),
         groups,
     })
 }
 
-/// A deadline as a time of day.
+/// Converts a deadline in lease time to wall-clock time.
 pub(super) fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
     WallTime(now.wall.0.saturating_add(deadline.0.saturating_sub(now.lease.0)))
 }
 
-/// How the groups stand to all messages of a lane.
-pub(super) struct LaneStanding {
-    /// Below this every named group has settled all; without a named group, queue mode. `None` without any.
+/// The progress of all groups on one lane, from which the status of each of its messages follows.
+pub(super) struct LaneProgress {
+    /// The lowest cursor of the named groups, or queue mode's cursor if there are none. `None` if no group has state on the
+    /// lane.
     settled: Option<Offset>,
-    /// Batches under lease.
+    /// The batches under a live lease.
     pub(super) leased: Vec<Range<Offset>>,
-    /// Groups that were looked at.
+    /// How many groups were examined, as a measure of the work done.
     pub(super) groups: usize,
 }
 
-impl LaneStanding {
+impl LaneProgress {
     pub(super) fn of(running: &Running, lane: LaneId) -> Self {
         let now = running.now().lease;
         let (mut named, mut queue_mode): (Option<Offset>, Option<Offset>) = (None, None);
-        let mut standing = Self {
+        let mut progress = Self {
             settled: None,
             leased: Vec::new(),
             groups: 0,
@@ -179,15 +180,15 @@ impl LaneStanding {
             };
             *lowest = Some(lowest.map_or(group.cursor, |lowest| lowest.min(group.cursor)));
             if let Some(lease) = group.lease.filter(|lease| now < lease.deadline) {
-                standing.leased.push(group.cursor..lease.batch_end);
+                progress.leased.push(group.cursor..lease.batch_end);
             }
-            standing.groups += 1;
+            progress.groups += 1;
         }
-        standing.settled = named.or(queue_mode);
-        standing
+        progress.settled = named.or(queue_mode);
+        progress
     }
 
-    /// Spec 2.9.
+    /// The status of the message at `offset`. A dead letter counts as such even if every group has moved past it.
     pub(super) fn status(&self, running: &Running, lane: LaneId, offset: Offset) -> MessageStatus {
         let mut dead_letters = running.machine.dead_letters_of_message(lane, offset);
         if dead_letters.next().is_some() {

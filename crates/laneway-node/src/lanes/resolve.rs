@@ -1,4 +1,4 @@
-//! From transaction ids to offsets. What an offset holds never changes, so this needs no lock and no log position.
+//! Resolves transaction ids to offsets. The message at an offset never changes, so this needs no lock or log position.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,31 +14,32 @@ use laneway_storage::payload::StoredHeader;
 use crate::api::RequestError;
 use crate::routing::unreadable;
 
-/// Where acknowledged messages are.
+/// The offsets of the messages that an ack names.
 pub(super) struct Resolved {
-    /// For each transaction id every offset known to carry it, ascending; empty when none was found.
+    /// For each transaction id, the offsets that were found for it, in ascending order. Empty if there are none.
     pub(super) candidates: Vec<Vec<Offset>>,
-    /// Of a group that gets only the newest message of each lane: how many older ones its lease covers.
+    /// For a conflating group, which gets only the newest message of each lane: how many older ones its lease covers.
     pub(super) conflated: Option<u64>,
 }
 
-/// A lane and a group's stand on it, at the time of asking.
+/// A copy of a lane's bounds and one group's state on it.
 #[derive(Clone, Debug)]
 pub(super) struct LaneContext {
     queue: QueueId,
     name: Arc<str>,
     head: Offset,
     tail: Offset,
-    /// First offset that the group has not settled; the head when it has no state here.
+    /// The first offset that the group has not settled, or the head if the group has no state on this lane.
     cursor: Offset,
+    /// The end of the batch under the live lease.
     batch_end: Option<Offset>,
-    /// Whose batch that is.
+    /// The group's live lease, if it has one.
     lease: Option<LeaseId>,
 }
 
 /// Finds messages by their transaction ids.
 ///
-/// Looks into the leased spans in memory, then at dedup rows, the headers of the leased batch, and at most
+/// It tries the cache of leased batches first. Then it reads the dedup rows, the headers of the leased batch, and at most
 /// `resolve_scan_max` headers on either side of the cursor.
 pub(super) async fn resolve(
     replicas: &Replicas,
@@ -52,7 +53,7 @@ pub(super) async fn resolve(
     let mut found: Vec<Vec<Offset>> = transaction_ids
         .iter()
         .map(|id| {
-            // No id is that of a message pushed without one, which goes by its message id.
+            // An empty id matches nothing: a message that was pushed without an id is acked by its message id.
             lease
                 .filter(|_| !id.is_empty())
                 .and_then(|lease| stores.spans.find(lease, lane, id))
@@ -72,7 +73,7 @@ pub(super) async fn resolve(
         });
     };
     let conflates = replicas.catalog.machine().conflates(context.queue, group);
-    // The last one of the batch was delivered, and no other.
+    // A conflating group received only the last message of its batch.
     let newest = context
         .batch_end
         .filter(|end| conflates && *end > context.cursor && context.lease == lease)
@@ -90,7 +91,7 @@ pub(super) async fn resolve(
         context,
         stores,
         scan_max,
-        bare: lease.is_none(),
+        without_lease: lease.is_none(),
     };
     let resolved = run_blocking(&*vfs, move || search.run(&missing))
         .await
@@ -140,8 +141,9 @@ struct Search {
     context: LaneContext,
     stores: Arc<Stores>,
     scan_max: u64,
-    /// The ack names no lease: it means the first unsettled message of the id, which may have been pushed again since.
-    bare: bool,
+    /// The ack names no lease. It then means the first unsettled message with that id, which may have been pushed again
+    /// since.
+    without_lease: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -167,18 +169,18 @@ impl Search {
         if let Some(end) = context.batch_end {
             self.scan(context.cursor, end, &mut found)?;
         }
-        let is_ahead = |offsets: &Vec<Offset>| offsets.iter().any(|offset| *offset >= context.cursor);
-        let is_there = |offsets: &Vec<Offset>| match self.bare {
-            true => is_ahead(offsets),
+        let has_unsettled = |offsets: &Vec<Offset>| offsets.iter().any(|offset| *offset >= context.cursor);
+        let is_resolved = |offsets: &Vec<Offset>| match self.without_lease {
+            true => has_unsettled(offsets),
             false => !offsets.is_empty(),
         };
-        let ahead = context.tail.min(context.cursor.plus(self.scan_max));
-        if !found.values().all(is_there) {
-            self.scan(context.cursor, ahead, &mut found)?;
-        } else if self.bare {
-            // The rows know the newest of several.
+        let scan_end = context.tail.min(context.cursor.plus(self.scan_max));
+        if !found.values().all(is_resolved) {
+            self.scan(context.cursor, scan_end, &mut found)?;
+        } else if self.without_lease {
+            // A dedup row holds only the newest offset of an id, so an older unsettled message may have it too.
             let newest = found.values().flatten().max().copied().unwrap_or_default();
-            self.scan(context.cursor, ahead.min(newest), &mut found)?;
+            self.scan(context.cursor, scan_end.min(newest), &mut found)?;
         }
         if found.values().any(Vec::is_empty) {
             let from = Offset(context.cursor.0.saturating_sub(self.scan_max)).max(context.head);
@@ -194,7 +196,8 @@ impl Search {
         Ok(resolved)
     }
 
-    /// A message pushed without a transaction id goes by its message id, which says where it is.
+    /// Finds a message that was pushed without a transaction id. Clients use its message id, which encodes its lane and
+    /// offset.
     fn by_message_id(&self, id: &str) -> Result<Vec<Offset>, SearchError> {
         let Ok(message) = id.parse::<MessageId>() else {
             return Ok(Vec::new());
@@ -204,16 +207,17 @@ impl Search {
             return Ok(Vec::new());
         }
         let headers = self.stores.payloads.headers(lane, offset, offset.plus(1), 1)?;
-        let is_it = |header: &StoredHeader| {
+        let is_match = |header: &StoredHeader| {
             header.transaction_id.is_empty() && MessageId::new(header.wall, lane, header.offset) == message
         };
         Ok(headers
             .iter()
-            .filter(|header| is_it(header))
+            .filter(|header| is_match(header))
             .map(|header| header.offset)
             .collect())
     }
 
+    /// Reads the headers in `[from, to)`, and adds the offsets of the ids that are keys of `found`.
     fn scan(
         &self,
         from: Offset,

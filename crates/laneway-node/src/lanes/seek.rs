@@ -1,4 +1,4 @@
-//! Seeks: a group's cursors moved on purpose, on one lane or on all of a queue.
+//! Seek: moves a group's cursor on one lane, or on every lane of a queue.
 
 use std::sync::Arc;
 
@@ -17,13 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Lanes;
 use super::names::check_request_id;
-use super::whole::whole_refusal;
+use super::whole::error_if_all_failed;
 use crate::api::{ErrorClass, ErrorCode, QUEUE_MODE_GROUP, RequestError, SeekReply, SeekRequest, SeekTarget};
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 impl Lanes {
-    /// Sets the cursors of a group, either way. Leases on those lanes end, uncharged, and retry budgets start anew.
+    /// Moves a group's cursors forwards or backwards. Leases on those lanes end without counting as a retry, and the retry
+    /// budgets are reset.
     pub(crate) async fn seek(&self, request: SeekRequest) -> Result<SeekReply, RequestError> {
         check_request_id(request.request_id.as_ref())?;
         let lane_name = request.lane.as_deref().unwrap_or_default();
@@ -32,10 +33,10 @@ impl Lanes {
         let Some(queue) = self.known_queue(&request.queue) else {
             return Err(not_found(format!("there is no queue {:?}", request.queue)));
         };
-        let lanes = match self.seek_known(&request, queue.id).await? {
+        let lanes = match self.seek_if_registered(&request, queue.id).await? {
             Some(lanes) => lanes,
             None => {
-                let start = start_of(&request.group);
+                let start = default_start(&request.group);
                 let register = CatalogCommand::RegisterGroup {
                     queue: request.queue.to_string(),
                     group: request.group.to_string(),
@@ -43,7 +44,7 @@ impl Lanes {
                 };
                 let (_, version) = self.router.propose_to_catalog(register).await?.answer;
                 self.router.taken_everywhere(version).await?;
-                let sought = self.seek_known(&request, queue.id).await?;
+                let sought = self.seek_if_registered(&request, queue.id).await?;
                 sought.ok_or_else(|| refused(Refusal::GroupUnknown))?
             }
         };
@@ -56,8 +57,13 @@ impl Lanes {
         }
     }
 
-    /// Seeks unless the group is unknown somewhere: then `None`, and it is to be registered and sought again.
-    async fn seek_known(&self, request: &SeekRequest, queue: QueueId) -> Result<Option<u32>, RequestError> {
+    /// Seeks, and returns the number of lanes. `None` if a partition does not know the group: the caller must register it
+    /// and seek again.
+    async fn seek_if_registered(
+        &self,
+        request: &SeekRequest,
+        queue: QueueId,
+    ) -> Result<Option<u32>, RequestError> {
         let seek = SeekLanes {
             request: request_key(request),
             queue,
@@ -78,7 +84,7 @@ impl Lanes {
                     .await
             }
         };
-        sum(outcomes)
+        merge_counts(outcomes)
     }
 
     async fn seek_in(&self, route: Route, seek: &SeekLanes) -> Result<Option<u32>, RouteError> {
@@ -102,8 +108,8 @@ fn not_found(message: String) -> RequestError {
     RequestError::of(ErrorClass::NotFound, ErrorCode::NotFound, message)
 }
 
-/// When the first message that the group was to get can have been pushed, by the partition's own stamps.
-fn began(row: &GroupRow) -> WallTime {
+/// The earliest push time of a message that the group was registered to receive, by the partition's clock.
+fn start_time(row: &GroupRow) -> WallTime {
     match row.start {
         GroupStart::Beginning => WallTime(0),
         GroupStart::Registration => row.registered,
@@ -111,8 +117,8 @@ fn began(row: &GroupRow) -> WallTime {
     }
 }
 
-/// Where a group that is new to the queue starts in lanes that are not sought, or yet to come: as if its first pop said nothing.
-fn start_of(group: &str) -> GroupStart {
+/// Where a group that a seek registers starts in the other lanes, including future ones. It is the default of a first pop.
+fn default_start(group: &str) -> GroupStart {
     if group == QUEUE_MODE_GROUP {
         GroupStart::Beginning
     } else {
@@ -122,7 +128,7 @@ fn start_of(group: &str) -> GroupStart {
 
 fn request_key(request: &SeekRequest) -> Option<RequestKey> {
     let id = request.request_id.as_ref()?;
-    let (ends, at) = match request.to {
+    let (target_kind, at) = match request.to {
         SeekTarget::End => (1, 0),
         SeekTarget::At(at) => (0, at.0),
         SeekTarget::Start => (2, 0),
@@ -132,7 +138,7 @@ fn request_key(request: &SeekRequest) -> Option<RequestKey> {
         b"seek",
         request.queue.as_bytes(),
         request.group.as_bytes(),
-        &[u8::from(lane.is_some()), ends],
+        &[u8::from(lane.is_some()), target_kind],
         lane.unwrap_or_default().as_bytes(),
         &at.to_le_bytes(),
     ]);
@@ -143,10 +149,10 @@ fn request_key(request: &SeekRequest) -> Option<RequestKey> {
     })
 }
 
-/// Lanes of all partitions; `None` when one of them does not know the group. When some are done and some are not, the caller
-/// must know that: it is to repeat the seek.
-fn sum(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, RequestError> {
-    if let Some(refusal) = whole_refusal(&outcomes) {
+/// Adds up the partitions' lane counts. `None` if one of them does not know the group. If only some partitions failed, the
+/// outcome is reported as unknown, so that the client retries the seek.
+fn merge_counts(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, RequestError> {
+    if let Some(refusal) = error_if_all_failed(&outcomes) {
         return Err(refusal.clone());
     }
     let mut lanes = Some(0);
@@ -160,7 +166,7 @@ fn sum(outcomes: Vec<Result<Option<u32>, RequestError>>) -> Result<Option<u32>, 
     Ok(lanes)
 }
 
-/// The part of a seek that concerns one partition; answers how many lanes there are, `None` if it does not know the group.
+/// One partition's part of a seek. It returns the number of lanes, or `None` if the partition does not know the group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SeekLanes {
     request: Option<RequestKey>,
@@ -181,18 +187,18 @@ impl AtLeader for SeekLanes {
             .look_linear_at(move |running| {
                 let lane = named.map(|name| running.machine.lane_id(queue, &name));
                 let row = running.machine.groups_of(queue).find(|row| *row.name == *name);
-                (row.map(began), lane)
+                (row.map(start_time), lane)
             })
             .await?;
-        let (began, lane) = match found.answer {
+        let (start_time, lane) = match found.answer {
             (_, Some(None)) => return Ok(found.map(|_| Some(0))),
             (None, _) => return Ok(found.map(|_| None)),
-            (Some(began), lane) => (began, lane.flatten()),
+            (Some(start_time), lane) => (start_time, lane.flatten()),
         };
         let at = match self.to {
             SeekTarget::End => None,
             SeekTarget::At(at) => Some(at),
-            SeekTarget::Start => Some(began),
+            SeekTarget::Start => Some(start_time),
         };
         let to = match at {
             None => SeekTo::Tail,
@@ -230,12 +236,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seek_that_was_done_in_part_is_not_told_as_refused() {
+    fn partial_seek_has_an_unknown_outcome() {
         let no_leader = || RequestError::of(ErrorClass::Unavailable, ErrorCode::NoLeader, "no leader");
-        assert_eq!(sum(vec![Ok(Some(2)), Ok(Some(3))]), Ok(Some(5)));
-        assert_eq!(sum(vec![Ok(Some(2)), Ok(None)]), Ok(None));
-        assert_eq!(sum(vec![Err(no_leader()), Err(no_leader())]), Err(no_leader()));
-        let partly = sum(vec![Ok(Some(2)), Err(no_leader())]).unwrap_err();
+        assert_eq!(merge_counts(vec![Ok(Some(2)), Ok(Some(3))]), Ok(Some(5)));
+        assert_eq!(merge_counts(vec![Ok(Some(2)), Ok(None)]), Ok(None));
+        assert_eq!(
+            merge_counts(vec![Err(no_leader()), Err(no_leader())]),
+            Err(no_leader())
+        );
+        let partly = merge_counts(vec![Ok(Some(2)), Err(no_leader())]).unwrap_err();
         assert_eq!(partly.code, "outcome_unknown");
     }
 }

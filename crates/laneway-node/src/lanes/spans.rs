@@ -1,4 +1,5 @@
-//! Tracing in lane queues: the spans of dead letters and replays, whose messages only the leader reads.
+//! Records tracing spans for dead letters and replays in lane queues. Only the leader reads those messages and their trace
+//! ids.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use crate::api::{
 };
 use crate::routing::AtLeader;
 
-/// How many of a queue's newest dead letters are searched for those of an ack.
+/// How many of a queue's newest dead letters are searched for the ones that an ack created.
 const SEARCHED_MAX: usize = 4_096;
 
-/// Lanes of one request, and dead letters of one lane, that get spans. Each costs a read.
+/// The most lanes per request, and dead letters per lane, that get spans. Each costs a read.
 const TRACED_MAX: usize = 64;
 
 impl Lanes {
@@ -136,9 +137,9 @@ impl AtLeader for TraceDeadLetters {
     }
 }
 
-/// The frames of a push as its request id covers them. A retry may belong to another trace.
+/// A push's frames without trace ids, for the hash that recognizes a retry. A retry may belong to another trace.
 pub(super) fn without_trace_ids(frames: &Bytes) -> Bytes {
-    // A request's header gives a trace id to all its messages.
+    // A trace header gives every message of the request a trace id, so checking the first frame is enough.
     if codec::frames(frames)
         .flatten()
         .next()

@@ -1,4 +1,4 @@
-//! What only a leader and its gateway see of each other.
+//! Tests of the exchange between a gateway and a leader, which the public API does not expose.
 
 mod exactly_once;
 
@@ -18,8 +18,8 @@ use laneway_replica::partition::{Ask, BundleAsk, ClaimAsk};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
-use super::fetch::{Tail, grows};
-use super::push::{push_ask, split};
+use super::fetch::{Tail, wait_for_growth};
+use super::push::{group_by_lane, push_ask};
 use crate::api::{
     ConfigureRequest, ErrorClass, ErrorCode, PopLanes, PopRequest, PopSource, PushItem, PushRequest,
     QUEUE_MODE_GROUP, RequestError,
@@ -74,7 +74,7 @@ fn pop_of(group: &str) -> PopRequest {
     }
 }
 
-async fn registered(node: &Node, group: &str) -> (QueueRow, Option<CatalogVersion>) {
+async fn register_group(node: &Node, group: &str) -> (QueueRow, Option<CatalogVersion>) {
     let register = CatalogCommand::RegisterGroup {
         queue: "q".into(),
         group: group.into(),
@@ -114,23 +114,23 @@ fn claim(queue: &QueueRow, group: &str, lease: u128) -> ClaimAsk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn claim_that_nobody_heard_of_is_given_back() {
+async fn claim_with_an_unknown_outcome_is_released() {
     let (node, _dir) = start().await;
     push(&node, &["a", "b"]).await;
-    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
-    let unheard = Ask::Claim(claim(&queue, QUEUE_MODE_GROUP, 7));
+    let (queue, _) = register_group(&node, QUEUE_MODE_GROUP).await;
+    let lost_claim = Ask::Claim(claim(&queue, QUEUE_MODE_GROUP, 7));
     let claimed = node
         .inner
         .replicas
         .partition(PartitionId(0))
         .unwrap()
-        .ask(unheard, 0)
+        .ask(lost_claim, 0)
         .await
         .unwrap();
     assert!(matches!(claimed.answer, Reply::Claimed(claimed) if claimed.lanes.len() == 2));
     assert!(node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap().lanes.is_empty());
     super::Lanes::clone(&node.inner.lanes)
-        .take_back(PartitionId(0), LeaseId(7))
+        .release_unknown_claim(PartitionId(0), LeaseId(7))
         .await;
     let popped = node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap();
     let attempts: Vec<u32> = popped.lanes.iter().map(|lane| lane.attempt).collect();
@@ -139,12 +139,12 @@ async fn claim_that_nobody_heard_of_is_given_back() {
     node.shutdown().await;
 }
 
-/// Else its sender waits for as long as a leader is looked for, and does not ask the new one.
+/// Otherwise the sender would wait out `leader_wait_ms` instead of asking the new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_that_reaches_a_former_leader_is_refused_at_once() {
     let (node, _dir) = start().await;
     push(&node, &["a"]).await;
-    let (queue, _) = registered(&node, "g").await;
+    let (queue, _) = register_group(&node, "g").await;
     let handed_over = |now: &mut Leadership| {
         now.leader = now.leader.map(|leader| leader + 1);
         now.is_self = false;
@@ -164,7 +164,7 @@ async fn request_that_reaches_a_former_leader_is_refused_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_passed_over_for_the_present_group_only() {
+async fn recreated_group_does_not_inherit_conflation() {
     let (node, _dir) = start().await;
     push(&node, &["a", "a"]).await;
     let first = PopRequest {
@@ -172,7 +172,7 @@ async fn messages_are_passed_over_for_the_present_group_only() {
         ..pop_of("g")
     };
     drop(node.pop(first).await.unwrap());
-    let (queue, known) = registered(&node, "g").await;
+    let (queue, known) = register_group(&node, "g").await;
     assert!(known.is_some());
     let deleted = CatalogCommand::DeleteGroup {
         queue: "q".to_owned(),
@@ -183,12 +183,12 @@ async fn messages_are_passed_over_for_the_present_group_only() {
     let popped = node.pop(pop_of("g")).await.unwrap();
     assert_eq!(popped.lanes[0].messages.len(), 2);
     drop(popped);
-    // A gateway that has not heard of the deletion.
+    // Act as a gateway that has not seen the deletion.
     let deadline = Instant::now() + SOON;
     let mut lease = 0;
     let refused = loop {
         lease += 1;
-        let late = super::pop::Claim::of_newest(claim(&queue, "g", lease), known);
+        let late = super::pop::Claim::conflating(claim(&queue, "g", lease), known);
         match node
             .inner
             .lanes
@@ -216,18 +216,18 @@ async fn messages_are_passed_over_for_the_present_group_only() {
 async fn replica_that_lags_wakes_no_waiting_read() {
     let (node, _dir) = start().await;
     push(&node, &["a"]).await;
-    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    let (queue, _) = register_group(&node, QUEUE_MODE_GROUP).await;
     assert_eq!(
         node.inner.router.partition_of_slot(Slot::of(queue.id, "a")),
         PartitionId(0)
     );
-    // The leader's answer had three messages.
+    // Suppose that the leader has reported three messages.
     let tail = Tail {
         queue: queue.id,
         lane: "a".into(),
         seen: Offset(3),
     };
-    let mut growing = std::pin::pin!(grows(
+    let mut growing = std::pin::pin!(wait_for_growth(
         node.inner.replicas.partition(PartitionId(0)).unwrap(),
         Arc::from([tail])
     ));
@@ -243,7 +243,8 @@ async fn replica_that_lags_wakes_no_waiting_read() {
     node.shutdown().await;
 }
 
-/// Sends items with these transaction ids to the leader, as a gateway does; offset of each, and whether it is a duplicate.
+/// Sends items with these transaction ids to the leader, as a gateway does. Returns each one's offset and whether it is a
+/// duplicate.
 async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
     let items = ids.iter().map(|id| PushItem {
         queue: "q".into(),
@@ -253,8 +254,8 @@ async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
         producer: None,
         payload: Bytes::from_static(b"1"),
     });
-    let parts = split(&items.collect::<Vec<_>>());
-    let queue = Arc::new(registered(node, "g").await.0);
+    let parts = group_by_lane(&items.collect::<Vec<_>>());
+    let queue = Arc::new(register_group(node, "g").await.0);
     let ask = push_ask(
         &parts[0],
         Some(RequestKey::of_gateway(key)),
@@ -271,17 +272,17 @@ async fn send(node: &Node, key: (u32, u64), ids: &[&str]) -> Vec<(u64, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_that_is_sent_again_is_answered_as_the_first_time() {
+async fn resent_push_gets_the_first_reply() {
     let (node, dir) = start().await;
     push(&node, &["a"]).await;
     let ids = ["new", "older", "", "new", "last"];
-    let told = [(2, false), (1, true), (3, false), (2, true), (4, false)];
+    let first_reply = [(2, false), (1, true), (3, false), (2, true), (4, false)];
     assert_eq!(send(&node, (0, 1), &["older"]).await, [(1, false)]);
-    assert_eq!(send(&node, (0, 2), &ids).await, told);
-    assert_eq!(send(&node, (0, 2), &ids).await, told);
+    assert_eq!(send(&node, (0, 2), &ids).await, first_reply);
+    assert_eq!(send(&node, (0, 2), &ids).await, first_reply);
     let duplicates = [(2, true), (1, true), (5, false), (2, true), (4, true)];
     assert_eq!(send(&node, (1, 2), &ids).await, duplicates, "it is another push");
-    // Both may come into one entry.
+    // Both may end up in one log entry.
     let twice = tokio::join!(send(&node, (0, 3), &["x", ""]), send(&node, (0, 3), &["x", ""]));
     assert_eq!(
         twice,
@@ -289,13 +290,13 @@ async fn push_that_is_sent_again_is_answered_as_the_first_time() {
     );
     node.shutdown().await;
     let node = start_in(&dir).await;
-    assert_eq!(send(&node, (0, 2), &ids).await, told);
+    assert_eq!(send(&node, (0, 2), &ids).await, first_reply);
     assert_eq!(send(&node, (0, 4), &["y"]).await, [(8, false)]);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_with_a_duplicate_is_answered_as_the_first_time_though_that_id_is_stored_anew() {
+async fn resent_push_gets_the_first_reply_after_its_duplicate_id_is_reused() {
     let (node, _dir) = start().await;
     let short = ConfigureRequest {
         queue: "q".into(),
@@ -308,12 +309,12 @@ async fn push_with_a_duplicate_is_answered_as_the_first_time_though_that_id_is_s
     node.configure(short).await.unwrap();
     let ids = ["", "again", "new"];
     let mut number = 0;
-    let told = loop {
+    let first_reply = loop {
         number += 1;
         send(&node, (0, number), &["again"]).await;
-        let told = send(&node, (1, number), &ids).await;
-        if told[1].1 {
-            break told;
+        let first_reply = send(&node, (1, number), &ids).await;
+        if first_reply[1].1 {
+            break first_reply;
         }
     };
     let mut other = 0;
@@ -321,12 +322,12 @@ async fn push_with_a_duplicate_is_answered_as_the_first_time_though_that_id_is_s
         other += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(send(&node, (1, number), &ids).await, told);
+    assert_eq!(send(&node, (1, number), &ids).await, first_reply);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_that_comes_again_too_late_to_be_known_is_not_stored() {
+async fn push_resent_too_late_to_deduplicate_is_not_stored() {
     let (node, _dir) = start().await;
     let items = [PushItem {
         queue: "q".into(),
@@ -336,10 +337,15 @@ async fn push_that_comes_again_too_late_to_be_known_is_not_stored() {
         producer: None,
         payload: Bytes::from_static(b"1"),
     }];
-    let queue = Arc::new(registered(&node, "g").await.0);
+    let queue = Arc::new(register_group(&node, "g").await.0);
     let again = async |key, ago_s: u64| {
         let key = RequestKey::of_gateway((0, key));
-        let mut ask = push_ask(&split(&items)[0], Some(key), Arc::clone(&queue), [""].into_iter());
+        let mut ask = push_ask(
+            &group_by_lane(&items)[0],
+            Some(key),
+            Arc::clone(&queue),
+            [""].into_iter(),
+        );
         let sent = node.inner.replicas.clock.wall_us() - ago_s * 1_000_000;
         ask.first_sent = Some(WallTime(sent));
         node.inner.router.at_slot(Slot(0), ask).await
@@ -352,10 +358,10 @@ async fn push_that_comes_again_too_late_to_be_known_is_not_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parts_of_transactions_are_carried_out_in_the_order_in_which_they_were_prepared() {
+async fn transaction_parts_commit_in_prepare_order() {
     let (node, _dir) = start().await;
     push(&node, &["a"]).await;
-    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    let (queue, _) = register_group(&node, QUEUE_MODE_GROUP).await;
     let queue = Arc::new(queue);
     let partition = node.inner.replicas.partition(PartitionId(0)).unwrap();
     let bundle = async |prepare, payload: &'static str| {
@@ -367,7 +373,7 @@ async fn parts_of_transactions_are_carried_out_in_the_order_in_which_they_were_p
             producer: None,
             payload: Bytes::from_static(payload.as_bytes()),
         }];
-        let part = &split(&items)[0];
+        let part = &group_by_lane(&items)[0];
         let ask = BundleAsk {
             prepare,
             leases: Vec::new(),
@@ -428,7 +434,7 @@ async fn leases_that_come_and_go_leave_no_timers() {
     push(&node, &["a"]).await;
     let lease = async || {
         drop(node.pop(pop_of(QUEUE_MODE_GROUP)).await.unwrap());
-        // So long that the log's clock has ticked.
+        // Wait long enough for the partition to append a tick.
         tokio::time::sleep(Duration::from_millis(700)).await;
         tokio::runtime::Handle::current().metrics().num_alive_tasks()
     };
@@ -453,7 +459,7 @@ async fn retry_deadline_has_passed_when_the_process_stood_still() {
 }
 
 #[test]
-fn attempt_that_nobody_took_up_leaves_an_unknown_outcome_unknown() {
+fn refused_retry_keeps_an_unknown_outcome() {
     let error = |class| RequestError::of(class, ErrorCode::Retry, "why");
     let after =
         |earlier: Option<ErrorClass>, class| after_another_attempt(earlier.map(error), error(class)).class;
@@ -478,7 +484,7 @@ async fn reads_that_walk_lanes_release_the_actor_between_steps() {
     }
     let (node, _dir) = start().await;
     for group in 0..90 {
-        registered(&node, &group.to_string()).await;
+        register_group(&node, &group.to_string()).await;
     }
     let names: Vec<String> = (0..1_500).map(|lane| lane.to_string()).collect();
     push(&node, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;

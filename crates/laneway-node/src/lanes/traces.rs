@@ -1,6 +1,8 @@
-//! Traces are messages of two queues that no client can name: of one by the message that they are about, of the other once for
-//! each of their names. The lanes go by hash, so that their number is bounded; the transaction id begins with what a trace is
-//! found by.
+//! Traces, which are events that clients attach to messages.
+//!
+//! They are stored as messages in two hidden queues. `traces` has each trace once, keyed by the message that it is about,
+//! and `trace-names` has it once for each of its names. A hash of the key picks the lane, which bounds the number of lanes.
+//! The transaction id begins with the key, so a search reads only headers.
 
 mod reader;
 
@@ -28,26 +30,26 @@ use crate::api::{
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, unexpected, unreadable};
 
-/// Lanes of each of the two queues.
+/// The number of lanes in each of the two queues.
 const LANES: u64 = 256;
 
 /// How long a trace is kept.
 const RETENTION_SECONDS: u64 = 7 * 24 * 3600;
 
-/// Traces of a lane that are looked at, the newest.
-const LOOKED_AT_MAX: u64 = 100_000;
+/// A search scans only this many of a lane's newest traces.
+const SCANNED_MAX: u64 = 100_000;
 
-/// The same for a listing of names, which looks at all lanes.
-const NAMES_LOOKED_AT_MAX: u64 = 5_000;
+/// The lower limit per lane for a listing of names, which scans every lane.
+const NAMES_SCANNED_MAX: u64 = 5_000;
 
-/// Headers read in one go.
+/// How many headers are read at a time.
 const HEADERS_PER_READ: u64 = 1_000;
 
-/// Ends what a trace is found by. No name has a control character.
-const END: char = '\u{1f}';
+/// Ends the key in a transaction id. No name contains a control character.
+const KEY_END: char = '\u{1f}';
 
 impl Lanes {
-    /// Keeps a trace for a week and says its id; `None` when there is no such lane.
+    /// Stores a trace for a week and returns its id. `None` if the lane does not exist.
     pub(crate) async fn record_trace(&self, trace: Trace) -> Result<Option<u128>, RequestError> {
         if !self
             .router
@@ -68,12 +70,12 @@ impl Lanes {
         };
         match self.transact(request).await?.outcome {
             TransactOutcome::Committed { .. } => Ok(Some(id)),
-            // There is nothing that could be refused.
+            // Without acks, leases or deduplication, nothing can roll the transaction back.
             TransactOutcome::RolledBack(why) => Err(unexpected(&why)),
         }
     }
 
-    /// A message of the queue `kind`, found by `key`.
+    /// Builds the message that stores `trace` under `key` in the hidden queue `kind`. Creates that queue on first use.
     async fn trace_item(
         &self,
         kind: &str,
@@ -100,14 +102,14 @@ impl Lanes {
         Ok(PushItem {
             queue: queue.into(),
             lane: lane_of(key).into(),
-            transaction_id: format!("{key}{END}{message}").into(),
+            transaction_id: format!("{key}{KEY_END}{message}").into(),
             trace_id: Some(id),
             producer: None,
             payload: trace.body.clone(),
         })
     }
 
-    /// Traces of a message, or with a name, newest first. Of very many only the newest are looked at.
+    /// The traces of a message, or those with a name, newest first. See [`SCANNED_MAX`] for the limit.
     pub(crate) async fn traces(
         &self,
         filter: TraceFilter,
@@ -132,7 +134,7 @@ impl Lanes {
         let page = queue.map(|queue| FindTraces {
             queue: queue.id,
             lane: lane_of(&key),
-            key: format!("{key}{END}"),
+            key: format!("{key}{KEY_END}"),
             skip,
             limit,
             bytes_max: self.replicas.limits.pop_bytes_max,
@@ -140,7 +142,7 @@ impl Lanes {
         Ok(TraceReader::new(self.clone(), page))
     }
 
-    /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are looked at.
+    /// The number of trace names and a page of them, most recently used first. See [`NAMES_SCANNED_MAX`] for the limit.
     pub(crate) async fn trace_names(
         &self,
         skip: usize,
@@ -160,7 +162,7 @@ impl Lanes {
     }
 }
 
-/// What traces of a message are found by: a transaction id may be too long for it.
+/// The key of a message's traces. The transaction id is hashed, because it may be too long for a key.
 fn key_of_message(lane: LaneId, transaction_id: &str) -> String {
     format!("{lane}-{:016x}", content_hash(&[transaction_id.as_bytes()]))
 }
@@ -169,7 +171,7 @@ fn lane_of(key: &str) -> String {
     (content_hash(&[key.as_bytes()]) % LANES).to_string()
 }
 
-/// Whether there is a lane.
+/// Asks a partition's leader whether a lane exists.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct HasLane(LaneId);
 
@@ -183,7 +185,7 @@ impl AtLeader for HasLane {
     }
 }
 
-/// A page of the traces of one lane that are found by a key.
+/// Asks a partition's leader for a page of the traces that one lane holds under a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct FindTraces {
     queue: QueueId,
@@ -201,15 +203,15 @@ impl AtLeader for FindTraces {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<TracePage, RequestError> {
         let partition = replicas.own_partition(group)?;
         let (queue, lane) = (self.queue, self.lane.clone());
-        let span = move |running: &Running| {
+        let bounds = move |running: &Running| {
             let lane = running.machine.lane_id(queue, &lane)?;
             let view = running.machine.lane(lane)?;
             Some((lane, view.head, view.tail))
         };
-        let Some(span) = partition.look_linear(span).await? else {
+        let Some(bounds) = partition.look_linear(bounds).await? else {
             return Ok(TracePage::default());
         };
-        read(partition, move |payloads| self.page(payloads, span)).await
+        read(partition, move |payloads| self.page(payloads, bounds)).await
     }
 }
 
@@ -220,7 +222,7 @@ impl FindTraces {
         (lane, head, tail): (LaneId, Offset, Offset),
     ) -> Result<TracePage, PayloadError> {
         let mut found = Vec::new();
-        newest_first(payloads, (lane, head, tail), LOOKED_AT_MAX, |header| {
+        newest_first(payloads, (lane, head, tail), SCANNED_MAX, |header| {
             if header.transaction_id.starts_with(&self.key) {
                 found.push(header.offset);
             }
@@ -242,7 +244,7 @@ impl FindTraces {
     }
 }
 
-/// The names of the traces of a partition.
+/// Asks a partition's leader for the names of its traces.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ListTraceNames(QueueId);
 
@@ -262,7 +264,7 @@ impl AtLeader for ListTraceNames {
         read(partition, move |payloads| {
             let mut names = Names::default();
             for lane in lanes {
-                newest_first(payloads, lane, NAMES_LOOKED_AT_MAX, |header| names.count(header))?;
+                newest_first(payloads, lane, NAMES_SCANNED_MAX, |header| names.count(header))?;
             }
             Ok(names.0.into_values().map(|(name, _)| name).collect())
         })
@@ -270,13 +272,13 @@ impl AtLeader for ListTraceNames {
     }
 }
 
-/// By name, with the messages that its traces are about.
+/// The counts for each trace name, and the distinct messages that its traces are about.
 #[derive(Default)]
 struct Names(BTreeMap<String, (TraceName, HashSet<String>)>);
 
 impl Names {
     fn count(&mut self, header: &StoredHeader) {
-        let Some((name, message)) = header.transaction_id.split_once(END) else {
+        let Some((name, message)) = header.transaction_id.split_once(KEY_END) else {
             return;
         };
         let (found, messages) = self.0.entry(name.to_owned()).or_insert_with(|| {
@@ -295,12 +297,12 @@ impl Names {
     }
 }
 
-/// Shows the headers of a lane, but for those before its `count_max` newest.
+/// Calls `visit` with the newest `count_max` headers of a lane, newest first.
 fn newest_first(
     payloads: &PayloadStore,
     (lane, head, tail): (LaneId, Offset, Offset),
     count_max: u64,
-    mut show: impl FnMut(&StoredHeader),
+    mut visit: impl FnMut(&StoredHeader),
 ) -> Result<(), PayloadError> {
     let head = head.max(Offset(tail.0.saturating_sub(count_max)));
     let mut end = tail;
@@ -310,13 +312,13 @@ fn newest_first(
             .headers(lane, from, end, usize::MAX)?
             .iter()
             .rev()
-            .for_each(&mut show);
+            .for_each(&mut visit);
         end = from;
     }
     Ok(())
 }
 
-/// Reads where blocking is allowed.
+/// Runs `read` on a blocking thread.
 async fn read<T: Send + 'static>(
     partition: &Arc<PartitionHandle>,
     read: impl FnOnce(&PayloadStore) -> Result<T, PayloadError> + Send + 'static,

@@ -1,8 +1,10 @@
-//! Transactions: acks and pushes over any lanes, queues, groups and partitions, all or nothing.
+//! Transactions: acks and pushes over any lanes, queues, groups and partitions, applied atomically. The state machine calls
+//! a transaction a bundle.
 //!
-//! In one partition a transaction is one command. Over several, the lowest one decides: it prepares its part first, then the
-//! others prepare theirs; it finishes first, which is the decision, then the others finish. Should this gateway die on the way,
-//! the partitions end it by themselves ([`super::overdue`]).
+//! Within one partition, a transaction is one command. Over several it is a two-phase commit, whose coordinator is the
+//! partition with the lowest id. The coordinator prepares first, then the participants do. The coordinator's commit is the
+//! decision, and the participants commit after it. If this gateway dies on the way, the partitions finish the transaction
+//! themselves ([`super::overdue`]).
 
 mod steps;
 
@@ -30,28 +32,28 @@ use crate::api::{
 use crate::encryption::Keyring;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
-/// A request, sorted.
-struct Sorted<'a> {
+/// A request with its acks grouped by lane and consumer group, and its pushes by lane.
+struct Grouped<'a> {
     request: &'a TransactRequest,
     targets: Vec<Target>,
     lanes: Vec<LanePart>,
-    /// Every lease that is named: an ack without one takes the one that its lane is under.
+    /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
     leases: Vec<LeaseId>,
 }
 
-/// The acks of one (lane, group).
+/// The acks of one lane and group.
 struct Target {
     lane: LaneId,
     group: Arc<str>,
     lease: Option<LeaseId>,
-    /// Their places in the request.
-    places: Vec<usize>,
+    /// The acks' indexes in the request.
+    indexes: Vec<usize>,
 }
 
-/// What concerns one partition: places in [`Sorted`].
+/// One partition's share of a transaction, as indexes into [`Grouped`].
 #[derive(Default)]
 struct Share {
-    /// In `request.leases`.
+    /// Indexes into `request.leases`.
     leases: Vec<usize>,
     targets: Vec<usize>,
     lanes: Vec<usize>,
@@ -60,29 +62,29 @@ struct Share {
 type Shares = BTreeMap<Route, Share>;
 type Queues = HashMap<Arc<str>, Arc<QueueRow>>;
 
-/// Why an attempt came to nothing.
-enum Halt {
-    /// What the machine of one partition said.
+/// Why an attempt failed.
+enum AttemptError {
+    /// One partition's state machine rejected its part.
     Refused(Route, Refusal),
-    /// It was dropped before it was decided.
-    Dropped,
+    /// The transaction was aborted before the coordinator could commit it.
+    Aborted,
     Failed(RouteError),
 }
 
-impl From<RequestError> for Halt {
+impl From<RequestError> for AttemptError {
     fn from(error: RequestError) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl From<RouteError> for Halt {
+impl From<RouteError> for AttemptError {
     fn from(error: RouteError) -> Self {
         Self::Failed(error)
     }
 }
 
 impl Lanes {
-    /// Acknowledges and pushes all that is asked for, or nothing.
+    /// Applies all acks and pushes of the request, or none.
     pub(crate) async fn transact(&self, request: TransactRequest) -> Result<TransactReply, RequestError> {
         self.check_ack_items(request.acks.len())?;
         for item in &request.pushes {
@@ -117,122 +119,134 @@ impl Lanes {
             id,
             outcome: TransactOutcome::RolledBack(rollback),
         };
-        let sorted = match sort(request) {
-            Ok(sorted) => sorted,
+        let grouped = match group_request(request) {
+            Ok(grouped) => grouped,
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
-        push::check_bytes(sorted.lanes.iter().map(LanePart::bytes).sum())?;
+        push::check_bytes(grouped.lanes.iter().map(LanePart::bytes).sum())?;
         let mut retry = RetryDeadline::new(&self.replicas.limits);
-        let mut homes = Vec::new();
-        let mut are_known = false;
+        let mut lease_routes = Vec::new();
+        let mut leases_are_routed = false;
         loop {
-            if !are_known {
-                homes = match self.homes(&table, &sorted).await? {
-                    Ok(homes) => homes,
+            if !leases_are_routed {
+                lease_routes = match self.route_leases(&table, &grouped).await? {
+                    Ok(lease_routes) => lease_routes,
                     Err(place) => return Ok(rolled_back(id, Rollback::Lease { place })),
                 };
             }
             let queues = self.queues_for_push(&request.pushes).await?;
-            let shares = share_out(&table, &sorted, &homes, &queues);
-            let (share, refusal) = match self.attempt(id, &sorted, &queues, &shares).await {
+            let shares = partition_shares(&table, &grouped, &lease_routes, &queues);
+            let (share, refusal) = match self.attempt(id, &grouped, &queues, &shares).await {
                 Ok(bundled) => {
-                    let outcome = put_together(&sorted, &shares, bundled);
+                    let outcome = merge_replies(&grouped, &shares, bundled);
                     return Ok(TransactReply { id, outcome });
                 }
-                Err(Halt::Failed(error)) => return Err(error),
-                Err(Halt::Dropped) => (None, Refusal::BundlePending),
-                Err(Halt::Refused(route, refusal)) => (shares.get(&route), refusal),
+                Err(AttemptError::Failed(error)) => return Err(error),
+                Err(AttemptError::Aborted) => (None, Refusal::BundlePending),
+                Err(AttemptError::Refused(route, refusal)) => (shares.get(&route), refusal),
             };
-            match share.and_then(|share| rollback(&sorted, share, refusal)) {
-                // It may live on in another partition: the next look tells.
-                Some(Rollback::Lease { place }) if is_spread(&table, request, place) => {}
+            match share.and_then(|share| rollback(&grouped, share, refusal)) {
+                // The lease may still be live in another partition, so the retry looks it up again.
+                Some(Rollback::Lease { place }) if spans_partitions(&table, request, place) => {}
                 Some(rollback) => return Ok(rolled_back(id, rollback)),
                 None => {}
             }
-            let passes = matches!(
+            let is_transient = matches!(
                 refusal,
                 Refusal::BundlePending
                     | Refusal::PlanOutdated
                     | Refusal::QueueGone
                     | Refusal::BundleLeaseEnded { .. }
             );
-            if !passes || !retry.wait().await {
+            if !is_transient || !retry.wait().await {
                 return Err(refused(refusal).into());
             }
-            are_known = !matches!(refusal, Refusal::BundleLeaseEnded { .. });
+            leases_are_routed = !matches!(refusal, Refusal::BundleLeaseEnded { .. });
             if refusal == Refusal::QueueGone {
-                // Deleted meanwhile: a push makes the queue anew.
+                // The queue was deleted meanwhile, and a push creates it again.
                 self.router.catalog_up_to_date().await?;
             }
             id = BundleId(rand::random());
         }
     }
 
-    /// Where each required lease is to be checked and held, or the place of one that is over. One that spans partitions is looked up,
-    /// unless an ack goes by it: that is checked with the ack.
-    async fn homes(
+    /// For each required lease, the route to the partition that will check and hold it. The inner error is the index of a
+    /// lease that has ended.
+    ///
+    /// A lease that spans partitions is looked up. If an ack uses it, it needs no route, because it is checked with that
+    /// ack.
+    async fn route_leases(
         &self,
         table: &RouteTable,
-        sorted: &Sorted<'_>,
+        grouped: &Grouped<'_>,
     ) -> Result<Result<Vec<Option<Route>>, usize>, RouteError> {
-        let mut homes = Vec::with_capacity(sorted.request.leases.len());
-        for (place, lease) in sorted.request.leases.iter().enumerate() {
-            let Ok(lease) = *lease else { return Ok(Err(place)) };
-            let is_acked = || sorted.targets.iter().any(|target| target.lease == Some(lease));
-            homes.push(match only_route_of(table, lease) {
+        let mut lease_routes = Vec::with_capacity(grouped.request.leases.len());
+        for (index, lease) in grouped.request.leases.iter().enumerate() {
+            let Ok(lease) = *lease else { return Ok(Err(index)) };
+            let is_acked = || grouped.targets.iter().any(|target| target.lease == Some(lease));
+            lease_routes.push(match only_route_of(table, lease) {
                 Some(route) => Some(route),
                 None if is_acked() => None,
-                None => match self.home_of(table, lease).await? {
-                    Some(home) => Some(home),
-                    None => return Ok(Err(place)),
+                None => match self.find_live_lease(table, lease).await? {
+                    Some(route) => Some(route),
+                    None => return Ok(Err(index)),
                 },
             });
         }
-        Ok(Ok(homes))
+        Ok(Ok(lease_routes))
     }
 
+    /// Runs the transaction once. Returns one result per share, in the order of `shares`.
     async fn attempt(
         &self,
         id: BundleId,
-        sorted: &Sorted<'_>,
+        grouped: &Grouped<'_>,
         queues: &Queues,
         shares: &Shares,
-    ) -> Result<Vec<Bundled>, Halt> {
+    ) -> Result<Vec<Bundled>, AttemptError> {
         if let [(&route, share)] = shares.iter().collect::<Vec<_>>()[..] {
-            let part = sorted.part(share, queues, &self.keyring, None)?;
+            let part = grouped.part(share, queues, &self.keyring, None)?;
             return match self.router.at_route(route, part).await?.noted() {
                 Reply::Bundled(bundled) => Ok(vec![bundled]),
-                Reply::Refused(refusal) => Err(Halt::Refused(route, refusal)),
+                Reply::Refused(refusal) => Err(AttemptError::Refused(route, refusal)),
                 reply => Err(unexpected(&reply).into()),
             };
         }
         // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later steps name no slot.
         let partitions: Vec<PartitionId> = shares.keys().map(|route| route.partition()).collect();
-        let Some(&decider) = partitions.first() else {
+        let Some(&coordinator) = partitions.first() else {
             return Ok(Vec::new());
         };
-        if let Err(halt) = self.prepare(id, sorted, queues, shares).await {
-            self.drop_bundle(id, partitions);
-            return Err(halt);
+        if let Err(error) = self.prepare(id, grouped, queues, shares).await {
+            self.abort_in_background(id, partitions);
+            return Err(error);
         }
-        let others: Vec<PartitionId> = partitions[1..].to_vec();
-        let decided = match self.decide(id, decider, &others).await {
+        let participants: Vec<PartitionId> = partitions[1..].to_vec();
+        let decided = match self.commit_coordinator(id, coordinator, &participants).await {
             Ok(bundled) => bundled,
-            Err(halt) => {
-                let is_open =
-                    matches!(&halt, Halt::Failed(error) if error.error().class == ErrorClass::OutcomeUnknown);
-                // The others go by what it says.
-                let told = if is_open { vec![decider] } else { partitions };
-                self.drop_bundle(id, told);
-                return Err(halt);
+            Err(error) => {
+                let may_be_committed = matches!(&error, AttemptError::Failed(failed) if failed.error().class == ErrorClass::OutcomeUnknown);
+                // After an unknown outcome only the coordinator may be told to abort. The participants follow its decision.
+                let to_abort = if may_be_committed {
+                    vec![coordinator]
+                } else {
+                    partitions
+                };
+                self.abort_in_background(id, to_abort);
+                return Err(error);
             }
         };
-        let finished = join_all(others.iter().map(|partition| self.finish(id, *partition))).await;
+        let finished = join_all(
+            participants
+                .iter()
+                .map(|partition| self.commit_participant(id, *partition)),
+        )
+        .await;
         let mut bundled = vec![decided];
         for part in finished {
             bundled.push(part?);
         }
-        self.forget_bundle(id, decider);
+        self.forget_in_background(id, coordinator);
         Ok(bundled)
     }
 }
@@ -245,42 +259,48 @@ fn only_route_of(table: &RouteTable, lease: LeaseId) -> Option<Route> {
     }
 }
 
-/// Whether a required lease spans partitions.
-fn is_spread(table: &RouteTable, request: &TransactRequest, place: usize) -> bool {
-    let lease = request.leases[place].as_ref();
+/// Whether the required lease at `index` may have lanes in several partitions.
+fn spans_partitions(table: &RouteTable, request: &TransactRequest, index: usize) -> bool {
+    let lease = request.leases[index].as_ref();
     lease.is_ok_and(|lease| only_route_of(table, *lease).is_none())
 }
 
-fn share_out(table: &RouteTable, sorted: &Sorted<'_>, homes: &[Option<Route>], queues: &Queues) -> Shares {
+fn partition_shares(
+    table: &RouteTable,
+    grouped: &Grouped<'_>,
+    lease_routes: &[Option<Route>],
+    queues: &Queues,
+) -> Shares {
     let mut shares = Shares::new();
-    for (place, home) in homes.iter().enumerate() {
-        if let Some(route) = home {
-            shares.entry(*route).or_default().leases.push(place);
+    for (index, route) in lease_routes.iter().enumerate() {
+        if let Some(route) = route {
+            shares.entry(*route).or_default().leases.push(index);
         }
     }
-    for (at, target) in sorted.targets.iter().enumerate() {
+    for (at, target) in grouped.targets.iter().enumerate() {
         let route = table.route(target.lane.slot());
         shares.entry(route).or_default().targets.push(at);
     }
-    for (at, part) in sorted.lanes.iter().enumerate() {
+    for (at, part) in grouped.lanes.iter().enumerate() {
         let route = table.route(Slot::of(queues[&part.queue].id, &part.lane));
         shares.entry(route).or_default().lanes.push(at);
     }
     shares
 }
 
-fn put_together(sorted: &Sorted<'_>, shares: &Shares, bundled: Vec<Bundled>) -> TransactOutcome {
-    let mut acks = vec![AckedItem::Done; sorted.request.acks.len()];
-    let mut pushes: Vec<Option<PushReply>> = vec![None; sorted.request.pushes.len()];
+/// Puts the partitions' results into request order.
+fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, bundled: Vec<Bundled>) -> TransactOutcome {
+    let mut acks = vec![AckedItem::Done; grouped.request.acks.len()];
+    let mut pushes: Vec<Option<PushReply>> = vec![None; grouped.request.pushes.len()];
     for (share, bundled) in shares.values().zip(bundled) {
         for (target, acked) in share.targets.iter().zip(bundled.acks) {
-            for (place, item) in sorted.targets[*target].places.iter().zip(acked.items) {
-                acks[*place] = item;
+            for (index, item) in grouped.targets[*target].indexes.iter().zip(acked.items) {
+                acks[*index] = item;
             }
         }
         for (lane, pushed) in share.lanes.iter().zip(bundled.pushes) {
-            for (at, place) in sorted.lanes[*lane].places.iter().enumerate() {
-                pushes[*place] = Some(push_reply(pushed.as_ref(), at));
+            for (at, index) in grouped.lanes[*lane].indexes.iter().enumerate() {
+                pushes[*index] = Some(push_reply(pushed.as_ref(), at));
             }
         }
     }
@@ -310,30 +330,30 @@ fn push_reply(pushed: Option<&LanePushed>, at: usize) -> PushReply {
     }
 }
 
-fn sort(request: &TransactRequest) -> Result<Sorted<'_>, Rollback> {
+fn group_request(request: &TransactRequest) -> Result<Grouped<'_>, Rollback> {
     let mut targets: Vec<Target> = Vec::new();
     let mut known: HashMap<(LaneId, &str), usize> = HashMap::new();
     for (place, item) in request.acks.iter().enumerate() {
         let refused = |outcome| Rollback::Ack { place, outcome };
         let lane = item.lane.map_err(|_| refused(AckOutcome::NotALaneId))?;
-        let dead = || refused(AckOutcome::Applied(AckedItem::LeaseInvalid));
-        let lease = item.lease_id.transpose().map_err(|_| dead())?;
+        let invalid_lease = || refused(AckOutcome::Applied(AckedItem::LeaseInvalid));
+        let lease = item.lease_id.transpose().map_err(|_| invalid_lease())?;
         let at = *known.entry((lane, &item.group)).or_insert_with(|| {
             targets.push(Target {
                 lane,
                 group: Arc::clone(&item.group),
                 lease,
-                places: Vec::new(),
+                indexes: Vec::new(),
             });
             targets.len() - 1
         });
         let target = &mut targets[at];
         if lease.is_some() && target.lease.is_some() && lease != target.lease {
-            // At most one of them can live.
-            return Err(dead());
+            // At most one lease on a lane and group is live.
+            return Err(invalid_lease());
         }
         target.lease = target.lease.or(lease);
-        target.places.push(place);
+        target.indexes.push(place);
     }
     let named = request.leases.iter().filter_map(|lease| lease.as_ref().ok());
     let mut leases: Vec<LeaseId> = named
@@ -342,16 +362,17 @@ fn sort(request: &TransactRequest) -> Result<Sorted<'_>, Rollback> {
         .collect();
     leases.sort_unstable();
     leases.dedup();
-    Ok(Sorted {
+    Ok(Grouped {
         request,
         targets,
-        lanes: push::split(&request.pushes),
+        lanes: push::group_by_lane(&request.pushes),
         leases,
     })
 }
 
-impl Sorted<'_> {
-    /// Payloads are encrypted by what the queue says now: that may have changed since the last attempt.
+impl Grouped<'_> {
+    /// Builds the request for one partition. Payloads are encrypted by the queue's current settings, which may have changed
+    /// since the last attempt.
     fn part(
         &self,
         share: &Share,
@@ -363,24 +384,24 @@ impl Sorted<'_> {
         let acks = share.targets.iter().map(|at| {
             let target = &self.targets[*at];
             let items: Vec<&AckItem> = target
-                .places
+                .indexes
                 .iter()
-                .map(|place| &self.request.acks[*place])
+                .map(|index| &self.request.acks[*index])
                 .collect();
             AckTarget::new(target.lane, &target.group, target.lease, &items, error)
         });
         let pushes = share.lanes.iter().map(|at| {
             let part = &self.lanes[*at];
             let row = &queues[&part.queue];
-            let sealed = row.settings.encryption_enabled;
-            let sealed = sealed.then(|| part.sealed(&self.request.pushes, keyring));
-            let sealed = sealed.transpose()?;
+            let encrypted = row.settings.encryption_enabled;
+            let encrypted = encrypted.then(|| part.encrypted(&self.request.pushes, keyring));
+            let encrypted = encrypted.transpose()?;
             let ids = part
-                .places
+                .indexes
                 .iter()
-                .map(|place| &*self.request.pushes[*place].transaction_id);
+                .map(|index| &*self.request.pushes[*index].transaction_id);
             Ok(push::push_ask(
-                sealed.as_ref().unwrap_or(part),
+                encrypted.as_ref().unwrap_or(part),
                 None,
                 Arc::clone(row),
                 ids,
@@ -389,7 +410,7 @@ impl Sorted<'_> {
         let leases = share
             .leases
             .iter()
-            .filter_map(|place| self.request.leases[*place].ok());
+            .filter_map(|index| self.request.leases[*index].ok());
         Ok(TransactPart {
             prepare,
             leases: leases.collect(),
@@ -400,19 +421,20 @@ impl Sorted<'_> {
     }
 }
 
-/// What the client did wrong, if it is that.
-fn rollback(sorted: &Sorted<'_>, share: &Share, refusal: Refusal) -> Option<Rollback> {
-    let at = |place: u32| usize::try_from(place).expect("32 bits fit an index");
+/// The rollback to report if the request itself caused the refusal. Translates indexes in the share to those in the
+/// request.
+fn rollback(grouped: &Grouped<'_>, share: &Share, refusal: Refusal) -> Option<Rollback> {
+    let at = |index: u32| usize::try_from(index).expect("32 bits fit an index");
     Some(match refusal {
         Refusal::BundleAckRefused { ack, item, why } => Rollback::Ack {
-            place: sorted.targets[share.targets[at(ack)]].places[at(item)],
+            place: grouped.targets[share.targets[at(ack)]].indexes[at(item)],
             outcome: AckOutcome::Applied(why),
         },
         Refusal::BundleLeaseEnded { lease } => Rollback::Lease {
             place: share.leases[at(lease)],
         },
         Refusal::BundleDuplicate { push, item } => Rollback::Duplicate {
-            place: sorted.lanes[share.lanes[at(push)]].places[at(item)],
+            place: grouped.lanes[share.lanes[at(push)]].indexes[at(item)],
         },
         _ => return None,
     })
@@ -421,10 +443,10 @@ fn rollback(sorted: &Sorted<'_>, share: &Share, refusal: Refusal) -> Option<Roll
 /// What a transaction asks of one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TransactPart {
-    /// Its id and who decides, when it concerns other partitions too.
+    /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
     prepare: Option<(BundleId, PartitionId)>,
     leases: Vec<LeaseId>,
-    /// Those of the whole transaction: an ack without one may go by any of them.
+    /// The leases of the whole transaction. An ack without a lease may use any of them.
     named_leases: Vec<LeaseId>,
     acks: Vec<AckTarget>,
     pushes: Vec<PushAsk>,
@@ -439,12 +461,12 @@ impl AtLeader for TransactPart {
             replicas.check_disk()?;
         }
         let partition = replicas.own_partition(group)?;
-        // Before, it may not know messages that an earlier leader has handed out.
+        // Until a new leader is serving, it may not know messages that the previous leader delivered.
         partition.until_serving().await?;
         let mut acks = Vec::with_capacity(self.acks.len());
         for mut target in self.acks {
             if target.lease.is_none() {
-                target.lease = lease_of(partition, &target, &self.named_leases).await?;
+                target.lease = implied_lease(partition, &target, &self.named_leases).await?;
             }
             let (ack, context, _) = target.resolve(replicas, partition).await?;
             acks.push((ack, context.unwrap_or_default()));
@@ -472,9 +494,10 @@ impl AtLeader for TransactPart {
     }
 }
 
-/// The lease that the target's lane is under, if the transaction names it; else any that it names, which the machine then refuses: it may
-/// have ended on this lane alone, and whoever has the messages now must not find them settled.
-async fn lease_of(
+/// Chooses the lease for acks that name none: the one that holds their lane, if the transaction names it. Otherwise it
+/// returns another named lease, which the state machine rejects. That lease may have ended on this lane alone, and the ack
+/// must not settle messages that another consumer now holds.
+async fn implied_lease(
     partition: &Arc<PartitionHandle>,
     target: &AckTarget,
     named: &[LeaseId],
@@ -507,7 +530,7 @@ mod tests {
     use crate::options::EncryptionKey;
 
     #[test]
-    fn each_attempt_encrypts_by_what_the_queue_says_then() {
+    fn each_attempt_encrypts_by_the_current_settings() {
         let request = TransactRequest {
             pushes: vec![PushItem {
                 queue: "q".into(),
@@ -519,7 +542,7 @@ mod tests {
             }],
             ..TransactRequest::default()
         };
-        let sorted = sort(&request).unwrap_or_else(|_| panic!("it has pushes only"));
+        let grouped = group_request(&request).unwrap_or_else(|_| panic!("it has pushes only"));
         let share = Share {
             lanes: vec![0],
             ..Share::default()
@@ -539,7 +562,7 @@ mod tests {
                 listed: true,
             };
             let queues = Queues::from([("q".into(), Arc::new(row))]);
-            let part = sorted.part(&share, &queues, &keyring, None).unwrap();
+            let part = grouped.part(&share, &queues, &keyring, None).unwrap();
             let is_plain = part.pushes[0].block.windows(6).any(|bytes| bytes == b"secret");
             assert_eq!(is_plain, !encryption_enabled);
         }

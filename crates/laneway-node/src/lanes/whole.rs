@@ -1,19 +1,19 @@
-//! One answer for a request of several parts, each of which is done or refused by itself.
+//! Chooses the error for a request whose parts succeed or fail independently.
 
 use std::cmp::Reverse;
 
 use crate::api::{ErrorClass, RequestError};
 
-/// The refusal of the call as a whole: there is one only when no part is done. What may be done after all outweighs what is
-/// not; else the first counts.
-pub(super) fn whole_refusal<T>(outcomes: &[Result<T, RequestError>]) -> Option<&RequestError> {
+/// The error for the whole request, if every part failed. An error whose part may have been applied takes precedence, and
+/// otherwise the first one does.
+pub(super) fn error_if_all_failed<T>(outcomes: &[Result<T, RequestError>]) -> Option<&RequestError> {
     let errors: Option<Vec<&RequestError>> = outcomes.iter().map(|outcome| outcome.as_ref().err()).collect();
     errors?
         .into_iter()
         .min_by_key(|error| Reverse(uncertainty(error)))
 }
 
-/// How much of the request may be done in spite of the error.
+/// Ranks an error by how likely it is that its part was applied anyway.
 fn uncertainty(error: &RequestError) -> u8 {
     match error.class {
         ErrorClass::OutcomeUnknown => 2,
@@ -37,8 +37,9 @@ mod tests {
     }
 
     #[test]
-    fn call_is_refused_only_when_no_part_is_done() {
-        let code = |outcomes: &[Result<(), RequestError>]| whole_refusal(outcomes).map(|error| error.code);
+    fn request_fails_only_when_every_part_fails() {
+        let code =
+            |outcomes: &[Result<(), RequestError>]| error_if_all_failed(outcomes).map(|error| error.code);
         let full = || refusal(ErrorClass::Overloaded, "overloaded");
         let no_leader = || refusal(ErrorClass::Unavailable, "no_leader");
         let unknown = || refusal(ErrorClass::OutcomeUnknown, "outcome_unknown");

@@ -1,4 +1,4 @@
-//! Which lanes there are, and which of them were written to since a time.
+//! Lists the lanes of queues, or only those that were pushed to since a given time.
 
 use std::sync::Arc;
 
@@ -16,15 +16,16 @@ use super::Lanes;
 use crate::api::{LaneListing, LanePage, RequestError, WrittenLane, WrittenLanes};
 use crate::routing::AtLeader;
 
-/// Lanes that one partition answers.
+/// The most lanes that one partition returns for a request.
 const LANES_MAX: usize = 10_000;
 
-/// A log that was last stamped longer ago gets an entry, so that the time up to which an answer is complete goes on.
+/// If a partition's last log entry is older than this, a listing appends a tick, so that `complete_to` advances on an idle
+/// partition.
 const STALE_US: u64 = 1_000_000;
 
 impl Lanes {
-    /// One page of lanes for each listing. In order of lane ids, which is not that of their births: a lane that is born while
-    /// somebody pages may be missed, and is found by a listing since the `complete_to` of the first page.
+    /// Returns one page of lanes for each listing. Lanes are ordered by id, not by creation time, so a client that is
+    /// paging may miss a new lane. A listing since the first page's `complete_to` finds it.
     pub(crate) async fn written_lanes(
         &self,
         listings: Vec<LaneListing>,
@@ -56,7 +57,7 @@ impl Lanes {
         let pages = queues.iter().map(|queue| {
             queue.and_then(|_| {
                 let (pages, listing) = pages.next()?;
-                Some(merged(pages, listing.limit))
+                Some(merge_pages(pages, listing.limit))
             })
         });
         Ok(WrittenLanes {
@@ -66,8 +67,8 @@ impl Lanes {
     }
 }
 
-/// One page of those of all partitions: up to where each of them has looked.
-fn merged(pages: Vec<LanePage>, limit: usize) -> LanePage {
+/// Merges the partitions' pages into one. It ends at the lowest lane id that some partition has not scanned yet.
+fn merge_pages(pages: Vec<LanePage>, limit: usize) -> LanePage {
     let mut next = pages.iter().filter_map(|page| page.next).min();
     let mut lanes: Vec<WrittenLane> = pages.into_iter().flat_map(|page| page.lanes).collect();
     lanes.retain(|lane| next.is_none_or(|next| lane.lane < next));
@@ -79,7 +80,7 @@ fn merged(pages: Vec<LanePage>, limit: usize) -> LanePage {
     LanePage { lanes, next }
 }
 
-/// Pages of the lanes of one partition.
+/// Asks one partition for a page of each listing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ListLanes(Vec<QueueListing>);
 
@@ -94,7 +95,7 @@ struct QueueListing {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ListedLanes {
     complete_to: WallTime,
-    /// In order of the listings.
+    /// One page per listing, in order.
     pages: Vec<LanePage>,
 }
 
@@ -104,19 +105,19 @@ impl AtLeader for ListLanes {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
-        let At { position, answer } = stamped_lately(partition).await?;
-        let mut room = LANES_MAX;
+        let At { position, answer } = recent_log_time(partition).await?;
+        let mut lanes_left = LANES_MAX;
         let mut pages = Vec::with_capacity(self.0.len());
         for listing in self.0 {
-            let page = Page {
+            let page = PageBuilder {
                 found: Vec::new(),
                 next: None,
                 since: listing.since,
-                limit: listing.limit.min(room),
+                limit: listing.limit.min(lanes_left),
             };
             let scan = LaneScan::starting_at(listing.queue, listing.from);
             let page = partition.scan_lanes(scan, page).await?.answer;
-            room -= page.found.len();
+            lanes_left -= page.found.len();
             pages.push(LanePage {
                 lanes: page.found,
                 next: page.next,
@@ -130,8 +131,8 @@ impl AtLeader for ListLanes {
     }
 }
 
-/// The stamp of the log's last entry, which is not long ago: all later ones are stamped after it.
-async fn stamped_lately(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>, RequestError> {
+/// The timestamp of the log's last entry, after appending a tick if it was stale. Every later push gets a later timestamp.
+async fn recent_log_time(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>, RequestError> {
     let stamps = |running: &Running| (running.machine.stamps().wall, running.now().wall);
     let (last, now) = partition.look_linear(stamps).await?;
     if last.0.saturating_add(STALE_US) < now.0 {
@@ -143,14 +144,14 @@ async fn stamped_lately(partition: &Arc<PartitionHandle>) -> Result<At<WallTime>
 }
 
 /// A page being filled.
-struct Page {
+struct PageBuilder {
     since: Option<WallTime>,
     found: Vec<WrittenLane>,
     next: Option<LaneId>,
     limit: usize,
 }
 
-impl LaneVisitor for Page {
+impl LaneVisitor for PageBuilder {
     fn visit(&mut self, _: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
         if self.found.len() == self.limit {
             self.next = Some(lane);
@@ -190,9 +191,9 @@ mod tests {
     }
 
     #[test]
-    fn page_ends_where_a_partition_has_not_looked_yet() {
+    fn page_ends_at_the_first_lane_that_a_partition_has_not_scanned() {
         let check = |pages: Vec<LanePage>, limit, expected: (&[u64], Option<u64>)| {
-            let merged = merged(pages, limit);
+            let merged = merge_pages(pages, limit);
             let lanes: Vec<u64> = merged.lanes.iter().map(|lane| lane.lane.0).collect();
             assert_eq!((&*lanes, merged.next.map(|next| next.0)), expected);
         };

@@ -1,4 +1,4 @@
-//! From a claim to its messages: cut to what the answer has room for, and read.
+//! Claims messages at a partition's leader, trims the claim to the response's size limit, and reads the payloads.
 
 use std::sync::Arc;
 
@@ -22,32 +22,32 @@ use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
 
-/// A claim with its messages.
+/// Asks a partition's leader to lease messages and return them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(super) ask: ClaimAsk,
     pub(super) queue_name: Arc<str>,
-    /// Bytes of messages in the answer; what has no room is given back.
+    /// The most message bytes to return. Claimed messages that do not fit are released.
     pub(super) bytes_max: u64,
     /// Even the first message must fit into `bytes_max`.
     pub(super) strict: bool,
-    /// By the client, who names transaction ids.
+    /// The client will ack by transaction id, so the leader caches the ids' offsets. False for auto-ack.
     pub(super) will_be_acked: bool,
-    /// Only the last message of each lane is answered, and the lease covers those before it as well: so the group wants it by the
-    /// catalog of this version.
+    /// Set for a conflating group, to the catalog version of its registration. Only the newest message of each lane is
+    /// returned, and the lease also covers the older ones.
     pub(super) newest_only: Option<CatalogVersion>,
-    /// A quorum is asked first.
+    /// The leader confirms its leadership with a quorum before it claims, so that an empty result is linearizable.
     pub(super) confirmed: bool,
 }
 
-/// What was claimed and read.
+/// The leader's reply to a [`Claim`] that found messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Delivered {
-    /// Where the claim stands.
+    /// The claim's position in the partition's log.
     position: Position,
     lease_id: LeaseId,
     pub(crate) lanes: Vec<PoppedLane>,
-    /// Of each message in order, while the payloads travel by themselves.
+    /// The length of each payload, in order. Set only between nodes, where payloads are sent apart from the other fields.
     payload_bytes: Vec<u32>,
 }
 
@@ -66,7 +66,7 @@ impl AtLeader<Lanes> for Claim {
             Reply::Refused(Refusal::GroupUnknown | Refusal::QueueGone)
         ) && !self.confirmed
         {
-            // The gateway's replica may have applied what a quorum without this node has committed.
+            // The gateway may know the queue or group from an entry that this node has not applied yet. Catch up and retry.
             partition.read_index().await?;
             reply = partition.ask(Ask::Claim(self.ask.clone()), 0).await?;
         }
@@ -74,13 +74,13 @@ impl AtLeader<Lanes> for Claim {
         match answer {
             Reply::Claimed(claimed) if claimed.lanes.is_empty() => Ok(None),
             Reply::Claimed(claimed) => {
-                let guard = ClaimGuard::of(gateway, group, &claimed);
+                let guard = ClaimGuard::for_claim(gateway, group, &claimed);
                 let lease_id = claimed.lease_id;
                 self.check_registration(partition).await?;
                 let lanes = self.deliver(partition, guard, claimed).await?;
                 Ok((!lanes.is_empty()).then(|| Delivered::new(position, lease_id, lanes)))
             }
-            // The gateway does not know yet: as it does of a group, it is to look the queue up anew.
+            // The gateway has not seen the deletion yet. As with a deleted group, it must look the name up again.
             Reply::Refused(Refusal::QueueGone) => Err(RequestError::of(
                 ErrorClass::Unavailable,
                 ErrorCode::QueueDeleted,
@@ -105,14 +105,14 @@ impl AtLeader<Lanes> for Claim {
             return payload.is_empty();
         };
         let payload_bytes = std::mem::take(&mut delivered.payload_bytes);
-        payloads::put_back(delivered.messages(), payload_bytes, payload)
+        payloads::restore(delivered.messages(), payload_bytes, payload)
     }
 }
 
 #[cfg(test)]
 impl Claim {
-    /// One that wants the newest message of each lane, by the catalog of `known`.
-    pub(in crate::lanes) fn of_newest(ask: ClaimAsk, known: Option<CatalogVersion>) -> Self {
+    /// A claim for a conflating group that was registered at catalog version `known`.
+    pub(in crate::lanes) fn conflating(ask: ClaimAsk, known: Option<CatalogVersion>) -> Self {
         Self {
             ask,
             queue_name: "q".into(),
@@ -141,8 +141,9 @@ impl Delivered {
 }
 
 impl Lanes {
-    /// Claims at the leader, which is looked for until `leader_by`. The claim of a pop that nobody waits for any more by the time of the answer is given
-    /// back, and so is one that the leader may have made and nobody heard of.
+    /// Sends `claim` to the partition's leader, and waits until `leader_by` for there to be one.
+    ///
+    /// The claim is released if the pop is cancelled before the reply arrives, or if its outcome is unknown.
     pub(in crate::lanes) async fn claim_at_leader(
         &self,
         target: Target,
@@ -182,7 +183,7 @@ impl Lanes {
             let delivered = gateway.router.at_target(&gateway, leader_by, target, claim).await;
             if matches!(&delivered, Err(RouteError::Failed(error)) if error.class == ErrorClass::OutcomeUnknown)
             {
-                tokio::spawn(gateway.clone().take_back(partition, lease_id));
+                tokio::spawn(gateway.clone().release_unknown_claim(partition, lease_id));
             }
             let delivered = delivered?;
             Ok(delivered.map(|delivered| {
@@ -210,8 +211,9 @@ impl Lanes {
 }
 
 impl Claim {
-    /// Whether the group is still the one that wants only the newest messages. One that was deleted and made anew may want all, and
-    /// would lose those that are passed over. Checked after the claim, as registrations only ever get newer.
+    /// Checks that the group still has the registration that conflates. A group that was deleted and created again may want
+    /// every message, and would lose the skipped ones. Checking after the claim is enough, because a registration's version
+    /// only grows.
     async fn check_registration(&self, partition: &PartitionHandle) -> Result<(), RequestError> {
         let Some(known) = self.newest_only else {
             return Ok(());
@@ -227,8 +229,9 @@ impl Claim {
         Err(refused(Refusal::GroupUnknown))
     }
 
-    /// Reads what was claimed; no lane when all of it was deleted meanwhile. What has no room in the answer or cannot be read is
-    /// given back; it is an error when nothing can be read. What is answered is for the gateway to give back.
+    /// Reads the claimed messages, and releases those that do not fit the response or cannot be read. Returns no lanes if
+    /// all messages were deleted meanwhile, and an error if damage leaves nothing to return. From here on, the gateway is
+    /// responsible for releasing the returned lanes.
     async fn deliver(
         &self,
         partition: &Arc<PartitionHandle>,
@@ -240,29 +243,29 @@ impl Claim {
         self.cut_to_fit(partition, &stores, &mut claimed).await?;
         if claimed.lanes.is_empty() {
             // Everything is released already, and the retry uses the same lease id.
-            guard.keep();
+            guard.disarm();
             return Err(budget::message_over_grant());
         }
         let mut lanes = Vec::with_capacity(claimed.lanes.len());
-        let mut damage = None;
+        let mut read_error = None;
         for lane in claimed.lanes {
-            let from = self.first_answered(&lane);
+            let from = self.first_delivered(&lane);
             let stored = match read_lane(&stores, &lane, from).await {
                 Ok(stored) => stored,
                 // One damaged lane must not keep the others of its claim from being read.
                 Err(error) => {
-                    damage = Some(error);
+                    read_error = Some(error);
                     Vec::new()
                 }
             };
             if stored.is_empty() {
                 partition.release(lease_id, vec![lane.lane]);
-                guard.keep_lane(lane.lane);
+                guard.disarm_lane(lane.lane);
                 continue;
             }
             if self.will_be_acked {
                 let conflated = self.newest_only.map(|_| from.0 - lane.offset_first.0);
-                remember_span(&stores, lease_id, lane.lane, &stored, conflated);
+                cache_span(&stores, lease_id, lane.lane, &stored, conflated);
             }
             lanes.push(PoppedLane {
                 queue: Arc::clone(&self.queue_name),
@@ -276,14 +279,14 @@ impl Claim {
             });
         }
         if lanes.is_empty() {
-            return damage.map_or(Ok(lanes), Err);
+            return read_error.map_or(Ok(lanes), Err);
         }
-        guard.keep();
+        guard.disarm();
         Ok(lanes)
     }
 
-    /// The first message of a claimed lane that the answer has.
-    fn first_answered(&self, lane: &ClaimedLane) -> Offset {
+    /// The offset of the first message of a claimed lane that goes into the response.
+    fn first_delivered(&self, lane: &ClaimedLane) -> Offset {
         if self.newest_only.is_some() {
             Offset(lane.batch_end.0 - 1)
         } else {
@@ -291,32 +294,33 @@ impl Claim {
         }
     }
 
-    /// Shortens or drops lanes so that what is left fits, except for a larger first message if the claim is not strict.
+    /// Shortens or releases lanes until the claim fits `bytes_max`. Unless the claim is strict, the first message may
+    /// exceed it.
     async fn cut_to_fit(
         &self,
         partition: &Arc<PartitionHandle>,
         stores: &Stores,
         claimed: &mut Claimed,
     ) -> Result<(), RequestError> {
-        let mut room = self.bytes_max;
+        let mut bytes_left = self.bytes_max;
         let mut cuts: Vec<(_, Option<Offset>)> = Vec::new();
         let mut kept = Vec::with_capacity(claimed.lanes.len());
         for mut lane in std::mem::take(&mut claimed.lanes) {
-            let from = self.first_answered(&lane);
-            let too_large = stores.payloads.bytes(lane.lane, from, from.plus(1)) > room;
+            let from = self.first_delivered(&lane);
+            let too_large = stores.payloads.bytes(lane.lane, from, from.plus(1)) > bytes_left;
             if too_large && (self.strict || !kept.is_empty()) {
-                // Later lanes go back too, or small messages could starve a large one.
-                room = 0;
+                // Later lanes are released too, or small messages could starve a large one.
+                bytes_left = 0;
                 cuts.push((lane.lane, None));
                 continue;
             }
-            let end = stores.payloads.fits(lane.lane, from, lane.batch_end, room);
+            let end = stores.payloads.fits(lane.lane, from, lane.batch_end, bytes_left);
             if end < lane.batch_end {
                 cuts.push((lane.lane, Some(end)));
                 lane.batch_end = end;
-                room = 0;
+                bytes_left = 0;
             } else {
-                room = room.saturating_sub(stores.payloads.bytes(lane.lane, from, end));
+                bytes_left = bytes_left.saturating_sub(stores.payloads.bytes(lane.lane, from, end));
             }
             kept.push(lane);
         }
@@ -339,7 +343,7 @@ impl Claim {
     }
 }
 
-/// From memory at once; what must come from disk is read on a thread that may wait for it.
+/// Reads a lane's batch from the cache, or else from disk on a blocking thread.
 async fn read_lane(
     stores: &Arc<Stores>,
     lane: &ClaimedLane,
@@ -358,8 +362,9 @@ async fn read_lane(
     .map_err(|error| unreadable(&error))
 }
 
-/// Hashes of the transaction ids, as an ack will name them. A hole (deleted meanwhile) ends the span.
-fn remember_span(
+/// Caches the hashes of a batch's transaction ids, so that an ack finds its offsets without a disk read. The cached span
+/// must be contiguous, so it ends at the first message that was deleted meanwhile.
+fn cache_span(
     stores: &Stores,
     lease: LeaseId,
     lane: LaneId,
@@ -382,7 +387,7 @@ fn remember_span(
     stores.spans.put(lease, lane, first, hashes, conflated);
 }
 
-/// The transaction id that clients see: the given one, else the message id's text.
+/// The transaction id that clients see: the producer's, or else the message id as text.
 pub(in crate::lanes) fn transaction_id(lane: LaneId, message: &StoredMessage) -> String {
     if message.transaction_id.is_empty() {
         String::from(&*MessageId::new(message.wall, lane, message.offset).text())

@@ -9,51 +9,55 @@ use laneway_replica::clock::Clock;
 use laneway_replica::partition::ClaimAsk;
 
 use super::sources::PopQueue;
-use super::{Claim, pinned};
+use super::{Claim, named_lane};
 use crate::api::{POP_LANES_MAX, PopLanes, PopRequest};
 use crate::lanes::PopReply;
 
-/// Lease of an auto-ack pop while it reads and settles. As long as its lanes stay blocked when this process dies in between;
-/// one that takes longer settles nothing and gives back what it claimed.
+/// The lease of an auto-ack pop, which covers reading and settling. If this process dies in between, the lanes stay blocked
+/// for this long. A pop that takes longer settles nothing and releases its claim.
 const AUTO_ACK_LEASE_MS: u64 = 5_000;
 
-/// What one answer may still take. With several lanes it may gather from several partitions, all under one lease id.
-pub(super) struct Room {
-    /// Of claims in several partitions; each has its own when there is none.
+/// What one pop response still has room for. A pop for several lanes may claim from several partitions under one lease id.
+pub(super) struct Capacity {
+    /// The lease id that the claims in all partitions share. With `None`, each claim gets its own.
     lease_id: Option<LeaseId>,
+    /// The lanes that may still be added.
     lanes: u16,
-    /// One partition's share of its ready lanes is all.
+    /// The pop takes a share of one partition's ready lanes and no more, so that other consumers find work too.
     leaves_others: bool,
+    /// The messages that may still be added.
     messages: u32,
-    bytes: u64,
+    /// The payload bytes added so far.
+    bytes_used: u64,
 }
 
-impl Room {
+impl Capacity {
     pub(super) fn new(request: &PopRequest, queue: &PopQueue) -> Self {
         let lanes = match request.lanes {
-            _ if pinned(&request.source).is_some() => 1,
+            _ if named_lane(&request.source).is_some() => 1,
             PopLanes::UpTo(lanes) => lanes.clamp(1, POP_LANES_MAX),
             PopLanes::One if queue.conflates.is_none() => 1,
             PopLanes::One | PopLanes::Share => POP_LANES_MAX,
         };
         let leaves_others = request.lanes == PopLanes::Share && queue.conflates.is_none() && lanes > 1;
-        // Such an id names no partition: whoever is asked about it asks them all.
+        // A shared id names the catalog instead of a partition, so requests about the lease go to every partition.
         let shared = || LeaseId::new(queue.created, PartitionId::CATALOG, rand::random());
         Self {
             lease_id: (lanes > 1 && !leaves_others).then(shared),
             lanes,
             leaves_others,
             messages: request.batch,
-            bytes: 0,
+            bytes_used: 0,
         }
     }
 
-    pub(super) fn take(&mut self, reply: PopReply, gathered: &mut PopReply) {
+    /// Moves `reply` into `response`, and counts it against the limits.
+    pub(super) fn add(&mut self, reply: PopReply, response: &mut PopReply) {
         for lane in &reply.lanes {
             self.lanes = self.lanes.saturating_sub(1);
             let messages = u32::try_from(lane.messages.len()).unwrap_or(u32::MAX);
             self.messages = self.messages.saturating_sub(messages);
-            self.bytes += lane
+            self.bytes_used += lane
                 .messages
                 .iter()
                 .map(|message| message.payload.len() as u64)
@@ -62,16 +66,16 @@ impl Room {
         if self.leaves_others {
             self.lanes = 0;
         }
-        gathered.lease_id = gathered.lease_id.or(reply.lease_id);
-        gathered.lanes.extend(reply.lanes);
-        gathered.guards.extend(reply.guards);
+        response.lease_id = response.lease_id.or(reply.lease_id);
+        response.lanes.extend(reply.lanes);
+        response.guards.extend(reply.guards);
     }
 
-    pub(super) fn is_left(&self, bytes_max: u64) -> bool {
-        self.lanes > 0 && self.messages > 0 && self.bytes < bytes_max
+    pub(super) fn has_room(&self, bytes_max: u64) -> bool {
+        self.lanes > 0 && self.messages > 0 && self.bytes_used < bytes_max
     }
 
-    /// A claim for all that is left.
+    /// A claim for all the remaining capacity.
     pub(super) fn claim(
         &self,
         replicas: &Replicas,
@@ -83,7 +87,7 @@ impl Room {
             id, name, conflates, ..
         } = queue;
         let (lanes_max, messages_max) = if conflates.is_some() {
-            // One message of each lane, whatever stands before it.
+            // A conflating group gets one message per lane, however many older ones the lease covers.
             let lanes = u16::try_from(self.messages).unwrap_or(u16::MAX);
             (lanes.min(self.lanes), u32::MAX)
         } else {
@@ -97,7 +101,7 @@ impl Room {
             lease_id: self.lease_id.unwrap_or_else(own_lease),
             queue: *id,
             group: Arc::clone(&request.group),
-            lane: pinned(&request.source).cloned(),
+            lane: named_lane(&request.source).cloned(),
             lanes_max,
             leaves_others: self.leaves_others,
             messages_max,
@@ -110,7 +114,7 @@ impl Room {
         Claim {
             ask,
             queue_name: Arc::clone(name),
-            bytes_max: replicas.limits.pop_bytes_max.saturating_sub(self.bytes),
+            bytes_max: replicas.limits.pop_bytes_max.saturating_sub(self.bytes_used),
             strict: false,
             will_be_acked: !request.auto_ack,
             newest_only: *conflates,

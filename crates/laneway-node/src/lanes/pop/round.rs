@@ -1,4 +1,7 @@
 //! One attempt to fill a pop's response. It claims only where work is reported, and at most once per queue and partition.
+//!
+//! Work is reported in two ways: by the board, which is this node's view of where messages are ready (see `waiting`), and
+//! by asking the leaders.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +12,9 @@ use laneway_replica::position::note;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use super::room::Room;
+use super::room::Capacity;
 use super::sources::Sources;
-use super::{Patience, empty, pinned};
+use super::{LeaderTimeout, empty_reply, named_lane};
 use crate::api::{ErrorClass, ErrorCode, PopRequest, RequestError};
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{Route, RouteError, Target, after_another_attempt};
@@ -21,26 +24,27 @@ pub(super) struct Round<'a> {
     lanes: &'a Lanes,
     request: &'a PopRequest,
     sources: &'a Sources,
-    patience: Patience,
+    timeout: LeaderTimeout,
     /// All messages of a response come from one queue.
     batch: Option<Batch>,
-    /// Places whose claim succeeded or failed; not those that were empty.
+    /// The queues and partitions whose claim returned messages or failed. One that was empty may be tried again.
     done: BTreeSet<(QueueId, PartitionId)>,
-    /// An error that may pass while the pop waits.
+    /// An error that may clear while the pop waits.
     transient: Option<RequestError>,
     /// An error that ends the pop, unless it has messages.
     fatal: Option<RequestError>,
     /// The version of the slot table, if a partition rejected a route from it.
     outdated_version: Option<u16>,
-    /// The log positions that an empty response rests on.
+    /// The log positions at which the leaders reported no work.
     positions: Vec<Position>,
     /// The newest catalog version that a leader reported.
     pub(super) catalog_version: CatalogVersion,
 }
 
+/// The messages claimed so far.
 struct Batch {
     queue: QueueId,
-    room: Room,
+    capacity: Capacity,
     reply: PopReply,
 }
 
@@ -49,13 +53,13 @@ impl<'a> Round<'a> {
         lanes: &'a Lanes,
         request: &'a PopRequest,
         sources: &'a Sources,
-        patience: Patience,
+        timeout: LeaderTimeout,
     ) -> Self {
         Self {
             lanes,
             request,
             sources,
-            patience,
+            timeout,
             batch: None,
             done: BTreeSet::new(),
             transient: None,
@@ -69,19 +73,20 @@ impl<'a> Round<'a> {
     /// Claims where the board shows work.
     pub(super) async fn claim_ready(&mut self, waiter: &Waiter<'_>) {
         let mut tried = BTreeSet::new();
-        // Claimed messages are not held back for work that became ready after their claim began.
+        // Once the pop has messages, it does not delay them for work that became ready after their claim began.
         let mut ready_by = u64::MAX;
         while !self.is_full() {
-            let accept = |place, since| since < ready_by && self.wants(place) && !tried.contains(&place);
+            let accept = |source, since| since < ready_by && self.wants(source) && !tried.contains(&source);
             let Some(ticket) = waiter.take(accept) else { return };
-            let place = (ticket.queue, ticket.partition);
-            tried.insert(place);
+            let source = (ticket.queue, ticket.partition);
+            tried.insert(source);
             // Other partitions may have work while this one elects a leader.
-            if pinned(&self.request.source).is_none() && !self.lanes.router.knows_leader(ticket.partition) {
+            if named_lane(&self.request.source).is_none() && !self.lanes.router.knows_leader(ticket.partition)
+            {
                 ticket.fail();
                 continue;
             }
-            // The board names a partition, not slots: whatever is ready there will do.
+            // The board names a partition, not slots, so the claim needs no route and takes whatever is ready there.
             match self
                 .claim(ticket.queue, Target::Group(ticket.partition), false)
                 .await
@@ -127,7 +132,7 @@ impl<'a> Round<'a> {
         }
         let (router, interest) = (&*self.lanes.router, &self.sources.interest);
         let table = router.slots();
-        let mut pending: BTreeSet<Route> = match (pinned(&self.request.source), interest.only_queue()) {
+        let mut pending: BTreeSet<Route> = match (named_lane(&self.request.source), interest.only_queue()) {
             (Some(lane), Some(queue)) => [table.route(Slot::of(queue, lane))].into(),
             _ => table.routes().collect(),
         };
@@ -137,10 +142,10 @@ impl<'a> Round<'a> {
             queries: vec![(interest.consumer.clone(), queue.or_else(|| interest.only_queue()))],
             linearizable: queue.is_none(),
         };
-        let leader_by = self.patience.leader_by(Instant::now());
+        let leader_by = self.timeout.leader_by(Instant::now());
         let ask = |route| async move { (route, router.at_route_by(leader_by, route, probe.clone()).await) };
         let mut reports: FuturesUnordered<_> = pending.iter().copied().map(ask).collect();
-        // Claimed messages do not wait for an election.
+        // Once the pop has messages, it does not wait for partitions that have no leader.
         while self.batch.is_none()
             || !self.is_full()
                 && pending
@@ -151,7 +156,7 @@ impl<'a> Round<'a> {
                 return;
             };
             pending.remove(&route);
-            let Ok(mut report) = report.map_err(|error| self.record(error)) else {
+            let Ok(mut report) = report.map_err(|error| self.record_error(error)) else {
                 continue;
             };
             self.positions.push(report.position);
@@ -170,37 +175,37 @@ impl<'a> Round<'a> {
         let bytes_max = self.lanes.replicas.limits.pop_bytes_max;
         self.batch
             .as_ref()
-            .is_some_and(|batch| !batch.room.is_left(bytes_max))
+            .is_some_and(|batch| !batch.capacity.has_room(bytes_max))
     }
 
-    fn wants(&self, place: (QueueId, PartitionId)) -> bool {
-        self.batch.as_ref().is_none_or(|batch| batch.queue == place.0) && !self.done.contains(&place)
+    fn wants(&self, source: (QueueId, PartitionId)) -> bool {
+        self.batch.as_ref().is_none_or(|batch| batch.queue == source.0) && !self.done.contains(&source)
     }
 
-    /// Returns whether it got messages, or `None` after an error.
+    /// Claims from one partition. Returns whether it got messages, or `None` after an error.
     async fn claim(&mut self, queue: QueueId, target: Target, confirmed: bool) -> Option<bool> {
         let queue = self.sources.queue(queue)?;
         let mut batch = self.batch.take().unwrap_or_else(|| Batch {
             queue: queue.id,
-            room: Room::new(self.request, queue),
-            reply: empty(self.request, std::slice::from_ref(queue)),
+            capacity: Capacity::new(self.request, queue),
+            reply: empty_reply(self.request, std::slice::from_ref(queue)),
         });
         let mut claim = batch
-            .room
+            .capacity
             .claim(&self.lanes.replicas, self.request, queue, target.partition());
         claim.confirmed = confirmed;
         let now = Instant::now();
         let leader_by = if batch.reply.lanes.is_empty() {
-            self.patience.leader_by(now)
+            self.timeout.leader_by(now)
         } else {
             now
         };
         let result = self.lanes.claim_at_leader(target, claim, leader_by).await;
         let claimed = result.as_ref().ok().map(Option::is_some);
         match result {
-            Ok(Some(reply)) => batch.room.take(reply, &mut batch.reply),
+            Ok(Some(reply)) => batch.capacity.add(reply, &mut batch.reply),
             Ok(None) => {}
-            Err(error) => self.record(error),
+            Err(error) => self.record_error(error),
         }
         if claimed != Some(false) {
             self.done.insert((queue.id, target.partition()));
@@ -209,7 +214,7 @@ impl<'a> Round<'a> {
         claimed
     }
 
-    fn record(&mut self, error: RouteError) {
+    fn record_error(&mut self, error: RouteError) {
         self.outdated_version = error.outdated_version().or(self.outdated_version);
         let error = error.into_error();
         match error.class {
@@ -231,12 +236,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Call after [`Self::ask_leaders`] found nothing.
+    /// The reply when [`Self::ask_leaders`] found nothing. After a transient error it is that error, because there may be
+    /// messages.
     pub(super) fn into_empty_reply(self) -> Result<PopReply, RequestError> {
         if let Some(error) = self.transient {
             return Err(error);
         }
         self.positions.into_iter().for_each(note);
-        Ok(empty(self.request, &self.sources.queues))
+        Ok(empty_reply(self.request, &self.sources.queues))
     }
 }

@@ -1,4 +1,4 @@
-//! Auto-ack: what was claimed and read is settled, then answered. Nothing is settled that cannot be answered.
+//! Auto-ack: a pop claims and reads its messages, acks them, and then responds. It acks only what it can return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,22 +16,24 @@ use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{after_another_attempt, refused, unexpected};
 
-/// Between two attempts to learn whether a lane is settled.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// The pause before an ack is retried, after an unknown outcome or while a transaction blocks the lane.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// What became of one lane of the answer.
-struct Settled {
+/// The result of acking one lane of the response.
+struct LaneResult {
     lane: LaneId,
     outcome: Result<Acked, RequestError>,
 }
 
 impl Lanes {
-    /// Settles every lane of `reply` up to its last message and leaves out the lanes that it surely did not settle: theirs
-    /// is given back, or was never this claim's any more.
+    /// Acks every lane of `reply` up to its last message. A lane whose ack certainly failed is left out of the reply, and
+    /// is released if this claim still holds it.
     ///
-    /// Errors: `OutcomeUnknown` when that of any lane is unknown, as its messages may be settled without having been delivered,
-    /// and those of the others are; else, when no lane is left, what one of them met. Cancel safety: dropping the future may settle, and gives back what it does not.
-    pub(super) async fn settle(&self, group: &str, reply: PopReply) -> Result<PopReply, RequestError> {
+    /// Errors: `OutcomeUnknown` if any lane's outcome is unknown. That lane's messages may then be settled without being
+    /// delivered, and those of the other lanes are. Otherwise, if no lane is left, the first lane's error.
+    ///
+    /// Cancel safety: dropping the future may settle some lanes, and releases the others.
+    pub(super) async fn auto_ack(&self, group: &str, reply: PopReply) -> Result<PopReply, RequestError> {
         let ends: BTreeMap<LaneId, Offset> = reply
             .lanes
             .iter()
@@ -41,14 +43,14 @@ impl Lanes {
             let ends = &ends;
             guard.lanes().iter().filter_map(move |lane| {
                 let last = *ends.get(lane)?;
-                Some(self.settle_lane(guard, *lane, group, last))
+                Some(self.auto_ack_lane(guard, *lane, group, last))
             })
         });
-        let settled = join_all(acks).await;
-        conclude(reply, settled)
+        let results = join_all(acks).await;
+        merge_results(reply, results)
     }
 
-    async fn settle_lane(&self, guard: &ClaimGuard, lane: LaneId, group: &str, last: Offset) -> Settled {
+    async fn auto_ack_lane(&self, guard: &ClaimGuard, lane: LaneId, group: &str, last: Offset) -> LaneResult {
         let item = AckItem {
             status: AckStatus::Completed,
             candidates: vec![last],
@@ -63,7 +65,7 @@ impl Lanes {
             items_hash: u128::from(last.0),
             items: vec![item],
         };
-        let by = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
         let mut earlier = None;
         loop {
             let ack = PlainCommand::Ack(ack.clone());
@@ -72,59 +74,59 @@ impl Lanes {
                     answer: Reply::Refused(Refusal::BundlePending),
                     ..
                 }) => (refused(Refusal::BundlePending), true),
-                // The answer is kept under the lease: a repeat changes nothing and tells. But not for ever, so that a refusal after an attempt
-                // of which nothing was heard proves nothing.
-                Ok(settled) => {
+                // The partition remembers its reply under the lease id, so a retry changes nothing and gets the first
+                // result. It does not remember for ever, so a refusal after an unknown outcome proves nothing.
+                Ok(reply) => {
                     let outcome =
-                        accepted(settled.noted()).map_err(|error| after_another_attempt(earlier, error));
-                    return Settled { lane, outcome };
+                        check_acked(reply.noted()).map_err(|error| after_another_attempt(earlier, error));
+                    return LaneResult { lane, outcome };
                 }
                 Err(error) => (error, false),
             };
             let error = after_another_attempt(earlier, error);
-            let may_be_learnt = is_pending || error.class == ErrorClass::OutcomeUnknown;
-            if !may_be_learnt || Instant::now() >= by {
+            let is_retryable = is_pending || error.class == ErrorClass::OutcomeUnknown;
+            if !is_retryable || Instant::now() >= deadline {
                 let outcome = Err(error);
-                return Settled { lane, outcome };
+                return LaneResult { lane, outcome };
             }
             earlier = Some(error);
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// The answer to a pop of which each lane was tried to settle.
-fn conclude(mut reply: PopReply, settled: Vec<Settled>) -> Result<PopReply, RequestError> {
-    let mut left_out: Option<RequestError> = None;
+/// Builds the pop's reply from the ack result of each lane.
+fn merge_results(mut reply: PopReply, results: Vec<LaneResult>) -> Result<PopReply, RequestError> {
+    let mut failed: Option<RequestError> = None;
     let mut unknown: Option<RequestError> = None;
-    for Settled { lane, outcome } in settled {
+    for LaneResult { lane, outcome } in results {
         match outcome {
             Ok(acked) => {
                 if acked.lease_released {
                     for guard in &mut reply.guards {
-                        guard.keep_lane(lane);
+                        guard.disarm_lane(lane);
                     }
                 }
             }
             Err(error) => {
                 reply.lanes.retain(|popped| popped.lane != lane);
-                let kind = if error.class == ErrorClass::OutcomeUnknown {
+                let first_error = if error.class == ErrorClass::OutcomeUnknown {
                     &mut unknown
                 } else {
-                    &mut left_out
+                    &mut failed
                 };
-                kind.get_or_insert(error);
+                first_error.get_or_insert(error);
             }
         }
     }
-    // What is not settled by now is given back.
+    // Dropping the guards releases the lanes that are not settled.
     reply.guards.clear();
     reply.lease_id = None;
     if let Some(error) = unknown {
-        // An answer without that lane would say that its messages are still to come.
+        // A reply without that lane would imply that its messages will be delivered later.
         return Err(error);
     }
-    match left_out {
+    match failed {
         Some(error) if reply.lanes.is_empty() => Err(error),
         Some(error) => {
             tracing::warn!(%error, "some claimed lanes could not be settled at delivery and are left out");
@@ -134,10 +136,10 @@ fn conclude(mut reply: PopReply, settled: Vec<Settled>) -> Result<PopReply, Requ
     }
 }
 
-fn accepted(reply: Reply) -> Result<Acked, RequestError> {
+fn check_acked(reply: Reply) -> Result<Acked, RequestError> {
     match reply {
         Reply::Acked(acked) => match acked.items.first() {
-            // Settled before by an ack that names no lease, or deleted by retention after it was read.
+            // `Noop`: an ack without a lease settled the message first, or retention deleted it after it was read.
             Some(AckedItem::Done | AckedItem::Noop) => Ok(acked),
             _ => Err(RequestError::of(
                 ErrorClass::Unavailable,
@@ -161,9 +163,9 @@ mod tests {
         LaneId::new(Slot(7), number)
     }
 
-    fn concluded(outcomes: Vec<Result<Acked, ErrorClass>>) -> Result<usize, ErrorClass> {
+    fn merged(outcomes: Vec<Result<Acked, ErrorClass>>) -> Result<usize, ErrorClass> {
         let numbered = (0..).zip(outcomes);
-        let (mut lanes, mut settled) = (Vec::new(), Vec::new());
+        let (mut lanes, mut results) = (Vec::new(), Vec::new());
         for (number, outcome) in numbered {
             let lane = lane(number);
             lanes.push(PoppedLane {
@@ -174,7 +176,7 @@ mod tests {
                 messages: Vec::new(),
             });
             let outcome = outcome.map_err(|class| RequestError::of(class, ErrorCode::Retry, "why"));
-            settled.push(Settled { lane, outcome });
+            results.push(LaneResult { lane, outcome });
         }
         let reply = PopReply {
             guards: Vec::new(),
@@ -182,10 +184,8 @@ mod tests {
             lanes,
             conflation: Conflation::default(),
         };
-        let concluded = conclude(reply, settled);
-        concluded
-            .map(|reply| reply.lanes.len())
-            .map_err(|error| error.class)
+        let merged = merge_results(reply, results);
+        merged.map(|reply| reply.lanes.len()).map_err(|error| error.class)
     }
 
     fn done() -> Result<Acked, ErrorClass> {
@@ -196,21 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn lane_that_may_be_settled_is_never_left_out_in_silence() {
+    fn unknown_outcome_of_one_lane_fails_the_pop() {
         let unknown = || Err(ErrorClass::OutcomeUnknown);
         let refused = || Err(ErrorClass::Unavailable);
-        assert_eq!(concluded(vec![done(), done()]), Ok(2));
-        assert_eq!(concluded(vec![refused(), done()]), Ok(1), "it was given back");
+        assert_eq!(merged(vec![done(), done()]), Ok(2));
+        assert_eq!(merged(vec![refused(), done()]), Ok(1), "it was given back");
+        assert_eq!(merged(vec![refused(), refused()]), Err(ErrorClass::Unavailable));
+        assert_eq!(merged(vec![done(), unknown()]), Err(ErrorClass::OutcomeUnknown));
         assert_eq!(
-            concluded(vec![refused(), refused()]),
-            Err(ErrorClass::Unavailable)
-        );
-        assert_eq!(
-            concluded(vec![done(), unknown()]),
-            Err(ErrorClass::OutcomeUnknown)
-        );
-        assert_eq!(
-            concluded(vec![unknown(), refused(), done()]),
+            merged(vec![unknown(), refused(), done()]),
             Err(ErrorClass::OutcomeUnknown)
         );
     }

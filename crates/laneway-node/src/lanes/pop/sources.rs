@@ -13,14 +13,14 @@ use laneway_replica::clock::Clock;
 use laneway_replica::ready::Consumer;
 use tokio::time::Instant;
 
-use super::{Patience, pinned};
+use super::{LeaderTimeout, named_lane};
 use crate::api::{ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::Lanes;
 use crate::routing::catalog::not_taken_everywhere;
 use crate::waiting::Interest;
 
-/// Registrations of one pop in flight; the catalog commits them together.
-const REGISTERED_AT_ONCE_MAX: usize = 256;
+/// The most registrations that one pop has in flight. The catalog commits them together.
+const REGISTRATIONS_IN_FLIGHT_MAX: usize = 256;
 
 /// After so many attempts, a pop leaves out the queues on which its registration keeps being deleted.
 const ATTEMPTS_MAX: usize = 3;
@@ -41,7 +41,9 @@ pub(super) struct PopQueue {
 /// What the catalog lacks for a pop.
 #[derive(Clone, Debug)]
 pub(super) enum Missing {
+    /// The group is not subscribed to this namespace and task.
     Subscription(QueueFilter),
+    /// The group is not registered on the queue with this name.
     Registration(String),
 }
 
@@ -53,9 +55,10 @@ pub(super) struct Sources {
     pub(super) interest: Interest,
     pub(super) missing: Vec<Missing>,
     pub(super) version: CatalogVersion,
-    /// Stamp of the last catalog entry at which nothing was missing.
+    /// The timestamp of the last catalog entry at which nothing was missing. If a waiting pop must register its group
+    /// again, the group resumes from this time.
     pub(super) seen: Option<WallTime>,
-    /// Version of the newest registration.
+    /// The catalog version of the group's newest registration on these queues.
     registered: CatalogVersion,
 }
 
@@ -77,7 +80,7 @@ impl Sources {
             });
         }
         let group = Arc::clone(&request.group);
-        let consumer = match pinned(&request.source).cloned() {
+        let consumer = match named_lane(&request.source).cloned() {
             Some(lane) => Consumer::Lane { group, lane },
             None => Consumer::Group(group),
         };
@@ -108,7 +111,7 @@ impl Sources {
         );
         // Queue mode always starts at the beginning, so it can register late.
         if &*request.group != QUEUE_MODE_GROUP && !catalog.is_subscribed(filter, &request.group) {
-            // Alone: afterwards the local catalog is current, and lists the queues to register on.
+            // Subscribe first. After that the local catalog is current, and lists the queues to register on.
             sources.missing = vec![Missing::Subscription(filter.clone())];
         }
         sources
@@ -159,12 +162,13 @@ impl SourceCache {
 }
 
 impl Lanes {
-    /// The pop's queues, with its group known to every partition. A pop that has been waiting passes [`Sources::seen`].
+    /// Resolves the pop's queues, and makes sure that every partition knows its group. A pop that has been waiting passes
+    /// [`Sources::seen`].
     pub(super) async fn sources(
         &self,
         request: &PopRequest,
         mut seen: Option<WallTime>,
-        patience: Patience,
+        timeout: LeaderTimeout,
     ) -> Result<Arc<Sources>, RequestError> {
         self.renew_unlisted(request).await;
         let resolve = || self.sources.resolve(&self.replicas.catalog.machine(), request);
@@ -175,14 +179,14 @@ impl Lanes {
                 break;
             }
             // Boxed: this is rare, and would enlarge every waiting pop.
-            let registered = Box::pin(self.register(request, &sources.missing, seen, patience)).await?;
+            let registered = Box::pin(self.register(request, &sources.missing, seen, timeout)).await?;
             seen = seen.or(registered);
             sources = resolve();
         }
         if !sources.missing.is_empty() {
             Arc::make_mut(&mut sources).seen = seen;
         }
-        let leader_by = patience.leader_by(Instant::now());
+        let leader_by = timeout.leader_by(Instant::now());
         match self.router.lacking(sources.registered.0, Some(leader_by)).await {
             None => Ok(sources),
             Some(partition) if registers => Err(not_taken_everywhere(partition)),
@@ -190,24 +194,25 @@ impl Lanes {
         }
     }
 
-    /// Commits what is missing and waits for the local catalog to apply it. Returns the stamp of the first registration that it made.
+    /// Commits what is missing and waits for the local catalog to apply it. Returns the timestamp of the first registration
+    /// that it created.
     async fn register(
         &self,
         request: &PopRequest,
         missing: &[Missing],
         seen: Option<WallTime>,
-        patience: Patience,
+        timeout: LeaderTimeout,
     ) -> Result<Option<WallTime>, RequestError> {
         let (mut newest, mut first) = (0, None);
-        for chunk in missing.chunks(REGISTERED_AT_ONCE_MAX) {
-            let leader_by = patience.leader_by(Instant::now());
+        for chunk in missing.chunks(REGISTRATIONS_IN_FLIGHT_MAX) {
+            let leader_by = timeout.leader_by(Instant::now());
             let proposals = chunk.iter().map(|missing| {
                 self.router
-                    .propose_to_catalog_by(leader_by, command(request, missing.clone(), seen))
+                    .propose_to_catalog_by(leader_by, registration_command(request, missing.clone(), seen))
             });
             for committed in try_join_all(proposals)
                 .await
-                .map_err(|error| explain(error, chunk))?
+                .map_err(|error| explain_subscription_limit(error, chunk))?
             {
                 let (reply, version) = committed.answer;
                 newest = newest.max(version);
@@ -244,7 +249,7 @@ impl Lanes {
     }
 }
 
-fn command(request: &PopRequest, missing: Missing, seen: Option<WallTime>) -> CatalogCommand {
+fn registration_command(request: &PopRequest, missing: Missing, seen: Option<WallTime>) -> CatalogCommand {
     let (group, start, conflates) = (
         request.group.to_string(),
         request.start,
@@ -271,7 +276,7 @@ fn command(request: &PopRequest, missing: Missing, seen: Option<WallTime>) -> Ca
     }
 }
 
-fn explain(mut error: RequestError, missing: &[Missing]) -> RequestError {
+fn explain_subscription_limit(mut error: RequestError, missing: &[Missing]) -> RequestError {
     if error.is(ErrorCode::LimitReached) && matches!(missing, [Missing::Subscription(_)]) {
         error.message = "too many consumer groups pop by namespace or task: groups_max limits the groups of one namespace and task, queues_max the combinations; delete unused groups or raise the limit".into();
     }

@@ -79,7 +79,7 @@ async fn abandoned_participant_follows_the_coordinators_commit() {
     options.limits.disk_free_bytes_min = 0;
     let node = Node::start(options).await.unwrap().0;
     push(&node, &["a"]).await;
-    let (queue, _) = registered(&node, QUEUE_MODE_GROUP).await;
+    let (queue, _) = register_group(&node, QUEUE_MODE_GROUP).await;
     let at = usize::from(node.inner.router.partition_of_slot(Slot::of(queue.id, "a")).0);
     let partitions = &node.inner.replicas.partitions();
     let (participant, coordinator) = (&partitions[at], &partitions[1 - at]);
@@ -102,7 +102,7 @@ async fn abandoned_participant_follows_the_coordinators_commit() {
         }
     }
     let ask = push_ask(
-        &split(&request("").items)[0],
+        &group_by_lane(&request("").items)[0],
         None,
         Arc::new(queue),
         [""].into_iter(),

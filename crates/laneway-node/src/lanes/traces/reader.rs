@@ -6,7 +6,7 @@ use super::FindTraces;
 use crate::api::{RequestError, TracePage};
 use crate::lanes::{Lanes, page};
 
-/// Further traces that a later part asks for, in case new ones have shifted the page since the part before.
+/// How many extra traces a later part asks for, in case new traces have shifted the page since the previous part.
 const SPARE_TRACES: usize = 64;
 
 /// A page of traces, newest first.
@@ -15,9 +15,9 @@ pub struct TraceReader {
     lanes: Lanes,
     /// The whole page; `None` if no trace was ever recorded.
     page: Option<FindTraces>,
-    /// What is left of it.
+    /// The part of the page that is not read yet.
     rest: Option<FindTraces>,
-    /// The page's first trace.
+    /// The offset of the page's first trace.
     newest: Option<Offset>,
     /// Traces that are recorded meanwhile shift the page. Those from this offset on were read already, or are too new.
     end: Offset,

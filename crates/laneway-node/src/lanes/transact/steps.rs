@@ -1,4 +1,4 @@
-//! The steps of a transaction over several partitions.
+//! The steps of the two-phase commit of a transaction that spans partitions.
 
 use std::time::Duration;
 
@@ -10,126 +10,133 @@ use laneway_replica::position::At;
 use tokio::time::Instant;
 
 use super::super::plain::PlainCommand;
-use super::{Halt, Queues, Share, Shares, Sorted};
+use super::{AttemptError, Grouped, Queues, Share, Shares};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::Lanes;
 use crate::routing::{Route, RouteError, refused, unexpected};
 
-/// Between two attempts to learn what became of a step.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+/// The pause before a commit is retried to learn its outcome.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The same where a refusal says that nothing was done.
-const NEXT_IN_LINE: Duration = Duration::from_millis(3);
+/// The shorter pause after a commit that certainly was not applied.
+const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(3);
 
 impl Lanes {
-    /// The decider first: whoever is prepared can then rely on its word.
+    /// Prepares every part, the coordinator's first. A prepared participant can then rely on the coordinator: if that does
+    /// not know the transaction, it was aborted.
     pub(super) async fn prepare(
         &self,
         id: BundleId,
-        sorted: &Sorted<'_>,
+        grouped: &Grouped<'_>,
         queues: &Queues,
         shares: &Shares,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), AttemptError> {
         let mut shares = shares.iter();
         let Some(first) = shares.next() else { return Ok(()) };
-        let decider = first.0.partition();
+        let coordinator = first.0.partition();
         let prepare = |(&route, share): (&Route, &Share)| {
-            let part = sorted.part(share, queues, &self.keyring, Some((id, decider)));
+            let part = grouped.part(share, queues, &self.keyring, Some((id, coordinator)));
             async move {
                 match self.router.at_route(route, part?).await {
                     Ok(reply) => match reply.noted() {
                         Reply::BundlePrepared => Ok(()),
-                        Reply::Refused(refusal) => Err(Halt::Refused(route, refusal)),
+                        Reply::Refused(refusal) => Err(AttemptError::Refused(route, refusal)),
                         reply => Err(unexpected(&reply).into()),
                     },
-                    Err(error) => Err(Halt::Failed(error.map(not_committed))),
+                    Err(error) => Err(AttemptError::Failed(error.map(not_committed))),
                 }
             }
         };
         prepare(first).await?;
-        // All of them, so that what is prepared can be dropped at once.
+        // Wait for every reply, so that an abort finds all prepared parts.
         let results = join_all(shares.map(prepare)).await;
-        halt_to_report(results.into_iter().filter_map(Result::err)).map_or(Ok(()), Err)
+        error_to_report(results.into_iter().filter_map(Result::err)).map_or(Ok(()), Err)
     }
 
-    pub(super) async fn decide(
+    /// Commits the coordinator's part, which decides the transaction. After an unknown outcome it retries to learn the
+    /// result.
+    pub(super) async fn commit_coordinator(
         &self,
         id: BundleId,
-        decider: PartitionId,
-        others: &[PartitionId],
-    ) -> Result<Bundled, Halt> {
-        let by = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-        let mut may_be_decided = false;
+        coordinator: PartitionId,
+        participants: &[PartitionId],
+    ) -> Result<Bundled, AttemptError> {
+        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        let mut may_be_committed = false;
         loop {
-            let error = match self.ask_to_finish(id, decider, others).await {
+            let error = match self.try_commit(id, coordinator, participants).await {
                 Ok(BundleEnd::Committed(Some(bundled))) => return Ok(bundled),
-                Ok(BundleEnd::Committed(None)) => return Err(answers_lost().into()),
-                Ok(BundleEnd::Unknown) if may_be_decided => {
+                Ok(BundleEnd::Committed(None)) => return Err(results_expired().into()),
+                Ok(BundleEnd::Unknown) if may_be_committed => {
                     let why = "it is no longer known whether the transaction was committed";
-                    return Err(unknown(why).into());
+                    return Err(outcome_unknown(why).into());
                 }
-                Ok(BundleEnd::Aborted | BundleEnd::Unknown) => return Err(Halt::Dropped),
+                Ok(BundleEnd::Aborted | BundleEnd::Unknown) => return Err(AttemptError::Aborted),
                 Err(error) => error,
             };
-            may_be_decided |= error.class == ErrorClass::OutcomeUnknown;
-            if !may_be_decided {
+            may_be_committed |= error.class == ErrorClass::OutcomeUnknown;
+            if !may_be_committed {
                 return Err(not_committed(error).into());
             }
-            if Instant::now() >= by {
+            if Instant::now() >= deadline {
                 let why = format!("it is unknown whether the transaction was committed: {error}");
-                return Err(unknown(&why).into());
+                return Err(outcome_unknown(&why).into());
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Has a partition carry out what is decided.
-    pub(super) async fn finish(&self, id: BundleId, partition: PartitionId) -> Result<Bundled, RequestError> {
-        let by = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-        loop {
-            match self.ask_to_finish(id, partition, &[]).await {
-                Ok(BundleEnd::Committed(Some(bundled))) => return Ok(bundled),
-                Ok(BundleEnd::Committed(None) | BundleEnd::Aborted | BundleEnd::Unknown) => {
-                    return Err(answers_lost());
-                }
-                Err(error) if Instant::now() >= by => {
-                    return Err(unknown(&format!(
-                        "the transaction is committed, and partition {partition} will apply its part as soon as it can; last error: {error}"
-                    )));
-                }
-                // It may stand behind another one for a moment.
-                Err(error) if error.class == ErrorClass::Unavailable => {
-                    tokio::time::sleep(NEXT_IN_LINE).await
-                }
-                Err(_) => tokio::time::sleep(ASK_AGAIN).await,
-            }
-        }
-    }
-
-    async fn ask_to_finish(
+    /// Commits a participant's part after the coordinator has committed.
+    pub(super) async fn commit_participant(
         &self,
         id: BundleId,
         partition: PartitionId,
-        others: &[PartitionId],
-    ) -> Result<BundleEnd, RequestError> {
-        Ok(self.end_bundle(id, partition, true, others).await?.noted())
+    ) -> Result<Bundled, RequestError> {
+        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        loop {
+            match self.try_commit(id, partition, &[]).await {
+                Ok(BundleEnd::Committed(Some(bundled))) => return Ok(bundled),
+                Ok(BundleEnd::Committed(None) | BundleEnd::Aborted | BundleEnd::Unknown) => {
+                    return Err(results_expired());
+                }
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(outcome_unknown(&format!(
+                        "the transaction is committed, and partition {partition} will apply its part as soon as it can; last error: {error}"
+                    )));
+                }
+                // Parts commit in the order in which they were prepared, so this one may briefly wait for another.
+                Err(error) if error.class == ErrorClass::Unavailable => {
+                    tokio::time::sleep(UNAVAILABLE_PAUSE).await
+                }
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
     }
 
-    /// Commits or drops a part, unless that was done before; tells which it was.
+    async fn try_commit(
+        &self,
+        id: BundleId,
+        partition: PartitionId,
+        participants: &[PartitionId],
+    ) -> Result<BundleEnd, RequestError> {
+        Ok(self.end_bundle(id, partition, true, participants).await?.noted())
+    }
+
+    /// Commits or aborts one partition's part, unless it has already ended. Returns how it ended.
     pub(in crate::lanes) async fn end_bundle(
         &self,
         id: BundleId,
         partition: PartitionId,
         commit: bool,
-        others: &[PartitionId],
+        participants: &[PartitionId],
     ) -> Result<At<BundleEnd>, RequestError> {
-        let finish = PlainCommand::FinishBundle(FinishBundle {
+        let command = PlainCommand::FinishBundle(FinishBundle {
             id,
             commit,
-            others: others.to_vec(),
+            others: participants.to_vec(),
             block: Default::default(),
         });
-        let At { position, answer } = self.router.at_group(partition, finish).await?;
+        let At { position, answer } = self.router.at_group(partition, command).await?;
         match answer {
             Reply::BundleFinished(answer) => Ok(At { position, answer }),
             Reply::Refused(refusal) => Err(refused(refusal)),
@@ -137,8 +144,8 @@ impl Lanes {
         }
     }
 
-    /// Frees at once what would be freed after a while.
-    pub(super) fn drop_bundle(&self, id: BundleId, partitions: Vec<PartitionId>) {
+    /// Aborts the prepared parts now, rather than leaving them to block their lanes until they are overdue.
+    pub(super) fn abort_in_background(&self, id: BundleId, partitions: Vec<PartitionId>) {
         let gateway = self.clone();
         tokio::spawn(async move {
             let ends = partitions
@@ -150,33 +157,35 @@ impl Lanes {
         });
     }
 
-    pub(super) fn forget_bundle(&self, id: BundleId, decider: PartitionId) {
+    /// Lets the coordinator delete its record of the decision, once every participant has committed.
+    pub(super) fn forget_in_background(&self, id: BundleId, coordinator: PartitionId) {
         let gateway = self.clone();
         tokio::spawn(async move {
             let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-            if let Err(error) = gateway.router.at_group(decider, forget).await {
+            if let Err(error) = gateway.router.at_group(coordinator, forget).await {
                 tracing::debug!(transaction = %id, %error, "a finished transaction is left to its partition");
             }
         });
     }
 }
 
-/// The first halt, unless it is temporary and another part met a split: the transaction must then be routed again.
-fn halt_to_report(mut halts: impl Iterator<Item = Halt>) -> Option<Halt> {
-    let first = halts.next()?;
+/// The first error, unless it is temporary and another part met a split. The transaction must then be routed again.
+fn error_to_report(mut errors: impl Iterator<Item = AttemptError>) -> Option<AttemptError> {
+    let first = errors.next()?;
     let is_temporary = match &first {
-        Halt::Refused(_, refusal) => refused(*refusal).class == ErrorClass::Unavailable,
-        Halt::Failed(RouteError::Failed(error)) => error.class == ErrorClass::Unavailable,
-        Halt::Failed(RouteError::Outdated { .. }) | Halt::Dropped => false,
+        AttemptError::Refused(_, refusal) => refused(*refusal).class == ErrorClass::Unavailable,
+        AttemptError::Failed(RouteError::Failed(error)) => error.class == ErrorClass::Unavailable,
+        AttemptError::Failed(RouteError::Outdated { .. }) | AttemptError::Aborted => false,
     };
-    let outdated = halts.find(|halt| matches!(halt, Halt::Failed(RouteError::Outdated { .. })));
+    let outdated = errors.find(|error| matches!(error, AttemptError::Failed(RouteError::Outdated { .. })));
     Some(outdated.filter(|_| is_temporary).unwrap_or(first))
 }
 
-/// Nothing of it came to be, and nothing will: only this gateway could have decided for it.
+/// Rewords an error from before the decision. The transaction is not committed and never will be, because only this gateway
+/// could commit it.
 fn not_committed(error: RequestError) -> RequestError {
     match error.class {
-        // What it says of its own outcome does not count: nobody will commit it.
+        // The step's own outcome does not matter, because nobody will commit what it may have prepared.
         ErrorClass::OutcomeUnknown => {
             let message = "the transaction was not committed: a partition did not respond in time; retry it";
             RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
@@ -189,10 +198,10 @@ fn not_committed(error: RequestError) -> RequestError {
     }
 }
 
-fn unknown(why: &str) -> RequestError {
+fn outcome_unknown(why: &str) -> RequestError {
     RequestError::of(ErrorClass::OutcomeUnknown, ErrorCode::OutcomeUnknown, why)
 }
 
-fn answers_lost() -> RequestError {
-    unknown("the transaction was committed, but its results have expired")
+fn results_expired() -> RequestError {
+    outcome_unknown("the transaction was committed, but its results have expired")
 }
