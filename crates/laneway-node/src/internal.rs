@@ -5,3 +5,6 @@ pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
+
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_util;

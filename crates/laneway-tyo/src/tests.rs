@@ -8,6 +8,7 @@ mod socket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use laneway_node::internal::test_util::one_partition;
 use laneway_node::{Node, NodeOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -40,10 +41,7 @@ impl Server {
     fn start_with(auth: &Value, configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let runtime = Runtime::new().unwrap();
-        let mut node_options = NodeOptions::new(directory.path().to_owned());
-        node_options.partitions = 1;
-        node_options.storage.wal_segment_bytes = 1 << 20;
-        node_options.limits.disk_free_bytes_min = 0;
+        let mut node_options = one_partition(directory.path());
         configure(&mut node_options);
         let (node, _) = runtime.block_on(Node::start(node_options)).unwrap();
         eventually(|| node.readiness().ready);

@@ -10,6 +10,8 @@ mod transport;
 
 use std::time::Duration;
 
+use laneway_node::internal::test_util::eventually;
+
 use crate::AddressPolicy;
 
 /// Only a failing test waits this long.
@@ -19,15 +21,4 @@ fn allow_loopback() -> AddressPolicy {
     let mut policy = AddressPolicy::default();
     policy.allow("127.0.0.1").unwrap();
     policy
-}
-
-async fn eventually<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let started = tokio::time::Instant::now();
-    loop {
-        if let Some(value) = poll().await {
-            return value;
-        }
-        assert!(started.elapsed() < DEADLINE, "the condition never held");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }

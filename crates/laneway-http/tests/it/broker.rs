@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{
-    ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, PeerNetOptions, StorageOptions,
-};
+use laneway_node::internal::test_util::{self, Cluster, eventually};
+use laneway_node::{ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, StorageOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -61,31 +60,14 @@ impl Broker {
 
     /// A cluster with one partition: node 1, which leads, and the two others.
     pub(crate) async fn start_three() -> (Self, Vec<Self>) {
-        let ports = [1, 2, 3].map(|node| (node, std::net::TcpListener::bind("127.0.0.1:0").unwrap()));
-        let addresses = ports.map(|(node, port)| (node, port.local_addr().unwrap().to_string()));
-        let mut brokers = Vec::new();
-        for (node, listen) in addresses.clone() {
-            let dir = tempfile::tempdir().unwrap();
-            let mut options = node_options(&dir);
-            options.node = node;
-            options.partitions = 1;
-            options.peers = Some(PeerNetOptions {
-                listen,
-                addresses: addresses.clone().into(),
-                fingerprint: 1,
-                takeover_ms: 500,
-            });
-            brokers.push(Self::start_node(dir, options, HttpOptions::default()).await);
-        }
+        let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
         let lead = ClusterChange::TransferLeader(None, 1);
-        let ready = async {
-            while !brokers.iter().all(|broker| broker.node.readiness().ready)
-                || brokers[0].node.change_cluster(lead).await.is_err()
-            {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(Duration::from_secs(90), ready).await.unwrap();
+        eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
+        cluster.ready().await;
+        let mut brokers = Vec::new();
+        for (dir, node) in cluster.dirs.into_iter().zip(cluster.nodes.into_iter().flatten()) {
+            brokers.push(Self::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await);
+        }
         (brokers.remove(0), brokers)
     }
 
@@ -268,10 +250,9 @@ impl Broker {
 }
 
 pub(crate) fn node_options(dir: &TempDir) -> NodeOptions {
-    let mut options = NodeOptions::new(dir.path().join("data"));
+    let mut options = test_util::options(&dir.path().join("data"));
     options.partitions = 3;
     options.storage.wal_segment_bytes = 8 * 1024 * 1024;
-    options.limits.disk_free_bytes_min = 1024 * 1024;
     options
 }
 

@@ -11,7 +11,8 @@ use laneway_replica::clock::Clock;
 use laneway_replica::seams::Seams;
 
 use super::*;
-use crate::{Node, NodeOptions};
+use crate::Node;
+use crate::internal::test_util::one_partition;
 
 #[derive(Debug)]
 struct SkippingClock {
@@ -39,11 +40,8 @@ impl Fixture {
     /// Queue `q` dead-letters to `dlq` after one receive. Both have one lane and keep messages for 1,000 s.
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut options = NodeOptions::new(dir.path().to_owned());
-        options.partitions = 1;
-        options.storage.wal_segment_bytes = 1 << 20;
+        let mut options = one_partition(dir.path());
         options.storage.checkpoint_ms_max = 100;
-        options.limits.disk_free_bytes_min = 0;
         let mut seams = Seams::machine();
         let clock = Arc::new(SkippingClock {
             real: Arc::clone(&seams.clock),

@@ -1,27 +1,10 @@
 //! Splits as clients of lane queues see them.
 
-use std::time::Duration;
-
 use laneway_core::command::AckStatus;
 use laneway_node::{DeadLetterFilter, DeadLetterRef, ErrorClass, Node, PopLanes, PopRequest, PushReply};
 
 use crate::support::*;
-
-pub(crate) async fn grow(node: &Node, target: u16) {
-    let grown = async {
-        while !node
-            .growth()
-            .grow(target, false)
-            .await
-            .is_ok_and(|status| status.partitions == target)
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(SOON * 3, grown)
-        .await
-        .expect("the growth ends");
-}
+pub(crate) use crate::test_util::grow;
 
 #[tokio::test]
 async fn backlog_and_dedup_rows_survive_splits_recycling_and_a_restart() {

@@ -13,6 +13,11 @@ mod position;
 mod restart;
 mod snapshots;
 mod support;
+// Enabling `test-util` would take a dev-dependency on this crate itself, and `cargo test --lib` would then compile it twice.
+#[path = "../../src/internal/test_util.rs"]
+pub mod test_util;
 mod three;
 mod unchanged;
 mod waiting;
+
+use laneway_node::{Node, NodeOptions, PeerNetOptions};

@@ -5,14 +5,12 @@ mod delivery;
 mod growth;
 mod redrive;
 
-use std::time::Duration;
-
 use laneway_node::Node;
 use laneway_node::messages::*;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
 use crate::support::{SOON, small};
+use crate::test_util::eventually;
 
 async fn one_node() -> (Node, TempDir) {
     let dir = tempfile::tempdir().expect("a folder");
@@ -23,18 +21,6 @@ async fn start_in(dir: &TempDir) -> Node {
     let mut options = small(dir.path());
     options.partitions = 4;
     Node::start(options).await.expect("the node starts").0
-}
-
-/// Polls until `check` gives a value.
-async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + SOON * 3;
-    loop {
-        if let Some(value) = check().await {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "the condition never held");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Repeats an idempotent request over elections and rate limits.

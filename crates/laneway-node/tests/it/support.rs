@@ -14,12 +14,7 @@ use laneway_node::{
     PopSource, PushItem, PushReply, PushRequest, QUEUE_MODE_GROUP, StartError,
 };
 
-pub(crate) fn options(dir: &Path) -> NodeOptions {
-    let mut options = NodeOptions::new(dir.to_owned());
-    options.storage.wal_segment_bytes = 1024 * 1024;
-    options.limits.disk_free_bytes_min = 0;
-    options
-}
+pub(crate) use crate::test_util::{options, small};
 
 pub(crate) async fn start(dir: &Path) -> Node {
     let (node, _) = Node::start(options(dir)).await.expect("the node starts");
@@ -112,15 +107,7 @@ pub(crate) const SOON: Duration = Duration::from_secs(20);
 /// Messages of [`fill_backlog`].
 pub(crate) const FILL_MESSAGES: usize = 60 * 20;
 
-/// Options with which [`fill_backlog`] works.
-pub(crate) fn small(dir: &Path) -> NodeOptions {
-    let mut small = options(dir);
-    small.storage.checkpoint_ms_max = 200;
-    small.storage.wal_segments_max = 3;
-    small
-}
-
-/// Pushes to 20 lanes of queue `q` until every group has a checkpoint and some payloads have left the log.
+/// Pushes to 20 lanes of queue `q` until every group has a checkpoint and some payloads have left the log. Needs [`small`].
 pub(crate) async fn fill_backlog(node: &Node) {
     let filler = "x".repeat(4_000);
     for round in 0..60 {

@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod placement;
 
-use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,132 +11,22 @@ use laneway_core::command::AckStatus;
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_node::{
-    AckOutcome, ClusterChange, ClusterGroup, Node, NodeOptions, PeerNetOptions, PopLanes, PushReply,
-    PushRequest,
+    AckOutcome, ClusterChange, ClusterGroup, Node, NodeOptions, PopLanes, PushReply, PushRequest,
 };
-use tempfile::TempDir;
-use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SOON, ack, ack_item, item, payloads, pop, pop_request, push, small};
-
-/// One cluster at a time: many of them in one process starve each other of votes.
-static ONE_CLUSTER: Mutex<()> = Mutex::const_new(());
-
-/// A cluster with its directories.
-pub(crate) struct Cluster {
-    _only: MutexGuard<'static, ()>,
-    pub(crate) nodes: Vec<Option<Node>>,
-    dirs: Vec<TempDir>,
-    addresses: BTreeMap<u16, String>,
-    tune: fn(&mut NodeOptions),
-}
-
-/// Ports that were free a moment ago.
-fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").expect("a port is free"))
-        .collect();
-    let port = |listener: &TcpListener| listener.local_addr().expect("it is bound").port();
-    listeners.iter().map(port).collect()
-}
+use crate::support::{SOON, ack, ack_item, item, payloads, pop, pop_request, push};
+pub(crate) use crate::test_util::Cluster;
+use crate::test_util::free_ports;
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
 
-    /// The same, on options of the caller's own.
+    /// Three nodes, whose options `tune` edits.
     pub(crate) async fn start_with(tune: fn(&mut NodeOptions)) -> Self {
         Self::start_of(3, tune).await
-    }
-
-    /// The same, of so many nodes.
-    pub(crate) async fn start_of(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
-        let mut cluster = Self::unstarted(nodes, tune).await;
-        for at in 0..nodes {
-            cluster.start_node(at).await;
-        }
-        cluster.ready().await;
-        cluster
-    }
-
-    /// Folders and addresses only.
-    async fn unstarted(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
-        let addresses = (1..).zip(free_ports(nodes));
-        let addresses = addresses.map(|(node, port)| (node, format!("127.0.0.1:{port}")));
-        Self {
-            _only: ONE_CLUSTER.lock().await,
-            nodes: vec![None; nodes],
-            dirs: (0..nodes)
-                .map(|_| tempfile::tempdir().expect("a folder"))
-                .collect(),
-            addresses: addresses.collect(),
-            tune,
-        }
-    }
-
-    fn options(&self, at: usize) -> NodeOptions {
-        let number = u16::try_from(at + 1).expect("few nodes");
-        let mut options = small(self.dir(at));
-        options.node = number;
-        options.partitions = 4;
-        // Other tests and builds share the machine.
-        options.raft.heartbeat_ms = 100;
-        options.raft.election_ms_min = 600;
-        options.raft.election_ms_max = 1_200;
-        options.peers = Some(PeerNetOptions {
-            listen: self.addresses[&number].clone(),
-            addresses: self.addresses.clone(),
-            fingerprint: 1,
-            takeover_ms: 500,
-        });
-        (self.tune)(&mut options);
-        options
-    }
-
-    pub(crate) fn dir(&self, at: usize) -> &Path {
-        self.dirs[at].path()
-    }
-
-    pub(crate) async fn start_node(&mut self, at: usize) {
-        let (node, _) = Node::start(self.options(at)).await.expect("the node starts");
-        self.nodes[at] = Some(node);
-    }
-
-    pub(crate) async fn stop_node(&mut self, at: usize) {
-        let node = self.nodes[at].take().expect("it runs");
-        node.shutdown().await;
-    }
-
-    pub(crate) fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
-    }
-
-    /// Waits until all running nodes serve.
-    pub(crate) async fn ready(&self) {
-        let deadline = Instant::now() + SOON;
-        for node in self.nodes.iter().flatten() {
-            while !node.readiness().ready {
-                if Instant::now() >= deadline {
-                    for node in self.nodes.iter().flatten() {
-                        for group in node.status().await.groups {
-                            eprintln!("node {}: {group:?}", node.status().await.node);
-                        }
-                    }
-                    panic!("{:?}", node.readiness());
-                }
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-
-    pub(crate) async fn stop(mut self) {
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].is_some() {
-                self.stop_node(at).await;
-            }
-        }
     }
 }
 

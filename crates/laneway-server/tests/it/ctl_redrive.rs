@@ -1,8 +1,9 @@
 //! `laneway ctl queues redrive` never drops a message unasked.
 
 use laneway_http::HttpOptions;
+use laneway_node::internal::test_util::one_partition;
 use laneway_node::messages::{DEFAULT_PROJECT, NewQueue, QueuePatch};
-use laneway_node::{FeatureLevel, Node, NodeOptions, NodeSettings};
+use laneway_node::{FeatureLevel, Node, NodeSettings};
 use serde_json::Value;
 use tokio::net::TcpListener;
 
@@ -22,10 +23,7 @@ fn ctl(url: &str, line: &str) -> (i32, String) {
 /// Runs each line with one dead letter in `dead`, which is too old for the queue `brief`.
 async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
     let dir = tempfile::tempdir().unwrap();
-    let (mut options, mut settings) = (NodeOptions::new(dir.path().to_owned()), NodeSettings::default());
-    options.partitions = 1;
-    options.storage.wal_segment_bytes = 1 << 20;
-    options.limits.disk_free_bytes_min = 0;
+    let (options, mut settings) = (one_partition(dir.path()), NodeSettings::default());
     settings.feature_level_max = level;
     settings.attribute_prefix = "acme-".to_owned();
     // Only a node in this process can have a retention below a minute.

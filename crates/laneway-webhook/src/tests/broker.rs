@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use laneway_node::access::MasterKey;
+use laneway_node::internal::test_util;
 use laneway_node::messages::{
     DEFAULT_PROJECT, NewMessage, NewQueue, QueuePatch, QueueRef, QueueType, ResourceId,
 };
@@ -21,10 +22,8 @@ pub(super) struct Broker {
 }
 
 pub(super) fn options(dir: &Path) -> NodeOptions {
-    let mut options = NodeOptions::new(dir.join("data"));
+    let mut options = test_util::options(&dir.join("data"));
     options.partitions = 2;
-    options.limits.disk_free_bytes_min = 0;
-    options.storage.wal_segment_bytes = 1 << 20;
     options
 }
 

@@ -1,11 +1,9 @@
 //! Pausing, deleting, restarts and failover.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpListener;
 use std::path::Path;
 
-use laneway_node::PeerNetOptions;
+use laneway_node::internal::test_util::Cluster;
 use laneway_node::messages::ErrorCode;
 
 use super::broker::{Broker, SECRET, options, text, to};
@@ -83,31 +81,17 @@ async fn secret_is_stored_encrypted_and_a_wrong_master_key_costs_no_attempt() {
     broker.stop().await;
 }
 
-async fn start_cluster(dir: &Path) -> Vec<Broker> {
-    let listeners = [1, 2, 3].map(|node| (node, TcpListener::bind("127.0.0.1:0").unwrap()));
-    let addresses: BTreeMap<u16, String> = listeners
-        .map(|(node, listener)| (node, listener.local_addr().unwrap().to_string()))
-        .into();
-    let mut brokers = Vec::new();
-    for (node, listen) in addresses.clone() {
-        let mut options = options(&dir.join(node.to_string()));
-        options.node = node;
-        (options.raft.election_ms_min, options.raft.election_ms_max) = (1_000, 2_000);
-        options.peers = Some(PeerNetOptions {
-            listen,
-            addresses: addresses.clone(),
-            fingerprint: 1,
-            takeover_ms: 500,
-        });
-        brokers.push(Broker::start_with(options, 1).await);
-    }
-    brokers
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_node_takes_over_when_the_assigned_node_fails() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut brokers, receiver) = (start_cluster(dir.path()).await, Receiver::start().await);
+    let cluster = Cluster::unstarted(3, |options| {
+        options.partitions = 2;
+        (options.raft.election_ms_min, options.raft.election_ms_max) = (1_000, 2_000);
+    })
+    .await;
+    let (mut brokers, receiver) = (Vec::new(), Receiver::start().await);
+    for at in 0..3 {
+        brokers.push(Broker::start_with(cluster.options(at), 1).await);
+    }
     let queue = brokers[0].standard_queue("q").await;
     let mut request = to(&receiver);
     request.timeout_seconds = Some(2);

@@ -1,28 +1,10 @@
 //! A request that is retried with its id after a split gets its first response.
 
-use std::time::Duration;
-
-use laneway_node::Node;
+use laneway_node::internal::test_util::grow;
 use serde_json::{Value, json};
 
 use super::start;
 use crate::broker::{Broker, messages};
-
-async fn grow(node: &Node, target: u16) {
-    let grown = async {
-        while !node
-            .growth()
-            .grow(target, false)
-            .await
-            .is_ok_and(|status| status.partitions == target)
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(90), grown)
-        .await
-        .unwrap();
-}
 
 async fn post(broker: &Broker, id: &str, path: &str, body: &str) -> crate::client::Answer {
     let mut client = broker.client().await;

@@ -4,30 +4,15 @@ use laneway_core::ids::{PartitionId, Slot};
 
 use super::*;
 use crate::api;
+use crate::internal::test_util::grow;
 use crate::routing::{Confirm, RouteError};
-
-async fn split(node: &Node) {
-    let grown = async {
-        while !node
-            .growth()
-            .grow(2, false)
-            .await
-            .is_ok_and(|status| status.partitions == 2)
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), grown)
-        .await
-        .unwrap();
-}
 
 #[tokio::test]
 async fn split_outdates_a_route_but_not_a_call_to_the_group() {
     let fixture = Fixture::start().await;
     let router = &fixture.api().router;
     let old = router.slots().route(Slot(0));
-    split(&fixture.node).await;
+    grow(&fixture.node, 2).await;
 
     let rejected = router.at_route(old, Confirm).await.unwrap_err();
     assert!(
@@ -79,7 +64,7 @@ async fn undelivered_messages_are_released_in_both_halves_of_a_split() {
     let receipts = receive_all().await;
     assert_eq!(receipts.len(), SENT);
 
-    split(&fixture.node).await;
+    grow(&fixture.node, 2).await;
     let queue = fixture.api().queue(&name).await.unwrap();
     fixture.api().release_undelivered(&queue, receipts, false).await;
     assert_eq!(receive_all().await.len(), SENT);

@@ -11,8 +11,9 @@ use laneway_storage::vfs::{SimVfs, Vfs};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::clock_guard::{CLOCK_FILE, ClockGuard};
+use crate::internal::test_util::one_partition;
 use crate::node::start::start_node;
-use crate::{ConfigureRequest, Node, NodeOptions, NodeSettings, PushItem, PushRequest};
+use crate::{ConfigureRequest, Node, NodeSettings, PushItem, PushRequest};
 
 const DAY_US: u64 = 86_400_000_000;
 const TODAY: u64 = 20_000;
@@ -43,15 +44,11 @@ impl Clock for Calendar {
 }
 
 async fn start(dir: &Path, clock: Arc<Calendar>) -> Node {
-    let mut options = NodeOptions::new(dir.to_owned());
-    options.partitions = 1;
-    options.storage.wal_segment_bytes = 1 << 20;
-    options.limits.disk_free_bytes_min = 0;
     let seams = Seams {
         clock,
         ..Seams::machine()
     };
-    start_node(options, NodeSettings::default(), seams)
+    start_node(one_partition(dir), NodeSettings::default(), seams)
         .await
         .unwrap()
         .0
