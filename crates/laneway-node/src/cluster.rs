@@ -321,7 +321,7 @@ impl Cluster {
                     "node {node} is not in the cluster file of this node: give its address with --peer HOST:PORT, which needs no change of [[nodes]]"
                 )
             } else {
-                "this node runs by itself: docs/operations.md, \"Growing one node to three\", says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()
+                "this node runs by itself: docs/scaling.md says how it gets others; to try a cluster on one machine, use laneway dev --nodes 3".to_owned()
             };
             return refused(ErrorClass::Conflict, ErrorCode::Conflict, message);
         }
