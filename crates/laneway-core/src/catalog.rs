@@ -14,6 +14,7 @@ mod groups;
 mod messages;
 mod patch;
 mod registry;
+mod repair;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -129,6 +130,16 @@ pub enum CatalogCommand {
     Registry(Write),
     /// 60: changes a lane queue's controls.
     Controls(QueueId, ControlsPatch),
+    /// 131: after a recovery, makes the partitions agree with the catalog again. Needs feature level 3.
+    #[doc(hidden)]
+    Repair {
+        /// The highest catalog version that any partition has seen.
+        newest: CatalogVersion,
+        /// Queues that partitions have. Those that the catalog lacks are deleted there.
+        present: Vec<QueueId>,
+        /// Queues that a partition has deleted. Those that the catalog has are deleted everywhere.
+        deleted: Vec<QueueId>,
+    },
 }
 
 impl CatalogCommand {
@@ -149,6 +160,7 @@ impl CatalogCommand {
             Self::Access(_) => 35,
             Self::Registry(_) => 45,
             Self::Controls(..) => 60,
+            Self::Repair { .. } => 131,
         }
     }
 
@@ -345,6 +357,11 @@ impl CatalogMachine {
             CatalogCommand::Access(command) => CatalogReply::Access(self.apply_access(command)),
             CatalogCommand::Registry(write) => CatalogReply::Registry(self.write_registry(write)),
             CatalogCommand::Tick => CatalogReply::Done,
+            CatalogCommand::Repair {
+                newest,
+                present,
+                deleted,
+            } => self.repair(newest, &present, &deleted),
             CatalogCommand::Controls(queue, patch) => self.set_controls(queue, patch),
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {

@@ -1,6 +1,7 @@
 //! What goes into a partition's log. Commands are plans of one leader's term; see the crate docs for who decides what.
 
 mod nack;
+pub(crate) mod recovery;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,9 @@ pub enum Command {
     Controls(ControlCommand),
     /// 105: as [`Self::Nack`], but a failure also counts when the lane has no live lease.
     NackV2(Nack),
+    /// 130
+    #[doc(hidden)]
+    Recovery(recovery::RecoveryCommand),
 }
 
 impl Command {
@@ -116,6 +120,7 @@ impl Command {
             Self::ReclaimLanes(_) => 43,
             Self::Controls(_) => 60,
             Self::NackV2(_) => 105,
+            Self::Recovery(_) => 130,
         }
     }
 
@@ -139,6 +144,7 @@ impl Command {
             | Self::Tick
             | Self::Sweep(_)
             | Self::Split(_)
+            | Self::Recovery(_)
             | Self::Trim(_)
             | Self::Controls(_)
             | Self::ReclaimLanes(_)

@@ -26,6 +26,7 @@ mod ownership;
 mod push;
 mod query;
 mod reclaim;
+mod recovery;
 mod scan;
 mod seek;
 mod split;
@@ -167,6 +168,7 @@ impl PartitionMachine {
             Command::Controls(command) => self.apply_control(command),
             Command::Tick => Outcome::reply(Reply::Ticked),
             Command::Split(split) => self.split(split),
+            Command::Recovery(command) => self.apply_recovery(command),
             Command::Sweep(sweep) => self.sweep(sweep),
             Command::Trim(trim) => self.trim(&trim),
             Command::ReclaimLanes(reclaim) => self.reclaim_lanes(&reclaim),

@@ -10,6 +10,7 @@ mod outside;
 mod pace;
 pub(crate) mod placement;
 mod pulse;
+pub(crate) mod recovery;
 pub(crate) mod regrow;
 mod tend;
 pub(crate) mod totals;
@@ -66,6 +67,7 @@ pub(crate) struct Cluster {
     disk_pace: DiskPace,
     placement: placement::State,
     last_totals: totals::LastTotals,
+    recovery: recovery::Token,
     pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
     /// Why the data must not be used any more.
@@ -87,6 +89,7 @@ impl Cluster {
             disk_pace: DiskPace::default(),
             placement: placement::State::default(),
             last_totals: totals::LastTotals::default(),
+            recovery: recovery::Token::default(),
             clock_guard,
             catch_up: CatchUp::default(),
             condemned: OnceLock::new(),
@@ -112,6 +115,7 @@ impl Cluster {
             tokio::spawn(async move { cluster.disk_pace.watch(&cluster.replicas.wal).await }),
             tokio::spawn(pulse::feel_pulses(Arc::clone(self), peers.clone())),
             tokio::spawn(Arc::clone(self).run_placement(peers.clone())),
+            tokio::spawn(recovery::fence::watch(Arc::clone(self), peers.clone())),
             tokio::spawn(condemned::judge_gaps(Arc::clone(self))),
         ]
     }

@@ -20,9 +20,12 @@
 //! A snapshot is not installed into a running machine: that is opened anew on it ([`FsmMsg::SnapshotPlaced`]).
 
 mod blocking;
+mod force;
 mod format;
 mod fsm;
 mod group;
+#[doc(hidden)]
+pub mod internal;
 mod log_store;
 mod machine;
 mod network;

@@ -8,6 +8,7 @@ mod admission;
 mod book;
 mod check;
 mod connect;
+mod fence;
 mod frame;
 mod handshake;
 mod keepalive;
@@ -131,6 +132,7 @@ struct Inner {
     takeover: Duration,
     book: book::Book,
     moves: moves::Moves,
+    fence: fence::Fence,
     callers: Mutex<HashMap<u16, Caller>>,
     /// The last incoming connection of each node and class; dropping it ends that one.
     newest: Mutex<HashMap<(u16, Class), oneshot::Sender<()>>>,
@@ -173,6 +175,7 @@ impl Peers {
             takeover: options.takeover,
             book: book::Book::default(),
             moves: moves::Moves::default(),
+            fence: fence::Fence::default(),
             callers: Mutex::default(),
             newest: Mutex::default(),
             groups: RwLock::default(),

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_core::catalog::{CatalogChange, CatalogCommand};
-use laneway_core::command::{Command, RegisterGroup};
+use laneway_core::command::{Command, DeleteGroup, RegisterGroup};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId};
 use laneway_core::messages::MessageCommand;
@@ -62,8 +62,8 @@ pub(crate) async fn propagate(catalog: Arc<CatalogHandle>, partition: Arc<Partit
 /// and a later one taken, the partition would count as having both.
 async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Result<(), RequestError> {
     let from = CatalogVersion(*partition.catalog_version.borrow());
-    let changes = catalog.machine().first_changes_since(from, CHANGES_PER_ENTRY_MAX);
-    let mut commands = Vec::with_capacity(changes.len());
+    let changes = changes_since(catalog, from);
+    let mut commands = release_ended_batches(partition, &changes).await?;
     let mut starts = 0;
     for change in changes {
         if starts > STARTS_PER_ENTRY_MAX {
@@ -96,6 +96,48 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
         return Ok(());
     }
     partition.ask(Ask::Changes(commands), 0).await.map(|_| ())
+}
+
+/// The next changes. A recovered partition can be behind deletions that the catalog has forgotten, and must still reach
+/// their version: it gets the deletion of a group of queue 0, which never exists.
+fn changes_since(catalog: &CatalogHandle, from: CatalogVersion) -> Vec<CatalogChange> {
+    let machine = catalog.machine();
+    let mut changes = machine.first_changes_since(from, CHANGES_PER_ENTRY_MAX);
+    if changes.is_empty() && machine.version() > from {
+        changes.push(CatalogChange::DeleteGroup(DeleteGroup {
+            queue: QueueId(0),
+            group: String::new(),
+            version: machine.version(),
+        }));
+    }
+    changes
+}
+
+/// After a recovery, a partition can hold a batch of a redrive that the catalog has ended or lost. Dropping the redrive
+/// would leave those messages hidden for ever.
+async fn release_ended_batches(
+    partition: &PartitionHandle,
+    changes: &[CatalogChange],
+) -> Result<Vec<Command>, RequestError> {
+    let running = changes.iter().filter_map(|change| match change {
+        CatalogChange::PutMessageQueue(queue) => {
+            Some((queue.queue_id(), queue.redrive.map(|redrive| redrive.id)))
+        }
+        _ => None,
+    });
+    let running: Vec<_> = running.collect();
+    if running.is_empty() {
+        return Ok(Vec::new());
+    }
+    let releases = move |state: &Running| {
+        let release = |(queue, redrive)| state.machine.messages().release_batch(queue, redrive);
+        running
+            .into_iter()
+            .filter_map(release)
+            .map(Command::Messages)
+            .collect()
+    };
+    partition.look(releases).await
 }
 
 /// The partition's own stamp of a group deletion. An unreadable one counts as missing, as all later changes wait behind it.

@@ -3,6 +3,7 @@
 mod fence;
 mod forks;
 mod hosting;
+mod recovery;
 mod start;
 
 use std::path::PathBuf;

@@ -68,7 +68,7 @@ pub(crate) enum SupervisorMsg {
     /// Open this replica again now; so many attempts in a row have failed.
     Restart(AnyReplica, u32),
     /// Stop watching a replica, so that the caller can close it. The reply is false unless it is fully open.
-    Release(Arc<PartitionHandle>, RpcReplyPort<bool>),
+    Release(AnyReplica, RpcReplyPort<bool>),
     /// The node stops: let actors end. Answered when that holds.
     Stopping(RpcReplyPort<()>),
 }
@@ -124,8 +124,9 @@ impl Actor for NodeSupervisor {
                 tokio::spawn(restart(myself, replica, failures));
             }
             SupervisorMsg::Restart(..) => {}
-            SupervisorMsg::Release(handle, reply) => {
-                let actor = handle.group().and_then(|_| handle.link.actor());
+            SupervisorMsg::Release(replica, reply) => {
+                let link = replica.handle().link;
+                let actor = link.group().and_then(|_| link.actor());
                 let actor = actor.map(|actor| actor.get_id());
                 let released = actor.filter(|actor| watch.replicas.remove(actor).is_some());
                 watch.released.extend(released);

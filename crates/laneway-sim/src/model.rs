@@ -240,6 +240,12 @@ impl Model {
             Command::RegisterGroup(register) => self.register_group(register),
             Command::DeleteGroup(delete) => self.delete_group(&delete),
             Command::Tick => Reply::Ticked,
+            Command::Recovery(laneway_core::internal::RecoveryCommand::SkipIds) => {
+                let by_clock = (self.stamps.wall.0 / 1000 * 64).min(1 << 47);
+                self.dead_letters_filed = self.dead_letters_filed.max(by_clock) + (1 << 32);
+                Reply::Ticked
+            }
+            Command::Recovery(_) => unreachable!("runs that split are judged without journals"),
             Command::Controls(_) => unreachable!("this model covers the default controls only"),
             Command::Messages(_) => unreachable!("this model covers lane queues only"),
             Command::Split(_) => unreachable!("runs that split are judged without journals"),

@@ -66,7 +66,7 @@ impl CatalogMachine {
         Ok(reply)
     }
 
-    fn run_admin_action(&mut self, action: AdminAction) -> AdminResult {
+    pub(super) fn run_admin_action(&mut self, action: AdminAction) -> AdminResult {
         let (id, action) = match action {
             AdminAction::Create(new) => return self.create_message_queue(new),
             AdminAction::Change(id, action) => (id, action),
@@ -125,7 +125,7 @@ impl CatalogMachine {
     }
 
     /// Stores the row under a new version.
-    fn publish_queue(&mut self, mut queue: Queue) -> Arc<Queue> {
+    pub(super) fn publish_queue(&mut self, mut queue: Queue) -> Arc<Queue> {
         self.changes.remove(&queue.version);
         queue.version = self.next_version();
         self.changes

@@ -59,6 +59,7 @@ impl MessageCommand {
             | Operation::Purge
             | Operation::Expire(_)
             | Operation::Hold { .. }
+            | Operation::HoldV2 { .. }
             | Operation::HoldDeadLetters { .. }
             | Operation::FinishBatch(_) => Vec::new(),
         }
@@ -88,7 +89,7 @@ pub enum Operation {
     /// Redrive, step 3.
     FinishBatch(FinishBatch),
     Transfer(Vec<Transfer>),
-    /// Like `Hold`, but skips messages that were sent straight to the queue. Needs feature level 3.
+    /// Like `HoldV2`, but skips messages that were sent straight to the queue. Needs feature level 3.
     #[doc(hidden)]
     HoldDeadLetters {
         redrive: ResourceId,
@@ -97,6 +98,12 @@ pub enum Operation {
     /// Like `Import`, but rejects expired messages, so that their source keeps them. Needs feature level 3.
     #[doc(hidden)]
     ImportUnexpired(Import),
+    /// Like `Hold`, but numbers the batch by the entry's wall time. Needs feature level 3.
+    #[doc(hidden)]
+    HoldV2 {
+        redrive: ResourceId,
+        through: Position,
+    },
 }
 
 /// Deletes a message, unless it was received again since the receipt was issued.

@@ -41,6 +41,7 @@ use crate::time::{LeaseTime, Stamps};
 use crate::tracker::Tracker;
 use expiring::Expiring;
 use index::Index;
+use redrive::HoldKind;
 
 /// The state of a partition's message queues.
 #[derive(Debug, Default)]
@@ -152,8 +153,13 @@ impl Engine<'_> {
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
-            Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false)?,
-            Operation::HoldDeadLetters { redrive, through } => self.hold(queue, redrive, through, true)?,
+            Operation::Hold { redrive, through } => self.hold(queue, redrive, through, HoldKind::Counted)?,
+            Operation::HoldV2 { redrive, through } => {
+                self.hold(queue, redrive, through, HoldKind::Stamped)?
+            }
+            Operation::HoldDeadLetters { redrive, through } => {
+                self.hold(queue, redrive, through, HoldKind::StampedDeadLetters)?
+            }
             Operation::FinishBatch(finish) => self.finish_batch(queue, finish)?,
         }
         Ok(MessageReply::Done)

@@ -45,6 +45,7 @@ impl PartitionMachine {
             | Command::ReclaimLanes(_)
             | Command::FinishBundle(_)
             | Command::ForgetBundle(_)
+            | Command::Recovery(_)
             | Command::Split(_) => true,
         }
     }
@@ -78,6 +79,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Expire(_)
         | Operation::DeadLetter { .. }
         | Operation::Hold { .. }
+        | Operation::HoldV2 { .. }
         | Operation::HoldDeadLetters { .. }
         | Operation::FinishBatch(_) => true,
     }

@@ -16,6 +16,7 @@ mod nack;
 mod push;
 mod query;
 mod reclaim;
+mod recovery;
 mod scan;
 mod seek;
 pub(super) mod split;

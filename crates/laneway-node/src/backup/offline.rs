@@ -48,6 +48,7 @@ pub struct PartitionState {
     pub(super) catalog_version: CatalogVersion,
     /// The partition count after its latest split, or 0.
     pub(super) split_epoch: u16,
+    pub(super) deleted_queues: Vec<laneway_core::ids::QueueId>,
 }
 
 pub(super) fn lock(dir: &Path) -> Result<Box<dyn VfsLock>, OfflineError> {
@@ -164,6 +165,7 @@ impl<'a> DataDir<'a> {
         Ok(PartitionState {
             partition,
             split_epoch: machine.split_epoch(),
+            deleted_queues: machine.deleted_queues(),
             last_write: machine.stamps().wall,
             open_transactions: machine.bundles().len(),
             catalog_version: rows.fold(machine.catalog_version(), Ord::max),

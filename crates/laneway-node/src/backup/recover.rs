@@ -3,15 +3,18 @@
 use std::io;
 
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine, CatalogReply};
-use laneway_core::ids::{CatalogVersion, PartitionId};
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::messages::{AdminAction, AdminCommand, QueueAction};
 use laneway_core::slots::SlotTable;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
+use laneway_raft::offline::force_sole_voter;
 use laneway_replica::catalog::stored_growth;
 use laneway_storage::vfs::{RealVfs, Vfs, VfsLock};
 use laneway_storage::wal::Wal;
 
 use super::offline::{DataDir, OfflineError, PartitionState, lock};
-use crate::cluster::{VOTERS_FILE, condemned};
+use crate::cluster::{VOTERS_FILE, condemned, recovery};
 use crate::identity::Identity;
 use crate::options::NodeOptions;
 
@@ -25,6 +28,8 @@ pub struct Recovery<'a> {
     pub catalog_changes_lost: u64,
     identity: Identity,
     repair: CatalogEntry,
+    /// Whether the feature level allows the recovery commands.
+    can_repair: bool,
     data: DataDir<'a>,
     _lock: Box<dyn VfsLock>,
 }
@@ -45,7 +50,7 @@ impl<'a> Recovery<'a> {
             }
         }
         if !missing.is_empty() {
-            return Err(unfit(&format!(
+            return Err(incomplete(&format!(
                 "this node has no replica of partition {}",
                 missing.join(", ")
             )));
@@ -55,20 +60,26 @@ impl<'a> Recovery<'a> {
             .collect::<Result<_, _>>()?;
         let epochs: Vec<_> = partitions.iter().map(|state| state.split_epoch).collect();
         if !splits_agree(&SlotTable::new(identity.partitions, count), &epochs) {
-            return Err(unfit("this node holds only part of a split"));
+            return Err(incomplete("this node holds only part of a split"));
         }
         let newest = partitions
             .iter()
             .map(|state| state.catalog_version)
             .fold(catalog.version(), Ord::max);
+        let can_repair = crate::level_file::read(&*data.vfs, &options.data_dir)? >= FeatureLevel::RELEASE_0_3;
         Ok(Self {
-            partitions,
             catalog_last_write: catalog.stamps().wall,
             catalog_changes_lost: newest.0 - catalog.version().0,
             repair: CatalogEntry {
                 stamps: catalog.stamps(),
-                commands: skip_versions(&mut catalog, newest)?,
+                commands: if can_repair {
+                    vec![repair(&catalog, &partitions, newest)]
+                } else {
+                    [skip_versions(&mut catalog, newest)?, cancel_redrives(&catalog)].concat()
+                },
             },
+            partitions,
+            can_repair,
             identity,
             data,
             _lock: lock,
@@ -94,6 +105,10 @@ impl<'a> Recovery<'a> {
             ..self.identity
         };
         identity.write(&RealVfs, dir).map_err(io::Error::other)?;
+        for state in self.partitions.iter().filter(|_| self.can_repair) {
+            let skip = Some(recovery::skip_ids_entry());
+            force_sole_voter(&self.data.wal, state.partition, identity.raft_id(), skip)?;
+        }
         let partitions = u16::try_from(self.partitions.len()).expect("partition ids have 16 bits");
         Ok(self
             .data
@@ -115,6 +130,12 @@ fn unfit(reason: &str) -> OfflineError {
     OfflineError::Rejected(format!("{reason}: recover another node, or restore a backup"))
 }
 
+fn incomplete(reason: &str) -> OfflineError {
+    OfflineError::Rejected(format!(
+        "{reason}: start the surviving nodes and use laneway ctl cluster recover, recover another node, or restore a backup"
+    ))
+}
+
 fn read_identity(options: &NodeOptions) -> Result<Identity, OfflineError> {
     let dir = &options.data_dir;
     let identity = Identity::read(&RealVfs, dir).map_err(io::Error::other)?;
@@ -134,6 +155,28 @@ fn read_identity(options: &NodeOptions) -> Result<Identity, OfflineError> {
         return Err(unfit("this node's data is corrupt"));
     }
     Ok(identity)
+}
+
+/// Does what [`skip_versions`] does, and also undoes the lost changes of the queues that remain.
+fn repair(catalog: &CatalogMachine, partitions: &[PartitionState], newest: CatalogVersion) -> CatalogCommand {
+    let deleted = partitions.iter().flat_map(|state| &state.deleted_queues).copied();
+    CatalogCommand::Repair {
+        newest,
+        present: (catalog.version().0 + 1..=newest.0).map(QueueId).collect(),
+        deleted: deleted.filter(|id| catalog.has_queue(*id)).collect(),
+    }
+}
+
+/// Below feature level 3, a partition that went back in time would use the numbers of its batches again.
+fn cancel_redrives(catalog: &CatalogMachine) -> Vec<CatalogCommand> {
+    let running = catalog.messages().queues().filter_map(|queue| {
+        let cancel = QueueAction::CancelRedrive(queue.redrive?.id);
+        Some(CatalogCommand::Messages(Box::new(AdminCommand {
+            idempotency: None,
+            action: AdminAction::Change(queue.queue_id(), cancel),
+        })))
+    });
+    running.collect()
 }
 
 /// Commands that take the catalog past `newest`, since partitions ignore a change whose version they have seen.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::OnExpired;
@@ -11,6 +12,7 @@ use laneway_core::messages::{
     RedriveCopy, Rejection,
 };
 use laneway_core::partition::MessageTables;
+use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +107,9 @@ impl Step {
             let (redrive, through) = (self.task.id, candidates[fitting - 1]);
             let hold = match on_expired {
                 Some(_) => Operation::HoldDeadLetters { redrive, through },
+                None if owner.router.feature_level() >= FeatureLevel::RELEASE_0_3 => {
+                    Operation::HoldV2 { redrive, through }
+                }
                 None => Operation::Hold { redrive, through },
             };
             leader.run(self.task.queue, hold).await?;
@@ -199,6 +204,7 @@ impl Step {
             }
         }
         let imports = parts.into_iter().map(|(route, (messages, blob))| {
+            let positions = messages.iter().map(|copy| copy.from).collect();
             let import = Import {
                 redrive,
                 from: leader.partition.id,
@@ -212,7 +218,9 @@ impl Step {
             };
             let mut apply = Apply::new(&batch.queue, None, import).with_blob(blob);
             apply.version = version;
-            owner.apply(route, apply)
+            owner
+                .apply(route, apply)
+                .map_ok(|reply| keep_if_outdated(reply, positions))
         });
         // After an outdated route the batch stays held, and the next step imports it by a newer table.
         let replies = try_join_all(imports).await.map_err(RouteError::into_error)?;
@@ -230,6 +238,18 @@ impl Step {
             .await?;
         super::spans::record(&owner.replicas, spans);
         Ok(moved)
+    }
+}
+
+/// A destination that has seen a later batch of this source rejects this one for ever. Normally the source has finished
+/// it then, and ignores the result. A source that a recovery took back in time still holds it, and keeps the messages.
+fn keep_if_outdated(reply: MessageReply, positions: Vec<Position>) -> MessageReply {
+    match reply {
+        MessageReply::Rejected(Rejection::Outdated) => MessageReply::Imported(Imported {
+            rejected: positions,
+            ..Imported::default()
+        }),
+        other => other,
     }
 }
 

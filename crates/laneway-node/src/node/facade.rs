@@ -365,6 +365,19 @@ impl Node {
         Box::pin(self.inner.cluster.change_placement(change, dry_run))
     }
 
+    /// Recovers the groups that lost their quorum with `lost_nodes`, which must be exactly the members that do not
+    /// respond. Their data can never rejoin. A dry run only reports.
+    ///
+    /// Errors: `Conflict` says why it is rejected. After `Unavailable`, or dropping the future, call it again.
+    #[doc(hidden)]
+    pub fn recover_cluster<'a>(
+        &'a self,
+        lost_nodes: &'a [u16],
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<crate::internal::RecoveryReport, RequestError>> {
+        Box::pin(self.inner.cluster.recover(lost_nodes, dry_run))
+    }
+
     /// Whether the cluster file of this node lists `node`.
     #[must_use]
     pub fn knows_node(&self, node: u16) -> bool {

@@ -5,6 +5,7 @@ mod election;
 mod outcome;
 mod upgrade;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use super::verbs::NodeService;
 use super::{Inner, Node, close_wal};
 use crate::access::Access;
 use crate::cluster::clock_guard::ClockGuard;
+use crate::cluster::recovery::fence;
 use crate::cluster::{Cluster, condemned};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
@@ -77,6 +79,7 @@ struct Foundation {
     clock_guard: Arc<ClockGuard>,
     identity: Identity,
     levels: RangeInclusive<FeatureLevel>,
+    fenced: BTreeSet<u64>,
     new: bool,
     has_data_aside: bool,
     wal: Wal,
@@ -110,6 +113,7 @@ impl Foundation {
         if let Some(what) = condemned.filter(|_| options.peers.is_some()) {
             return Err(StartError::Damaged { what });
         }
+        let fenced = read_fenced(&*vfs, &dir)?;
         let new = found.is_none();
         let has_data_aside = aside::is_there(&*vfs, &dir).map_err(in_dir)?;
         let identity = match found {
@@ -150,6 +154,7 @@ impl Foundation {
             clock_guard,
             identity,
             levels: level..=settings.feature_level_max,
+            fenced,
             new,
             has_data_aside,
             wal,
@@ -203,7 +208,11 @@ impl Foundation {
         };
         let transport = Arc::clone(&self.seams.transport);
         match Peers::start_with_levels(transport, options, service, self.levels.clone()).await {
-            Ok(peers) => Ok(Some(peers)),
+            Ok(peers) => {
+                // No group is open yet, so a lost node that was quicker has reached none.
+                peers.fence(&self.fenced);
+                Ok(Some(peers))
+            }
             Err(source) => {
                 close_wal(&*self.seams.vfs, &self.wal).await;
                 let listen = net.listen.clone();
@@ -355,6 +364,16 @@ async fn open_and_build(
     .await
     .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
     opened.build(settings, started).await
+}
+
+fn read_fenced(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<u64>, StartError> {
+    let file = dir.join(fence::FILE);
+    fence::read(vfs, dir).map_err(|error| match error.kind() {
+        std::io::ErrorKind::InvalidData => StartError::Damaged {
+            what: format!("{} is corrupt", file.display()),
+        },
+        _ => io_error(file.display(), error),
+    })
 }
 
 fn open_wal(

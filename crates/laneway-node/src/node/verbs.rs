@@ -129,6 +129,7 @@ verbs! {
         153: growth::DiskCheck => growth.serve_disk_check,
         161: routing::features::PinLevel => router.serve_pin,
         172: backup::source::Fetch => router.serve_backup,
+        191: cluster::recovery::Request => cluster.serve_recovery,
     }
 }
 

@@ -80,7 +80,9 @@ impl Router {
 
     /// The error of a request that came to a node without any part in the cluster: no wait will help.
     pub(crate) fn outsider_refusal(&self) -> Option<RequestError> {
+        let fenced_by = self.peers.as_ref().and_then(Peers::fenced_by);
         let reason = match self.pulses.part() {
+            _ if fenced_by.is_some() => lost_reason(fenced_by?),
             Part::Outside(outside) => outside.told(self.standing.identity().node),
             // A node without data that its peers reject cannot even ask them.
             Part::Unknown => self
@@ -150,6 +152,11 @@ impl Router {
         };
         self.group_ids().all(is_without)
     }
+}
+
+/// Why a node that a peer has fenced cannot go on.
+pub(crate) fn lost_reason(by: u16) -> String {
+    format!("node {by} reports that laneway ctl cluster recover declared this node's data lost")
 }
 
 /// What is to be said of a node that runs nowhere or cannot be reached.

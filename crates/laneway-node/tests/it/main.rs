@@ -12,6 +12,7 @@ mod outside;
 mod position;
 mod restart;
 mod snapshots;
+mod stopped_log;
 mod support;
 // Enabling `test-util` would take a dev-dependency on this crate itself, and `cargo test --lib` would then compile it twice.
 #[path = "../../src/internal/test_util.rs"]

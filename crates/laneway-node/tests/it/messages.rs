@@ -3,6 +3,8 @@
 mod cluster;
 mod delivery;
 mod growth;
+#[cfg(test)]
+mod recovery;
 mod redrive;
 
 use laneway_node::Node;

@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod placement;
+#[cfg(test)]
+mod recovery;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

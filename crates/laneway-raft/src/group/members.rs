@@ -65,6 +65,15 @@ impl Group {
         }
     }
 
+    /// The sets of which a quorum needs a majority each: one, or two in a joint membership.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().clone()
+    }
+
     /// For each member, the index of the last entry that it is known to hold (`None`: none yet). Only the leader knows: empty
     /// elsewhere. May lag behind by an event.
     #[must_use]

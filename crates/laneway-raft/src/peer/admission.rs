@@ -21,7 +21,7 @@ pub(super) struct Caller {
 impl Inner {
     /// Whether two nodes belong together. A node without a cluster id belongs to any cluster of its name.
     fn check(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
-        let ours = self.introduction();
+        let (ours, raft_id) = (self.introduction(), theirs.raft_id);
         if ours.cluster != theirs.cluster {
             let (ours, theirs) = (ours.cluster, theirs.cluster.clone());
             return Err(Refused::OtherCluster { ours, theirs });
@@ -34,7 +34,7 @@ impl Inner {
         if ours != theirs && ours != 0 && theirs != 0 {
             return Err(Refused::OtherClusterId { ours, theirs });
         }
-        Ok(())
+        self.check_fence(raft_id)
     }
 
     /// Of the node that this one has called.

@@ -32,7 +32,13 @@ impl Inner {
             from: self.introduction(),
             offer: self.offer(),
         };
-        let (peer, offer) = introduce(&mut stream, &hello).await?;
+        let introduced = introduce(&mut stream, &hello).await;
+        if let Err(HandshakeError::RefusedThere(Refused::Lost { by, .. })) = &introduced
+            && authenticate(crate::node_number(*by)).is_ok()
+        {
+            self.rejected_as_lost(*by);
+        }
+        let (peer, offer) = introduced?;
         authenticate(peer.node()).map_err(Refused::Unauthenticated)?;
         self.offer().check(offer)?;
         Ok(Dialed { stream, peer, offer })

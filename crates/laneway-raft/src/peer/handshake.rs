@@ -136,6 +136,11 @@ pub(crate) enum Refused {
     },
     /// The transport does not confirm the node number that the peer claims.
     Unauthenticated(String),
+    /// A recovery has fenced this Raft id at the node with the Raft id `by`. Since feature level 3.
+    Lost {
+        raft_id: u64,
+        by: u64,
+    },
 }
 
 impl Refused {
@@ -153,6 +158,7 @@ impl Refused {
             Self::Protocols { .. } => "protocols",
             Self::Levels { .. } => "levels",
             Self::Unauthenticated(_) => "unauthenticated",
+            Self::Lost { .. } => "lost",
         }
     }
 }
@@ -173,6 +179,12 @@ impl fmt::Display for Refused {
                 "it supports feature levels {theirs}, this node {ours}: upgrade the older node, or remove its feature_level_max"
             ),
             Self::Unauthenticated(reason) => f.write_str(reason),
+            Self::Lost { raft_id, .. } => write!(
+                f,
+                "a recovery declared the data of node {} (generation {:012x}) lost: start it with an empty data directory",
+                node_number(*raft_id),
+                raft_id & crate::GENERATION_MAX
+            ),
             Self::OtherCluster { ours, theirs } => write!(
                 f,
                 "it belongs to cluster {theirs:?}, this is {ours:?}: correct the peer addresses"

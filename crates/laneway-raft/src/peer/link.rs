@@ -203,6 +203,7 @@ impl Link {
         let reason = tokio::select! {
             error = reading => Reason::Frame(error),
             refused = inner.incompatible_with(offer) => Reason::Refused(refused),
+            refused = inner.until_fenced(welcome.raft_id) => Reason::Refused(refused),
             written = writing => written.err().map_or(Reason::Stopping, Reason::Frame),
             () = inner.stopping.cancelled() => Reason::Stopping,
         };

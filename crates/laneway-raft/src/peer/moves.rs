@@ -31,7 +31,10 @@ impl Peers {
         lock(&self.inner.moves.floors).insert(partition, last);
     }
 
-    pub(crate) fn vote_floor(&self, partition: PartitionId) -> Option<LogPosition> {
+    /// See [`Peers::set_vote_floor`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn vote_floor(&self, partition: PartitionId) -> Option<LogPosition> {
         lock(&self.inner.moves.floors).get(&partition).copied()
     }
 

@@ -107,6 +107,7 @@ pub(super) async fn serve(
     let error = tokio::select! {
         error = talk(Arc::clone(&inner), node, room, class.body_bytes_max(), stream) => error,
         refused = inner.incompatible_with(offer) => HandshakeError::RefusedHere(refused).into(),
+        refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedHere(refused).into(),
         () = connected.replaced() => ServeError::Replaced,
         () = inner.stopping.cancelled() => return,
     };

@@ -127,6 +127,7 @@ impl Running {
     fn apply_command(&mut self, command: Command, stamps: Stamps, place: &EntryBlob<'_>) -> Reply {
         self.touch_consumed_by(&command);
         self.record_group_deletion(&command);
+        self.prepare_adopted_split(&command);
         let journaled = self.journal.is_some().then(|| command.clone());
         let push = match &command {
             Command::Push(push) => push_key(push.request.as_ref(), push.queue, &push.lane)

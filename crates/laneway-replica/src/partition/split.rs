@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use laneway_core::command::Command;
+use laneway_core::internal::RecoveryCommand;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::slots::Split;
@@ -20,7 +21,13 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Ask {
     pub(super) fn is_split(&self) -> bool {
-        matches!(self, Self::Command(Command::Split(_), _))
+        matches!(
+            self,
+            Self::Command(
+                Command::Split(_) | Command::Recovery(RecoveryCommand::AdoptSplit(_)),
+                _
+            )
+        )
     }
 }
 
@@ -34,7 +41,8 @@ impl Running {
             }
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Hold { .. } | Operation::HoldDeadLetters { .. },
+                    operation:
+                        Operation::Hold { .. } | Operation::HoldV2 { .. } | Operation::HoldDeadLetters { .. },
                     ..
                 }),
                 _,
@@ -68,6 +76,16 @@ impl Running {
             self.republish_ready();
         }
         self.apply(entries, done);
+    }
+
+    /// Call before applying `command`. A split whose child exists already moves the gate without a fork.
+    pub(super) fn prepare_adopted_split(&mut self, command: &Command) {
+        if let Command::Recovery(RecoveryCommand::AdoptSplit(split)) = command
+            && self.machine.check_split(*split).is_ok()
+        {
+            self.handle.gate.set_epoch(split.count());
+            self.driver.reject_queued();
+        }
     }
 
     fn fork(&mut self, split: Split) -> Result<(), OpenError> {

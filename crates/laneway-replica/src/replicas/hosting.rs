@@ -13,8 +13,8 @@ use ractor::rpc::CallResult;
 
 use super::{Replicas, StartError};
 use crate::driver::Handle;
+use crate::partition::OpenError;
 use crate::partition::table::PARTITIONS_MAX;
-use crate::partition::{OpenError, PartitionHandle};
 use crate::replica::ReplicaContext;
 use crate::supervisor::{AnyReplica, SupervisorMsg, start};
 
@@ -68,15 +68,13 @@ impl Replicas {
         let Some(handle) = self.partition(id).filter(|_| !*stopping) else {
             return Ok(false);
         };
-        if !self.close(handle).await {
+        let context = self.context.for_partition(id);
+        let replica = AnyReplica::Partition(Arc::clone(handle), context.clone());
+        if !self.close(&replica).await {
             return Ok(false);
         }
-        let context = self.context.for_partition(id);
         if !is_removed.await {
-            drop(self.supervisor.cast(SupervisorMsg::Restart(
-                AnyReplica::Partition(Arc::clone(handle), context),
-                0,
-            )));
+            drop(self.supervisor.cast(SupervisorMsg::Restart(replica, 0)));
             return Ok(false);
         }
         let _disk = handle.link.disk.lock().await;
@@ -94,22 +92,24 @@ impl Replicas {
         Ok(true)
     }
 
-    async fn close(&self, handle: &Arc<PartitionHandle>) -> bool {
-        let release = |reply| SupervisorMsg::Release(Arc::clone(handle), reply);
+    /// Returns false, and leaves it alone, unless the replica is fully open.
+    pub(super) async fn close(&self, replica: &AnyReplica) -> bool {
+        let handle = replica.handle();
+        let release = |reply| SupervisorMsg::Release(replica.clone(), reply);
         if !matches!(
             self.supervisor.call(release, None).await,
             Ok(CallResult::Success(true))
         ) {
             return false;
         }
-        if let Some(group) = handle.group() {
+        if let Some(group) = handle.link.group() {
             group.shutdown().await;
         }
         if let Some(actor) = handle.link.actor() {
             // An error means that it has ended already.
             drop(actor.stop_and_wait(None, None).await);
         }
-        handle.common().detach(None);
+        handle.detach(None);
         true
     }
 }

@@ -116,8 +116,13 @@ impl MessageModel {
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
-            Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false)?,
-            Operation::HoldDeadLetters { redrive, through } => self.hold(queue, redrive, through, true)?,
+            Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false, 0)?,
+            Operation::HoldV2 { redrive, through } => {
+                self.hold(queue, redrive, through, false, self.now.wall.0)?
+            }
+            Operation::HoldDeadLetters { redrive, through } => {
+                self.hold(queue, redrive, through, true, self.now.wall.0)?
+            }
             Operation::FinishBatch(finish) => self.finish_batch(queue, &finish)?,
         }
         Ok(MessageReply::Done)

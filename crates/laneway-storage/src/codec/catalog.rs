@@ -48,6 +48,11 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
         CatalogCommand::RegisterGroup { queue, group, start } => encode_into(out, &(queue, group, start)),
         CatalogCommand::ForgetTombstones { up_to } => encode_into(out, up_to),
         CatalogCommand::Tick => {}
+        CatalogCommand::Repair {
+            newest,
+            present,
+            deleted,
+        } => encode_into(out, &(newest, present, deleted)),
         CatalogCommand::Controls(queue, patch) => encode_into(out, &(queue, patch)),
         CatalogCommand::Groups(command) => encode_into(out, command),
         CatalogCommand::Access(command) => encode_into(out, command),
@@ -102,6 +107,14 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> 
         60 => {
             let (queue, patch) = decode_from(bytes)?;
             CatalogCommand::Controls(queue, patch)
+        }
+        131 => {
+            let (newest, present, deleted) = decode_from(bytes)?;
+            CatalogCommand::Repair {
+                newest,
+                present,
+                deleted,
+            }
         }
         found => return Err(DecodeError::Tag { found }),
     })

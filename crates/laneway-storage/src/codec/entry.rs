@@ -102,6 +102,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::Tick => {}
         Command::Messages(command) => encode_into(out, command),
         Command::Split(split) => encode_into(out, split),
+        Command::Recovery(command) => encode_into(out, command),
         Command::Controls(command) => encode_into(out, command),
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
@@ -148,6 +149,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         SPLIT_TAG => Command::Split(decode_from(bytes)?),
         60 => Command::Controls(decode_from(bytes)?),
         105 => Command::NackV2(decode_from(bytes)?),
+        130 => Command::Recovery(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }

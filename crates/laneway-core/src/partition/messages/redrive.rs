@@ -3,13 +3,26 @@
 //! Messages move in numbered batches, one at a time per partition: the source holds them, each destination partition
 //! imports its share, and the source deletes them. Every step can be repeated, so any leader can resume a held batch
 //! and each message still moves exactly once.
+//!
+//! A destination recognizes a repeated batch by its number. A source that a recovery took back in time must therefore
+//! not use a number again, or the destination would report messages as imported that it never got. So from feature
+//! level 3 on, a batch's number is the wall time at which it was held.
 
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
 use crate::messages::{
-    ActiveRedrive, DeliveryState, FinishBatch, Import, Imported, LaneName, Position, RedriveCounts,
-    RedriveEstimate, RedriveProgress, Rejection, ResourceId,
+    ActiveRedrive, DeliveryState, FinishBatch, Import, Imported, LaneName, MessageCommand, Operation,
+    Position, RedriveCounts, RedriveEstimate, RedriveProgress, Rejection, ResourceId,
 };
+
+/// Which operation holds a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HoldKind {
+    /// Numbers batches from 1.
+    Counted,
+    Stamped,
+    StampedDeadLetters,
+}
 
 impl MessageTables {
     /// The queue's unfinished redrive, if it has this id.
@@ -20,6 +33,31 @@ impl MessageTables {
             .redrive
             .filter(|redrive| redrive.id == id)
             .zip(state.redrive.as_ref())
+    }
+
+    /// The command that makes the queue's held batch visible again, unless it has none or it belongs to `running`.
+    #[doc(hidden)]
+    pub fn release_batch(&self, queue: QueueId, running: Option<ResourceId>) -> Option<MessageCommand> {
+        let redrive = self.queue(queue)?.redrive?.id;
+        let (_, progress) = self.redrive(queue, redrive)?;
+        if progress.held.is_empty() || running == Some(redrive) {
+            return None;
+        }
+        let finish = FinishBatch {
+            redrive,
+            batch: progress.batch,
+            result: Imported {
+                rejected: progress.held.clone(),
+                ..Imported::default()
+            },
+        };
+        Some(MessageCommand::on(queue, Operation::FinishBatch(finish)))
+    }
+
+    /// Deleted queues whose lanes are not trimmed yet.
+    pub(crate) fn deleted_queues(&self) -> impl Iterator<Item = QueueId> + '_ {
+        let retired = self.index.dead.keys().map(|(queue, _)| *queue);
+        retired.filter(|queue| !self.queues.contains_key(queue))
     }
 
     /// Messages that were in the queue when the redrive started and that it has not reached yet.
@@ -73,7 +111,7 @@ impl Engine<'_> {
         queue: QueueId,
         id: ResourceId,
         through: Position,
-        dead_letters_only: bool,
+        kind: HoldKind,
     ) -> Result<(), Rejection> {
         let tables = &*self.tables;
         let (redrive, progress) = tables.redrive(queue, id).ok_or(Rejection::Outdated)?;
@@ -89,7 +127,7 @@ impl Engine<'_> {
             let destination = redrive
                 .destination
                 .or(source)
-                .filter(|_| source.is_some() || !dead_letters_only);
+                .filter(|_| source.is_some() || kind != HoldKind::StampedDeadLetters);
             let is_idle = matches!(
                 message.state(),
                 DeliveryState::Visible | DeliveryState::Delayed(_)
@@ -101,9 +139,14 @@ impl Engine<'_> {
             }
         }
         self.edit_messages(&held, |_, record| record.state = DeliveryState::Held);
+        let stamp = if kind == HoldKind::Counted {
+            0
+        } else {
+            self.now.wall.0
+        };
         let progress = self.progress_mut(queue);
         progress.cursor = through.successor();
-        progress.batch += 1;
+        progress.batch = stamp.max(progress.batch.saturating_add(1));
         progress.held = held;
         count(
             progress,

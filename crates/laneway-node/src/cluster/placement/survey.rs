@@ -145,6 +145,13 @@ impl Cluster {
             .iter()
             .map(|(node, at)| (*node, at.elapsed().as_secs()))
             .collect();
+        // The replicas of a node that is lost for good are rebuilt without the usual delay.
+        let fenced = peers.map(Peers::fenced).unwrap_or_default();
+        for (node, silent) in &mut survey.silent_seconds {
+            if self.is_lost(&fenced, *node) {
+                *silent = (*silent).max(u32::MAX.into());
+            }
+        }
         survey
     }
 

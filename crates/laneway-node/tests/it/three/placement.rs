@@ -4,7 +4,7 @@ use laneway_node::{NodeHealth, Placement, PlacementChange};
 
 use super::*;
 
-async fn until<T, E: std::fmt::Debug>(mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
+pub(super) async fn until<T, E: std::fmt::Debug>(mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + 6 * SOON;
     loop {
         match check().await {
@@ -20,7 +20,7 @@ impl Cluster {
         until(async || self.node(0).change_placement(change.clone(), false).await).await;
     }
 
-    async fn settled(&self, wanted: impl Fn(&Placement) -> bool) {
+    pub(super) async fn settled(&self, wanted: impl Fn(&Placement) -> bool) {
         until(async || {
             let now = self.node(0).placement().await;
             (now.waiting_for.is_none() && wanted(&now))

@@ -19,6 +19,8 @@ pub(super) struct Redrive {
     pending: Vec<Position>,
     /// The end of each batch so far.
     batches: Vec<Position>,
+    /// The number of the latest batch.
+    number: u64,
     held: Vec<Position>,
     imports: BTreeMap<(PartitionId, u64), Imported>,
 }
@@ -128,6 +130,7 @@ impl MessageModel {
                 },
                 pending,
                 batches: Vec::new(),
+                number: 0,
                 held: Vec::new(),
                 imports: BTreeMap::new(),
             },
@@ -141,12 +144,14 @@ impl MessageModel {
         id: ResourceId,
         through: Position,
         dead_letters_only: bool,
+        number_min: u64,
     ) -> Result<(), Rejection> {
         let redrive = running(&mut self.redrives, queue, id)?;
         if redrive.task.stopping || !redrive.held.is_empty() || redrive.batches.last() >= Some(&through) {
             return Ok(());
         }
         redrive.batches.push(through);
+        redrive.number = number_min.max(redrive.number + 1);
         let covered: Vec<_> = redrive
             .pending
             .extract_if(.., |position| *position <= through)
@@ -216,7 +221,7 @@ impl MessageModel {
 
     pub(super) fn finish_batch(&mut self, queue: &Queue, finish: &FinishBatch) -> Result<(), Rejection> {
         let redrive = running(&mut self.redrives, queue, finish.redrive)?;
-        if finish.batch == redrive.batches.len() as u64 && !redrive.held.is_empty() {
+        if finish.batch == redrive.number && !redrive.held.is_empty() {
             let (result, held) = (&finish.result, std::mem::take(&mut redrive.held));
             redrive.count(result.moved, result.rejected.len() as u64, result.expired);
             self.messages.retain_mut(|message| {

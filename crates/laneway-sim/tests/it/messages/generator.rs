@@ -366,10 +366,12 @@ impl Generator {
     }
 }
 
-/// Redrives take turns at the two kinds of hold.
+/// Redrives take turns at the kinds of hold.
 fn hold(redrive: ResourceId, through: Position) -> Operation {
-    if redrive.0.is_multiple_of(2) {
+    if redrive.0.is_multiple_of(4) {
         Operation::Hold { redrive, through }
+    } else if redrive.0.is_multiple_of(2) {
+        Operation::HoldV2 { redrive, through }
     } else {
         Operation::HoldDeadLetters { redrive, through }
     }

@@ -257,3 +257,49 @@ fn a_redrive_continues_in_the_child_of_a_split() {
     counts += child.progress().counts;
     assert_eq!((counts.total, counts.moved, counts.remaining), (5, 5, 0));
 }
+
+#[test]
+fn source_that_went_back_in_time_does_not_reuse_a_batch_number() {
+    let hold_after = |seconds, count: usize| {
+        let mut driver = Driver::new(QueueType::Standard);
+        driver.exhaust(5);
+        driver.dead_letter();
+        driver.start_redrive();
+        driver.pass(seconds);
+        let last = driver.tables().redrive_backlog(DLQ, TASK).nth(count - 1);
+        let through = last.unwrap().position;
+        let redrive = TASK;
+        driver.run(DLQ, Operation::HoldV2 { redrive, through });
+        // The batch is held already, so this only builds its import.
+        (driver.hold(1), driver)
+    };
+    let (lost, mut destination) = hold_after(1, 1);
+    destination.complete(&lost);
+    let (again, _) = hold_after(3, 3);
+    let imported = Imported {
+        moved: 3,
+        ..Imported::default()
+    };
+    assert_eq!(
+        destination.run(DLQ, Operation::Import(again)),
+        MessageReply::Imported(imported)
+    );
+}
+
+#[test]
+fn held_batch_is_released_for_a_lost_split() {
+    let split = Split {
+        initial: 1,
+        child: PartitionId(1),
+    };
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.exhaust(5);
+    driver.dead_letter();
+    driver.start_redrive();
+    driver.hold(2);
+    assert_eq!(driver.tables().release_batch(DLQ, Some(TASK)), None);
+    let unblock = crate::internal::RecoveryCommand::UnblockSplit(split);
+    driver.machine.apply(Command::Recovery(unblock));
+    assert_eq!(driver.counts(DLQ), [5, 0, 0]);
+    assert_eq!(driver.progress().counts.skipped, 2);
+}

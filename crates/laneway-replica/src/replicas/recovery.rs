@@ -1,0 +1,154 @@
+//! Makes a replica the only voter of a group that lost its quorum, while the node and its other replicas run.
+
+use std::error::Error;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::partition::PartitionMachine;
+use laneway_core::slots::Split;
+use laneway_core::time::WallTime;
+use laneway_raft::internal::{ForcedEntries, force_membership, sole_voter_checkpoint};
+use laneway_raft::run_blocking;
+use laneway_storage::checkpoint::CheckpointStore;
+use laneway_storage::codec;
+use laneway_storage::snapshot::Generation;
+use laneway_storage::wal::LogPosition;
+use tokio::time::{Instant, sleep};
+
+use super::Replicas;
+use crate::clock::Clock;
+use crate::open_error::OpenError;
+use crate::replica::ReplicaContext;
+use crate::supervisor::{AnyReplica, SupervisorMsg, start};
+
+/// Longest wait for a replica to finish opening, so that it can be closed.
+const OPEN_WAIT: Duration = Duration::from_secs(5);
+const OPEN_POLL: Duration = Duration::from_millis(10);
+
+const STAGING_EXTENSION: &str = "empty";
+
+type Rewritten = Result<(), Box<dyn Error + Send + Sync>>;
+
+impl Replicas {
+    /// A number that changes with every split here, or `None` while a split has a child that is not open yet.
+    #[doc(hidden)]
+    pub fn settled_forks(&self) -> Option<u64> {
+        self.context.forks.settled()
+    }
+
+    /// Appends `forced` to the log, which ended at `last` when the caller chose this replica.
+    ///
+    /// Fails without a change if the group has had another leader since. Not cancel safe.
+    #[doc(hidden)]
+    pub async fn force_group(
+        &self,
+        id: PartitionId,
+        (_, term, leader): LogPosition,
+        forced: ForcedEntries,
+    ) -> Result<(), OpenError> {
+        self.rewrite(id, move |context| {
+            let now = context.wal.last(id).map(|(_, term, leader)| (term, leader));
+            if now != Some((term, leader)) {
+                return Err("its log has changed".into());
+            }
+            Ok(force_membership(&context.wal, id, context.raft_id, forced)?)
+        })
+        .await
+    }
+
+    /// Creates a partition of which no replica is left, empty. `split` is the latest one that it took part in.
+    ///
+    /// Fails without a change if this node has a log of it. Not cancel safe.
+    #[doc(hidden)]
+    pub async fn recreate_partition(
+        &self,
+        id: PartitionId,
+        split: Option<Split>,
+        term_floor: u64,
+    ) -> Result<(), OpenError> {
+        // Opening it first marks the tombstone of an earlier replica, which would otherwise delete the new files.
+        self.open_partition(id).await?;
+        let now = WallTime(self.clock.wall_us());
+        self.rewrite(id, move |context| {
+            let _creating = context
+                .forks
+                .creating
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if context.wal.last(id).is_some() {
+                return Err("it has a replica here".into());
+            }
+            write_empty(context, id, split, now)?;
+            let forced = ForcedEntries {
+                term_floor,
+                ..ForcedEntries::default()
+            };
+            Ok(force_membership(&context.wal, id, context.raft_id, forced)?)
+        })
+        .await
+    }
+
+    /// Closes the replica, runs `work` on its files, and opens it again whether or not that succeeded.
+    async fn rewrite(
+        &self,
+        id: PartitionId,
+        work: impl FnOnce(&ReplicaContext) -> Rewritten + Send + 'static,
+    ) -> Result<(), OpenError> {
+        let failed = |reason: String| OpenError::Start(id, reason);
+        let stopping = self.hosting.lock().await;
+        let Some(replica) = self.replica(id).filter(|_| !*stopping) else {
+            return Err(failed("it is not open here".to_owned()));
+        };
+        let deadline = Instant::now() + OPEN_WAIT;
+        while !self.close(&replica).await {
+            if Instant::now() >= deadline {
+                return Err(failed("it is not open here".to_owned()));
+            }
+            sleep(OPEN_POLL).await;
+        }
+        let disk = Arc::clone(&replica.handle().link.disk);
+        let lock = disk.lock().await;
+        disk.supersede();
+        let context = replica.context().clone();
+        let rewritten = run_blocking(&*self.vfs, move || work(&context)).await;
+        drop(lock);
+        let started = Box::pin(start(&self.supervisor, replica.clone())).await;
+        if started.is_err() && replica.handle().link.actor().is_none() {
+            drop(self.supervisor.cast(SupervisorMsg::Restart(replica, 0)));
+        }
+        let rewritten = rewritten.map_err(|error| failed(error.to_string()))?;
+        rewritten.map_err(|error| failed(error.to_string())).and(started)
+    }
+
+    fn replica(&self, id: PartitionId) -> Option<AnyReplica> {
+        if id != PartitionId::CATALOG {
+            let handle = Arc::clone(self.partition(id)?);
+            return Some(AnyReplica::Partition(handle, self.context.for_partition(id)));
+        }
+        let context = ReplicaContext {
+            dir: self.data_dir.join("catalog"),
+            ..self.context.clone()
+        };
+        Some(AnyReplica::Catalog(Arc::clone(&self.catalog), context))
+    }
+}
+
+/// Replaces the directory of an empty replica. Like the child of a split, it is built aside and published by one rename.
+fn write_empty(context: &ReplicaContext, id: PartitionId, split: Option<Split>, now: WallTime) -> Rewritten {
+    let (vfs, staging) = (&context.vfs, context.dir.with_extension(STAGING_EXTENSION));
+    let name = sole_voter_checkpoint(context.raft_id)?;
+    let applied = (name.index, name.term, name.leader);
+    vfs.remove_dir_all(&staging)?;
+    let (store, _) = CheckpointStore::open(Arc::clone(vfs), staging.clone(), id)?;
+    let mut checkpoint = store.begin(true)?;
+    for (key, row) in PartitionMachine::empty_rows(id, split, now) {
+        checkpoint.row(&codec::encode(&key), Some(&codec::encode(&row)))?;
+    }
+    checkpoint.finish(applied, name.membership, Vec::new())?;
+    Generation::switch(vfs, &staging, 0, applied)?;
+    vfs.remove_dir_all(&context.dir)?;
+    vfs.rename(&staging, &context.dir)?;
+    vfs.sync_dir(&context.data_dir.join("partitions"))?;
+    Ok(context.wal.restart_behind(id, applied)?)
+}
