@@ -26,6 +26,7 @@ mod pop;
 mod push;
 mod queue;
 mod quotas;
+mod recovery;
 mod redrive;
 mod status;
 mod transport;

@@ -9,6 +9,7 @@ pub(crate) mod journal;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
 pub(crate) mod placement;
+pub(crate) mod recovery;
 mod series;
 pub(crate) mod status;
 mod webhooks;

@@ -236,7 +236,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Bench(command) => command.run(&client, json).await,
         CtlCommand::Dlq(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
-        CtlCommand::Cluster(command) => cluster::answer(&client, command, json).await,
+        CtlCommand::Cluster(command) => cluster::answer(&client, command, json, args.yes).await,
         CtlCommand::Backup(command) => command.run(&client, json).await,
         CtlCommand::Keys(command) => access::keys(&client, command, json).await,
         CtlCommand::Quotas(command) => command.run(&client, json).await,

@@ -32,6 +32,7 @@ mod push;
 mod queue;
 pub mod queues;
 pub mod quotas;
+pub mod recovery;
 mod redrive;
 mod resources;
 mod routes;

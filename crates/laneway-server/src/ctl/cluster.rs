@@ -1,6 +1,7 @@
 //! `laneway ctl cluster`: nodes and their replicas.
 
 mod placement;
+mod recover;
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -69,6 +70,10 @@ pub(super) enum ClusterCommand {
     ///
     /// Cannot be undone. The cluster continues if this command is interrupted; repeat it to watch again.
     Grow(super::grow::GrowArgs),
+    /// Recover the partitions that lost their quorum for good, while the others keep serving.
+    ///
+    /// Cannot be undone, and can lose acknowledged writes. Reports what may be lost and asks first. Safe to retry.
+    Recover(recover::RecoverArgs),
     /// Transfer leadership to a node.
     TransferLeader {
         /// Only this partition: a number or `catalog` [default: all, and the catalog].
@@ -84,7 +89,12 @@ fn number() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..)
 }
 
-pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool) -> Result<String> {
+pub(super) async fn answer(
+    client: &Client,
+    command: &ClusterCommand,
+    json: bool,
+    yes: bool,
+) -> Result<String> {
     let change = match command {
         ClusterCommand::Status => {
             let cluster = client.cluster().await?;
@@ -99,6 +109,7 @@ pub(super) async fn answer(client: &Client, command: &ClusterCommand, json: bool
         ClusterCommand::Features => return super::upgrade::features(client, json).await,
         ClusterCommand::Finalize => return super::upgrade::finalize(client, json).await,
         ClusterCommand::Grow(args) => return super::grow::run(client, args, json).await,
+        ClusterCommand::Recover(args) => return args.run(client, json, yes).await,
         ClusterCommand::ConfirmClock => {
             let done = client.confirm_clock(client.status().await?.node).await?;
             return shown(json, &done, |done| {

@@ -24,6 +24,7 @@ mod otlp;
 mod overrides;
 mod queen_client;
 mod queen_nodes;
+mod recovery;
 mod refusals;
 mod restart;
 mod rolling;

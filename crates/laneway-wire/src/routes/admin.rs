@@ -6,6 +6,7 @@ use super::Kind::Number;
 use super::{Operation, describe, doc};
 use crate::growth::{GrowRequest, GrowthResponse};
 use crate::placement::{PlacementRequest, PlacementResponse};
+use crate::recovery::{RecoverRequest, RecoverResponse};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, FeaturesResponse,
     FinalizeResponse, HealthResponse, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
@@ -59,6 +60,9 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
         doc("Add or remove a node, or transfer leadership (local callers only)")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();
+    post "/admin/v1/cluster/recover" => admin::recovery::recover, Cluster, "cluster",
+        doc("Recover the groups that lost their quorum, which can lose data (local callers only)")
+            .body::<RecoverRequest>().json::<RecoverResponse>();
 } } }
 
 pub(super) const OPERATIONS: &[Operation] = admin_routes!(describe);
