@@ -11,7 +11,7 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 30s
   healthcheck:
-    test: [CMD, laneway, ctl, status]
+    test: [CMD, laneway, ctl, ready, --node]
     interval: 10s
     start_period: 1m
 

@@ -52,6 +52,9 @@ resources:
 
 # Never put two nodes on one machine. Turn it off to try the chart on a small cluster.
 onePerHost: true
+# The pod label that gives a node its zone. Kubernetes 1.35 and later copy this one from the machine; before that, a controller or
+# policy must set it before the container starts. A pod without the label has no zone.
+zoneLabel: topology.kubernetes.io/zone
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}

@@ -1,4 +1,4 @@
-//! The cluster as one node sees it, and changes of it. Answered on loopback only.
+//! The cluster as one node sees it, and changes of it. They need an admin.
 
 use laneway_wire::{ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, Int, Text};
 

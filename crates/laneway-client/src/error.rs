@@ -83,7 +83,7 @@ impl Refusal {
     /// The call may or may not have been carried out: `outcome_unknown`, `timeout`, and every 5xx that does not say that nothing
     /// was done.
     pub fn outcome_unknown(&self) -> bool {
-        self.status >= 500 && !matches!(self.code.as_str(), "no_leader" | "storage_full")
+        self.status >= 500 && !matches!(self.code.as_str(), "no_leader" | "overloaded" | "storage_full")
     }
 }
 
@@ -105,6 +105,7 @@ mod tests {
         assert!(!refused(400, "bad_request"));
         assert!(!refused(429, "overloaded"));
         assert!(!refused(503, "no_leader"));
+        assert!(!refused(503, "overloaded"));
         assert!(!refused(507, "storage_full"));
         assert!(refused(503, "outcome_unknown"));
         assert!(refused(500, "internal"));

@@ -10,12 +10,17 @@ impl Client {
         self.get("/readyz").await
     }
 
-    /// The node for people and tools. Answered on loopback only.
+    /// Whether the node can do its share, even if some partitions are down; a refusal with status 503 when it cannot.
+    pub async fn node_ready(&self) -> Result<ReadyResponse, ClientError> {
+        self.get("/readyz/node").await
+    }
+
+    /// The node for people and tools. Needs an admin.
     pub async fn status(&self) -> Result<StatusResponse, ClientError> {
         self.get("/admin/v1/status").await
     }
 
-    /// State digests of all groups, each at its applied index. Answered on loopback only.
+    /// State digests of all groups, each at its applied index. Needs an admin.
     pub async fn digest(&self) -> Result<DigestResponse, ClientError> {
         self.get("/admin/v1/digest").await
     }

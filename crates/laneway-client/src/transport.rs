@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_wire::ErrorBody;
-use laneway_wire::limits::REQUEST_ID_HEADER;
+use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER};
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
+use laneway_wire::{ErrorBody, ReadyResponse};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,6 +30,7 @@ pub struct Client {
     roots: Arc<[Certificate]>,
     request_id: Option<Arc<str>>,
     token: Option<Arc<str>>,
+    project: Option<Arc<str>>,
     answer_wait: Duration,
 }
 
@@ -55,6 +56,7 @@ impl Client {
             roots: Arc::default(),
             request_id: None,
             token: None,
+            project: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
         })
     }
@@ -83,6 +85,14 @@ impl Client {
     #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.into());
+        self
+    }
+
+    /// The same client, acting in `project`. For admins of the default project. A broker of version 0.2 ignores it, which
+    /// [`Client::me`] shows.
+    #[must_use]
+    pub fn with_project(mut self, project: &str) -> Self {
+        self.project = Some(project.into());
         self
     }
 
@@ -205,7 +215,10 @@ impl Client {
         }
     }
 
-    fn with_credentials(&self, request: RequestBuilder) -> RequestBuilder {
+    fn with_credentials(&self, mut request: RequestBuilder) -> RequestBuilder {
+        if let Some(project) = &self.project {
+            request = request.header(PROJECT_HEADER, &**project);
+        }
         match &self.token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -262,7 +275,8 @@ impl Answer {
             Err(_) => Refusal {
                 status,
                 code: String::new(),
-                message: self.shown(),
+                message: serde_json::from_slice::<ReadyResponse>(&self.body)
+                    .map_or_else(|_| self.shown(), |probe| probe.reasons.join("; ")),
                 retry_after,
             },
         }

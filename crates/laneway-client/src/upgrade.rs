@@ -10,7 +10,7 @@ impl Client {
         self.get("/api/v1/cluster/features").await
     }
 
-    /// Raises the feature level to the members' highest, which ends rollback. Idempotent. For local callers only.
+    /// Raises the feature level to the members' highest, which ends rollback. Idempotent. Needs an admin.
     pub async fn finalize_upgrade(&self) -> Result<FinalizeResponse, ClientError> {
         self.post("/admin/v1/cluster/finalize", &serde_json::Map::new())
             .await

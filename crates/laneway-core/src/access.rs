@@ -76,6 +76,7 @@ pub enum AuditAction {
     Fetch,
     Receive,
     SetQuotas,
+    ChangeCluster,
 }
 
 impl AuditAction {
@@ -91,6 +92,7 @@ impl AuditAction {
         Self::Fetch,
         Self::Receive,
         Self::SetQuotas,
+        Self::ChangeCluster,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -106,6 +108,7 @@ impl AuditAction {
             Self::Fetch => "fetch",
             Self::Receive => "receive",
             Self::SetQuotas => "quota.set",
+            Self::ChangeCluster => "cluster.change",
         }
     }
 
@@ -119,7 +122,9 @@ impl AuditAction {
         match self {
             Self::Peek | Self::Fetch | Self::Receive => AuditClass::Reads,
             Self::Redrive | Self::CancelRedrive => AuditClass::Redrives,
-            Self::Purge | Self::Delete | Self::Subscribe | Self::SetQuotas => AuditClass::Changes,
+            Self::Purge | Self::Delete | Self::Subscribe | Self::SetQuotas | Self::ChangeCluster => {
+                AuditClass::Changes
+            }
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

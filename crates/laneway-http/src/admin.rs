@@ -8,6 +8,7 @@ pub(crate) mod health;
 pub(crate) mod journal;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
+pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 mod series;

@@ -226,8 +226,9 @@ impl ApiError {
         let code = match (self.status, self.code) {
             (_, "bad_body" | "bad_request") => "invalid_request",
             (StatusCode::PAYLOAD_TOO_LARGE, _) => "message_too_large",
-            (_, "overloaded") => "rate_limited",
-            (StatusCode::SERVICE_UNAVAILABLE, code) if code != "outcome_unknown" => "no_leader",
+            (StatusCode::TOO_MANY_REQUESTS, "overloaded") => "rate_limited",
+            (StatusCode::SERVICE_UNAVAILABLE, code @ ("outcome_unknown" | "overloaded")) => code,
+            (StatusCode::SERVICE_UNAVAILABLE, _) => "no_leader",
             (_, code) => code,
         };
         Self {

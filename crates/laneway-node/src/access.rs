@@ -1,5 +1,6 @@
 //! Who may do what: principals, API keys, quotas and the audit trail. Every protocol authorizes through this module.
 
+mod admin;
 pub(crate) mod audit;
 mod credentials;
 mod initial;

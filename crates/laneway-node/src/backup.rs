@@ -18,8 +18,13 @@ pub use self::create::Backup;
 pub use self::offline::{OfflineError, PartitionState};
 pub use self::recover::Recovery;
 pub use self::restore::restore;
+#[doc(hidden)]
+pub use self::restore::restore_checked;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::options::NodeLimits;
+
+/// Among a backup's settings if its cluster required credentials.
+const AUTHENTICATION: &str = "authentication";
 
 /// With other values, replaying the log could give other results than clients were told.
 fn replay_settings(initial_partitions: u16, limits: &NodeLimits) -> Vec<(String, u64)> {

@@ -6,12 +6,15 @@ pub(crate) mod clock_guard;
 pub(crate) mod condemned;
 mod founding;
 mod mend;
+pub(crate) mod operation;
 mod outside;
 mod pace;
 pub(crate) mod placement;
+mod probe;
 mod pulse;
 pub(crate) mod recovery;
 pub(crate) mod regrow;
+pub(crate) mod requests;
 mod tend;
 pub(crate) mod totals;
 
@@ -68,8 +71,11 @@ pub(crate) struct Cluster {
     placement: placement::State,
     last_totals: totals::LastTotals,
     recovery: recovery::Token,
+    /// The partition count when this node first passed its own probe.
+    partitions_when_ready: OnceLock<usize>,
     pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
+    pub(crate) requests: requests::Requests,
     /// Why the data must not be used any more.
     pub(crate) condemned: OnceLock<String>,
 }
@@ -90,8 +96,10 @@ impl Cluster {
             placement: placement::State::default(),
             last_totals: totals::LastTotals::default(),
             recovery: recovery::Token::default(),
+            partitions_when_ready: OnceLock::new(),
             clock_guard,
             catch_up: CatchUp::default(),
+            requests: requests::Requests::default(),
             condemned: OnceLock::new(),
         }
     }

@@ -3,6 +3,7 @@
 //! The catalog records the target. Its leader then has one partition split at a time and publishes the next slot table
 //! after each. Both steps can be repeated, so any later leader continues from the recorded count.
 
+mod cancel;
 mod coordinator;
 mod disk;
 
@@ -30,6 +31,8 @@ pub struct Growth {
     registry: Registry,
     /// Why the coordinator's last step failed.
     obstacle: watch::Sender<Option<String>>,
+    /// The revision of the growth's entry after this node last began a split.
+    begun: watch::Sender<Option<u64>>,
 }
 
 /// The latest growth. It is running while `partitions` is below `target`.
@@ -62,6 +65,7 @@ impl Growth {
             },
             router,
             obstacle: watch::Sender::default(),
+            begun: watch::Sender::default(),
         }
     }
 
@@ -110,6 +114,9 @@ impl Growth {
                     target,
                 })
                 .await?;
+            }
+            if !dry_run {
+                self.prepare_cancellation(now).await?;
             }
             if dry_run || self.write(revision, next).await? {
                 failpoint::hit("split-planned");

@@ -4,6 +4,7 @@ mod clock;
 mod facade;
 mod features;
 mod history;
+mod operations;
 mod pages;
 mod start;
 mod status;
@@ -124,7 +125,7 @@ impl Node {
 
     /// Starts a backup of the whole cluster. It holds everything that was acknowledged before this call.
     pub async fn backup(&self) -> Result<Backup, RequestError> {
-        Backup::start(Arc::clone(&self.inner.router)).await
+        self.backup_as(None, false).await
     }
 
     /// The message queues.

@@ -10,6 +10,8 @@ use serde::Serialize;
 
 use cluster::ClusterCommand;
 use debug::DebugCommand;
+#[doc(hidden)]
+pub use failure::{error_line, usage_error_line};
 use table::masked;
 pub use terminal::exit_code;
 
@@ -21,6 +23,7 @@ mod cluster;
 mod context;
 mod debug;
 mod dlq;
+mod failure;
 mod group;
 mod grow;
 mod input;
@@ -55,13 +58,16 @@ pub struct CtlArgs {
     /// Use this saved context instead of the current one.
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
+    /// Work on this project's queues. An admin of the default project can name any [default: the key's own].
+    #[arg(long, global = true, value_name = "NAME")]
+    project: Option<String>,
     /// Do not ask for confirmation.
     #[arg(long, short = 'y', global = true)]
     yes: bool,
     /// Response timeout, in seconds or with a unit (30s, 2m). Membership changes may take longer.
     #[arg(long, global = true, value_name = "DURATION", default_value_t = TIMEOUT_SECONDS_DEFAULT, value_parser = crate::flags::timeout_seconds)]
     timeout: u64,
-    /// Print the response as JSON.
+    /// Print the response as JSON, and an error as one line of JSON on standard error.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -72,6 +78,12 @@ pub struct CtlArgs {
 enum CtlCommand {
     /// Show the node, its partitions and storage. Exits 1 if the node is not ready or has no quorum.
     Status,
+    /// Exit 0 if the node serves every partition, else 1. Needs no credentials.
+    Ready {
+        /// Only ask whether this node can do its share, even if some partitions are down.
+        #[arg(long)]
+        node: bool,
+    },
     /// Push messages to a lane queue.
     Push(push::PushArgs),
     /// Lease messages of a lane queue. Exits 3 if there are none.
@@ -86,7 +98,7 @@ enum CtlCommand {
     /// Manage queues, and send and receive messages.
     #[command(subcommand, visible_alias = "queue")]
     Queues(queues::QueueCommand),
-    /// Manage the dead letters of lane queues.
+    /// Manage dead letters.
     #[command(subcommand)]
     Dlq(dlq::DlqCommand),
     /// Manage nodes and replicas.
@@ -101,7 +113,7 @@ enum CtlCommand {
     /// Show and set the quotas of projects.
     #[command(subcommand, alias = "quota")]
     Quotas(quotas::QuotasCommand),
-    /// List reads of payloads, redrives, deletions and changes of keys and quotas, newest first.
+    /// List reads of payloads, redrives, deletions and changes of keys, quotas and the cluster, newest first.
     Audit(access::AuditArgs),
     /// Inspect tyo-mq realms and manage their dead letters.
     Tyo(tyo::TyoArgs),
@@ -123,6 +135,7 @@ impl CtlCommand {
             Self::Group(command) => command.question(client).await?,
             Self::Dlq(command) => command.question(client).await,
             Self::Tyo(command) => command.question(),
+            Self::Cluster(command) => command.question(client).await?,
             Self::Keys(access::KeysCommand::Revoke { key }) => Some(format!("Revoke the key {key:?}?")),
             _ => None,
         })
@@ -131,7 +144,12 @@ impl CtlCommand {
     fn changes(&self) -> bool {
         match self {
             Self::Queues(command) => command.changes(),
-            Self::Status | Self::Debug(_) | Self::Tail(_) | Self::Bench(_) | Self::Context(_) => false,
+            Self::Status
+            | Self::Ready { .. }
+            | Self::Debug(_)
+            | Self::Tail(_)
+            | Self::Bench(_)
+            | Self::Context(_) => false,
             Self::Push(_) | Self::Pop(_) | Self::Ack(_) => true,
             Self::Group(command) => matches!(
                 command,
@@ -142,7 +160,7 @@ impl CtlCommand {
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
             Self::Audit(_) | Self::Backup(_) => false,
             Self::Tyo(command) => command.changes(),
-            Self::Cluster(command) => !matches!(command, ClusterCommand::Status | ClusterCommand::Features),
+            Self::Cluster(command) => command.changes(),
         }
     }
 }
@@ -152,11 +170,17 @@ impl CtlCommand {
 /// Errors: one line that says what the node refused or why it could not be asked.
 pub fn run(args: CtlArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let text = runtime
+    let outcome = runtime
         .context("cannot start the runtime")?
         .block_on(answer(&args))
-        .map_err(|error| advised(error, &args))?;
-    printed(terminal::print(&text))
+        .and_then(|text| printed(terminal::print(&text)));
+    outcome.map_err(|error| {
+        if args.json {
+            failure::as_json(error, |error| advised(error, &args))
+        } else {
+            advised(error, &args)
+        }
+    })
 }
 
 /// Prints a status report and fails, so that scripts see the problem in the exit code.
@@ -217,16 +241,24 @@ async fn answer(args: &CtlArgs) -> Result<String> {
     }
     let connection = args.connection.resolve(args.context.as_deref())?;
     let (ca_file, timeout) = (connection.ca_file.as_deref(), Duration::from_secs(args.timeout));
-    let client = connection.client()?.with_answer_wait(timeout);
-    if !args.yes
-        && terminal::is_interactive()
-        && let Some(question) = args.command.question(&client).await?
+    let mut client = connection.client()?.with_answer_wait(timeout);
+    // For a new key, the project is one of its fields.
+    if let Some(project) = &args.project
+        && !matches!(args.command, CtlCommand::Keys(access::KeysCommand::Create { .. }))
     {
+        client = access::in_project(&client, project).await?;
+    }
+    if let CtlCommand::Queues(command) = &args.command {
+        command.check_kind(&client).await?;
+    }
+    let asks = !args.yes && terminal::is_interactive();
+    if asks && let Some(question) = args.command.question(&client).await? {
         terminal::confirm(&question)?;
     }
     let json = args.json;
     match &args.command {
         CtlCommand::Status => status::run(&client, json).await,
+        CtlCommand::Ready { node } => status::ready(&client, *node, json).await,
         CtlCommand::Queues(command) => command.run(&client, json).await,
         CtlCommand::Push(command) => command.run(&client, json).await,
         CtlCommand::Pop(command) => command.run(&client, json).await,
@@ -238,7 +270,7 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json, args.yes).await,
         CtlCommand::Backup(command) => command.run(&client, json).await,
-        CtlCommand::Keys(command) => access::keys(&client, command, json).await,
+        CtlCommand::Keys(command) => access::keys(&client, command, args.project.as_deref(), json).await,
         CtlCommand::Quotas(command) => command.run(&client, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,

@@ -193,7 +193,7 @@ fn next_steps(dir: &Path, members: &[Member], days: u16) -> String {
         )
     };
     let mut text =
-        "Start every node. For another machine, copy only its node-N directory there.\n\n".to_owned();
+        "Start every node. For another machine, copy only its node-N directory there; for the systemd unit, its content to /etc/laneway.\n\n".to_owned();
     for Member { node, host, .. } in members {
         let _ = writeln!(
             text,

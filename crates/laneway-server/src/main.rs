@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use laneway_server::cli::Cli;
+use laneway_server::ctl;
 use mimalloc::MiMalloc;
 
 /// Requests make many small allocations that other threads free; the C library's allocator took a fifth of the processor.
@@ -16,11 +17,18 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
-    match laneway_server::cli::run(Cli::parse()) {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => {
+            report(ctl::usage_error_line(&error).unwrap_or_else(|| error.exit()));
+            return ExitCode::from(2);
+        }
+    };
+    match laneway_server::cli::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            report(format!("laneway: {error:#}"));
-            laneway_server::ctl::exit_code(&error).into()
+            report(ctl::error_line(&error));
+            ctl::exit_code(&error).into()
         }
     }
 }

@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use laneway_core::time::WallTime;
 use laneway_node::NodeOptions;
-use laneway_node::backup::{self, BackupSummary, Recovery};
+use laneway_node::backup::{self, BackupSummary, OfflineError, Recovery};
 
 use crate::config::overrides::Overrides;
 use crate::config::{Setup, Sources};
@@ -22,6 +22,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The start of the year 10000, which RFC 3339 cannot express.
 const TIMESTAMP_END_US: u64 = 253_402_300_800_000_000;
+
+const DROPS_AUTHENTICATION: &str = "the backup's cluster used authentication, and this node would serve its data to anyone: \
+set master_key_file and http.api_keys, or JWT keys, or pass --without-authentication";
 
 const RISKS: &str = "\
 What may be lost:
@@ -35,6 +38,9 @@ pub(crate) struct RestoreArgs {
     /// The file from `ctl backup create`, or - for standard input.
     #[arg(value_parser = flags::path())]
     backup: PathBuf,
+    /// Restore although the backup's cluster required credentials and this node is configured without them.
+    #[arg(long)]
+    without_authentication: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -59,19 +65,29 @@ struct NodeArgs {
 
 impl NodeArgs {
     fn load(self) -> Result<NodeOptions> {
+        Ok(self.load_setup()?.config.node)
+    }
+
+    fn load_setup(self) -> Result<Setup> {
         logging::install(LogFormat::Text)?;
-        let mut options = Setup::from_sources(&Sources::new(self.config, self.overrides))?
-            .config
-            .node;
-        options.data_dir = crate::run::absolute(&options.data_dir);
-        Ok(options)
+        let mut setup = Setup::from_sources(&Sources::new(self.config, self.overrides))?;
+        setup.config.node.data_dir = crate::run::absolute(&setup.config.node.data_dir);
+        Ok(setup)
     }
 }
 
 pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
-    let options = args.node.load()?;
+    let setup = args.node.load_setup()?;
+    let requires_credentials = setup.http.api_keys || setup.config.http.auth.is_some();
+    let keep_authentication = || {
+        if requires_credentials || args.without_authentication {
+            return Ok(());
+        }
+        Err(OfflineError::Rejected(DROPS_AUTHENTICATION.to_owned()))
+    };
+    let options = setup.config.node;
     let dir = options.data_dir.display();
-    let summary = backup::restore(open_backup(&args.backup)?, &options)
+    let summary = backup::restore_checked(open_backup(&args.backup)?, &options, keep_authentication)
         .with_context(|| format!("cannot restore {} to {dir}", args.backup.display()))?;
     writeln!(io::stdout(), "Restored to {dir}: {}", describe(&summary))?;
     print_next_steps(&options)

@@ -10,6 +10,7 @@
 pub mod access;
 mod ack;
 mod cluster;
+pub mod cluster_operations;
 mod configure;
 pub mod controls;
 mod deployment;

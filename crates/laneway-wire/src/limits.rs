@@ -12,6 +12,9 @@ pub const REQUEST_ID_HEADER: &str = "x-laneway-request-id";
 /// Longest value of [`REQUEST_ID_HEADER`], in visible ASCII bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 64;
 
+/// Request header with which an admin of the default project acts in another project, on the `/v1` routes.
+pub const PROJECT_HEADER: &str = "laneway-project";
+
 /// Request header that asks for [`POSITION_HEADER`]; its only value is `1`.
 pub const WANT_POSITION_HEADER: &str = "x-laneway-want-position";
 

@@ -65,6 +65,13 @@ impl Operation {
             };
             json!({ "name": name, "in": "query", "description": about, "schema": { "type": kind } })
         }));
+        if is_v1 {
+            let about =
+                "The project to act in. Only admins of the default project may name another than their own.";
+            parameters.push(json!({
+                "name": "Laneway-Project", "in": "header", "description": about, "schema": { "type": "string" },
+            }));
+        }
         if is_v1 && self.method == "post" {
             let about = "Up to 128 bytes. For 10 minutes, a retry with the same key gets the first response.";
             parameters.push(json!({

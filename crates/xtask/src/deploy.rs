@@ -5,6 +5,7 @@ mod helm;
 mod image;
 mod monitoring;
 mod sandbox;
+mod unit;
 
 use std::fs;
 use std::process::Command;
@@ -31,6 +32,8 @@ pub(crate) fn check() -> Result<()> {
     helm::lint("maintenance=true,onePerHost=false,tls.existingSecret=a,keys.existingSecret=b")?;
     monitoring::lint(&dir)?;
     let binary = repo::release_binary()?;
+    unit::check(&binary, &dir.join("unit")).context("the systemd unit")?;
+    say("unit: started a node from `laneway init` in its state directory, and reloaded it");
     let mut metrics = String::new();
     for (name, containers) in deployments {
         let dir = dir.join(name);

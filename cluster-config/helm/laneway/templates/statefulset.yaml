@@ -65,8 +65,9 @@ spec:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
             failureThreshold: 6
+          # Not /readyz, which fails on every node when one partition is down.
           readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
+            httpGet: { path: /readyz/node, port: http, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 5
           {{- end }}
@@ -75,6 +76,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- if and .Values.zoneLabel (not (hasKey .Values.env "LANEWAY_ZONE")) }}
+            - name: LANEWAY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['{{ .Values.zoneLabel }}']
+            {{- end }}
             {{- range $key, $value := mergeOverwrite (include "laneway.env" . | fromYaml) .Values.env }}
             - name: {{ $key }}
               {{- /* toJson keeps a large number out of exponent notation. */}}

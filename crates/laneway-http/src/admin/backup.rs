@@ -12,13 +12,16 @@ use http_body::Frame;
 use laneway_node::RequestError;
 use laneway_node::backup::Backup;
 
-use super::status::require_loopback;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::query::Query;
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    require_loopback(request).await?;
-    let body = Body::new(BackupBody(gateway.node.backup().await?));
+    let query = Query::parse(request.uri().query().unwrap_or_default())?;
+    let id = query.integer("id", 0..=u32::MAX.into())?;
+    let id = id.and_then(|id| u32::try_from(id).ok());
+    let backup = gateway.node.backup_as(id, gateway.requires_credentials());
+    let body = Body::new(BackupBody(backup.await?));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
 

@@ -1,5 +1,4 @@
-//! `GET /admin/v1/cluster`, `POST /admin/v1/cluster/changes`: answered to peers on the loopback interface only;
-//! `GET /api/v1/raft/status`
+//! `GET /admin/v1/cluster`, `POST /admin/v1/cluster/changes`, `GET /api/v1/raft/status`
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -11,22 +10,13 @@ use laneway_wire::{
     Int,
 };
 
-use super::status::require_loopback;
+use crate::access::AuditedBody;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::names::request_id;
 
-pub(crate) async fn status(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    require_loopback(request).await?;
-    Ok(json::response(
-        StatusCode::OK,
-        &answer(gateway.node.cluster().await),
-    ))
-}
-
-/// The same for everybody who may look.
-pub(crate) async fn shown(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+pub(crate) async fn status(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     Ok(json::response(
         StatusCode::OK,
         &answer(gateway.node.cluster().await),
@@ -34,15 +24,19 @@ pub(crate) async fn shown(gateway: Gateway, _: Request) -> Result<Response, ApiE
 }
 
 pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let request = require_loopback(request).await?;
     let (parts, received) = gateway.receive(request).await?;
     // A change is idempotent: the id is checked like on every write, but needs no kept answer.
     request_id(&parts.headers)?;
     let body: ClusterChangeRequest<'_> = json::parse(&received.bytes)?;
-    if body.change.as_str() == "confirm_clock" {
-        return confirm_clock(&gateway, &body).await;
-    }
-    let change = parse(&received.bytes)?;
+    let response = if body.change.as_str() == "confirm_clock" {
+        confirm_clock(&gateway, &body).await
+    } else {
+        change_members(&gateway, parse(&received.bytes)?).await
+    };
+    Ok(AuditedBody::of(&body, false).attach(response))
+}
+
+async fn change_members(gateway: &Gateway, change: ClusterChange) -> Result<Response, ApiError> {
     let done = gateway.node.change_cluster(change).await?;
     let note = if done.changed.is_empty() {
         let is_known = gateway.node.knows_node(change.node());

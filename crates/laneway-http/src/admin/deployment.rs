@@ -5,7 +5,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_wire::{FeaturesResponse, FinalizeResponse, NodeFeatures, SecurityResponse};
 
-use super::status::require_loopback;
 use crate::error::ApiError;
 use crate::exposition::{Page, Value};
 use crate::gateway::Gateway;
@@ -35,7 +34,7 @@ pub(crate) async fn features(gateway: Gateway, _: Request) -> Result<Response, A
 }
 
 pub(crate) async fn finalize(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    gateway.receive(require_loopback(request).await?).await?;
+    gateway.receive(request).await?;
     let level = gateway.node.finalize_upgrade().await?.0;
     Ok(json::response(StatusCode::OK, &FinalizeResponse { level }))
 }

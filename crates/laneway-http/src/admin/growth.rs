@@ -8,7 +8,7 @@ use axum::response::Response;
 use laneway_node::growth::GrowthStatus;
 use laneway_wire::growth::{GrowRequest, GrowthResponse, PartitionSplit, SplitState};
 
-use super::status::require_loopback;
+use crate::access::AuditedBody;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -18,12 +18,11 @@ pub(crate) async fn status(gateway: Gateway, _: Request) -> Result<Response, Api
 }
 
 pub(crate) async fn grow(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(require_loopback(request).await?).await?;
-    let GrowRequest { partitions, dry_run } = json::parse(&received.bytes)?;
-    Ok(respond(
-        gateway.node.growth().grow(partitions, dry_run).await?,
-        dry_run,
-    ))
+    let (_, received) = gateway.receive(request).await?;
+    let request: GrowRequest = json::parse(&received.bytes)?;
+    let GrowRequest { partitions, dry_run } = request;
+    let status = gateway.node.growth().grow(partitions, dry_run).await;
+    Ok(AuditedBody::of(&request, dry_run).attach(status.map(|status| respond(status, dry_run))))
 }
 
 fn respond(status: GrowthStatus, dry_run: bool) -> Response {

@@ -1,8 +1,9 @@
-//! `GET /health`, `/livez`, `/readyz`
+//! `GET /health`, `/livez`, `/readyz`, `/readyz/node`
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_node::Readiness;
 use laneway_wire::{HealthResponse, ReadyResponse};
 
 use crate::error::ApiError;
@@ -28,7 +29,15 @@ pub(crate) async fn live(_: Gateway, _: Request) -> Result<Response, ApiError> {
 
 /// For a load balancer: whether the node serves all partitions, and if not, why.
 pub(crate) async fn ready(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let readiness = gateway.node.readiness();
+    Ok(probe(&gateway, gateway.node.readiness()))
+}
+
+/// For an orchestrator: whether the node can do its share. The loss of some partitions must not take every node out of service.
+pub(crate) async fn node_ready(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
+    Ok(probe(&gateway, gateway.node.own_readiness()))
+}
+
+fn probe(gateway: &Gateway, readiness: Readiness) -> Response {
     let mut body = ReadyResponse {
         ready: readiness.ready,
         reasons: readiness.reasons,
@@ -37,14 +46,14 @@ pub(crate) async fn ready(gateway: Gateway, _: Request) -> Result<Response, ApiE
         body.ready = false;
         body.reasons.push("shutting down".to_owned());
     }
-    Ok(json::response(
+    json::response(
         if body.ready {
             StatusCode::OK
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         },
         &body,
-    ))
+    )
 }
 
 fn answer(status: &str) -> HealthResponse {

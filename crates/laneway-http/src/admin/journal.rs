@@ -1,4 +1,4 @@
-//! `GET /admin/v1/journal`: what a replica of this node applied, one JSON object per line. Answered on loopback only.
+//! `GET /admin/v1/journal`: what a replica of this node applied, one JSON object per line.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +14,6 @@ use laneway_node::{ErrorClass, Journal, JournalError, RequestError};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::status::require_loopback;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::query::Query;
@@ -27,7 +26,6 @@ const CHUNKS_MAX: usize = 4;
 
 /// The first line is the journal's summary, each further one a record.
 pub(crate) async fn journal(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let request = require_loopback(request).await?;
     let query = Query::parse(request.uri().query().unwrap_or_default())?;
     let (partition, from) = parse(&query)?;
     let node = gateway.node.clone();

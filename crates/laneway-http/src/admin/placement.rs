@@ -11,7 +11,7 @@ use laneway_wire::placement::{
     PlacementMove, PlacementNode, PlacementPartition, PlacementRequest, PlacementResponse,
 };
 
-use super::status::require_loopback;
+use crate::access::AuditedBody;
 use crate::error::ApiError;
 use crate::exposition::Page;
 use crate::gateway::Gateway;
@@ -22,12 +22,12 @@ pub(crate) async fn show(gateway: Gateway, _: Request) -> Result<Response, ApiEr
 }
 
 pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(require_loopback(request).await?).await?;
+    let (_, received) = gateway.receive(request).await?;
     let request: PlacementRequest = json::parse(&received.bytes)?;
     let dry_run = request.dry_run.unwrap_or(false);
-    Ok(respond(
-        gateway.node.change_placement(parse(request)?, dry_run).await?,
-    ))
+    let audited = AuditedBody::of(&request, dry_run);
+    let placement = gateway.node.change_placement(parse(request)?, dry_run).await;
+    Ok(audited.attach(placement.map(respond)))
 }
 
 fn parse(request: PlacementRequest) -> Result<PlacementChange, ApiError> {

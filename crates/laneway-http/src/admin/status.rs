@@ -1,21 +1,18 @@
-//! `GET /admin/v1/status` and `/admin/v1/digest`: answered to peers on the loopback interface only.
+//! `GET /admin/v1/status` and `/admin/v1/digest`
 
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::{GroupDigest, GroupStatus, NodeStatus, Readiness, StorageStatus};
 use laneway_wire::{DigestResponse, HttpStatus, StatusResponse};
 
 use crate::error::ApiError;
-use crate::gateway::body::discard;
-use crate::gateway::{FromOwnAddress, Gateway};
+use crate::gateway::Gateway;
 use crate::json;
 
-pub(crate) async fn status(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    require_loopback(request).await?;
+pub(crate) async fn status(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let status = gateway.node.status().await;
     let http = HttpStatus {
         connections: gateway.counts.connections.load(Ordering::Relaxed),
@@ -28,8 +25,7 @@ pub(crate) async fn status(gateway: Gateway, request: Request) -> Result<Respons
     ))
 }
 
-pub(crate) async fn digest(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    require_loopback(request).await?;
+pub(crate) async fn digest(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let digests = gateway.node.digests().await?;
     Ok(json::response(
         StatusCode::OK,
@@ -37,24 +33,6 @@ pub(crate) async fn digest(gateway: Gateway, request: Request) -> Result<Respons
             groups: digests.iter().map(group_digest).collect(),
         },
     ))
-}
-
-/// Lets requests of this machine pass.
-pub(super) async fn require_loopback(request: Request) -> Result<Request, ApiError> {
-    if is_near(&request) {
-        return Ok(request);
-    }
-    let (parts, body) = request.into_parts();
-    discard(&parts.headers, body).await;
-    Err(ApiError::forbidden(
-        "admin routes accept only callers on this machine",
-    ))
-}
-
-fn is_near(request: &Request) -> bool {
-    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
-    let is_loopback = peer.is_some_and(|ConnectInfo(peer)| peer.ip().to_canonical().is_loopback());
-    is_loopback || request.extensions().get::<FromOwnAddress>().is_some()
 }
 
 fn answer(status: NodeStatus, readiness: Readiness, http: HttpStatus) -> StatusResponse {
@@ -111,35 +89,9 @@ fn group_digest(digest: &GroupDigest) -> laneway_wire::GroupDigest {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use laneway_core::ids::PartitionId;
 
     use super::*;
-
-    #[test]
-    fn only_loopback_peers_pass() {
-        let check = |peer: Option<&str>| {
-            let mut request = Request::new(Body::empty());
-            if let Some(peer) = peer {
-                request
-                    .extensions_mut()
-                    .insert(ConnectInfo(peer.parse::<SocketAddr>().unwrap()));
-            }
-            is_near(&request)
-        };
-        for near in ["127.0.0.1:5", "127.9.9.9:5", "[::1]:5", "[::ffff:127.0.0.1]:5"] {
-            assert!(check(Some(near)), "{near}");
-        }
-        for far in [
-            None,
-            Some("10.0.0.1:5"),
-            Some("0.0.0.0:5"),
-            Some("[fe80::1]:5"),
-            Some("[::ffff:10.0.0.1]:5"),
-        ] {
-            assert!(!check(far), "{far:?}");
-        }
-    }
 
     #[test]
     fn digest_is_shown_in_hex() {

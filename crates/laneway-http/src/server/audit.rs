@@ -2,11 +2,13 @@
 
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
+use laneway_node::FeatureLevel;
 use laneway_node::access::{AuditAction, Permission, Principal};
 use laneway_node::messages::QueueRef;
 
 use super::router::Route;
 use super::scope::Target;
+use crate::access::AuditedBody;
 use crate::access::reads::record_receive;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
@@ -27,6 +29,9 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         // A backup reveals every message.
         Permission::Cluster if path == "/admin/v1/backup" => {
             gateway.requires_credentials().then_some(AuditAction::Peek)
+        }
+        Permission::Cluster if method == "post" => {
+            (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeCluster)
         }
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
@@ -57,10 +62,12 @@ impl Audited {
             // The handler may delete what the URI names.
             let target = self.queue_name().await.unwrap_or_default();
             let response = handler.await;
-            if !may_have_taken_effect(&response) {
+            let body = response.extensions().get::<AuditedBody>().cloned();
+            if !may_have_taken_effect(&response) || body.as_ref().is_some_and(|body| body.is_dry_run) {
                 return Ok(response);
             }
-            let detail = self.detail(response.status());
+            let mut detail = self.detail(response.status());
+            detail.extend(body.map(|body| format!(" {}", body.json)));
             match self
                 .gateway
                 .node

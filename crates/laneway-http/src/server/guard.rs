@@ -1,38 +1,60 @@
 //! Decides whether a request may reach its handler.
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 
-use axum::extract::Request;
+use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, header};
 pub(crate) use laneway_node::access::Permission;
-use laneway_node::access::{API_KEY_PREFIX, Principal};
+use laneway_node::access::{API_KEY_PREFIX, Denied, Principal};
+use laneway_wire::limits::PROJECT_HEADER;
 
 use super::router::Route;
 use super::scope;
 use crate::browser;
 use crate::error::ApiError;
-use crate::gateway::Gateway;
+use crate::gateway::{FromOwnAddress, Gateway};
+use crate::names::only_value;
 
 static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
 
+/// Operators need these most when the catalog has no quorum to confirm their key. They change nothing and name no queue.
+const STATUS_PATHS: [&str; 6] = [
+    "/admin/v1/status",
+    "/admin/v1/cluster",
+    "/api/v1/raft/status",
+    "/api/v1/cluster/features",
+    "/api/v1/cluster/operations",
+    "/api/v1/cluster/placement",
+];
+
+/// A proxy on the node's machine connects from there on behalf of anybody.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+
 /// Authenticates and authorizes the caller, and adds its [`Principal`] to the request's extensions.
 pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Request) -> Result<(), ApiError> {
-    let permission = match route.operation.path {
+    let path = route.operation.path;
+    let permission = match path {
         // It names the queues of every project.
         "/metrics/detailed" if gateway.settings.api_keys => Permission::Monitor,
         _ => route.permission,
     };
-    let caller = if permission == Permission::Public {
+    let mut caller = if permission == Permission::Public {
         ANONYMOUS.clone()
     } else if gateway.requires_credentials() {
         // A browser never adds a bearer token by itself, so the origin needs no check.
         let token = bearer_token(request.headers())?;
-        let caller = authenticate(gateway, token).await?;
+        let caller = authenticate(gateway, path, token).await?;
         caller.check(permission)?;
         let uri = request.uri();
         Box::pin(scope::check_route(gateway, &caller, route, uri)).await?;
         caller
     } else {
+        if path.starts_with("/admin/") && !is_local(request) {
+            return Err(ApiError::forbidden(
+                "without authentication, admin routes accept only direct callers on this machine: turn on API keys to use them from elsewhere",
+            ));
+        }
         let changes_state = route.operation.method != "get" || permission == Permission::Receive;
         browser::check(
             request.headers(),
@@ -41,22 +63,49 @@ pub(super) async fn admit(gateway: &Gateway, route: &Route, request: &mut Reques
         )?;
         ANONYMOUS.clone()
     };
+    if !matches!(
+        permission,
+        Permission::Public | Permission::Monitor | Permission::Cluster
+    ) && let Some(project) = only_value(request.headers(), PROJECT_HEADER)?
+    {
+        let project = project.to_str().unwrap_or_default();
+        caller = Box::pin(gateway.node.access().enter_project(&caller, project)).await?;
+        // Lane queues belong to the default project.
+        if !path.starts_with("/v1/") && !caller.in_default_project() {
+            return Err(Denied::Project.into());
+        }
+    }
     request.extensions_mut().insert(caller);
     Ok(())
 }
 
-async fn authenticate(gateway: &Gateway, token: &str) -> Result<Principal, ApiError> {
-    match &gateway.options.auth {
+async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Principal, ApiError> {
+    let access = gateway.node.access();
+    // Boxed, so that the call to the catalog does not enlarge every request's future.
+    let caller = match &gateway.options.auth {
         Some(jwt) if !(gateway.settings.api_keys && token.starts_with(API_KEY_PREFIX)) => {
             let claims = Box::pin(jwt.verify(token)).await?;
-            Ok(Principal::from_jwt(claims.subject, claims.roles))
+            return Ok(Principal::from_jwt(claims.subject, claims.roles));
         }
-        _ => {
-            // Boxed, so that the call to the catalog does not enlarge every request's future.
-            let caller = Box::pin(gateway.node.access().authenticate(token)).await?;
-            caller.ok_or_else(|| ApiError::unauthenticated("the API key is invalid or revoked"))
+        _ if STATUS_PATHS.contains(&path) => Box::pin(access.authenticate_for_status(token)).await,
+        _ => Box::pin(access.authenticate(token)).await,
+    };
+    let caller = caller.map_err(|mut error| {
+        if path.starts_with("/admin/") {
+            error.message += "; an API key needs the catalog's quorum, and --master-key-file does not";
         }
-    }
+        error
+    });
+    caller?.ok_or_else(|| ApiError::unauthenticated("the API key is invalid or revoked"))
+}
+
+fn is_local(request: &Request) -> bool {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    let is_loopback = peer.is_some_and(|ConnectInfo(peer)| peer.ip().to_canonical().is_loopback());
+    let is_proxied = PROXY_HEADERS
+        .iter()
+        .any(|name| request.headers().contains_key(*name));
+    (is_loopback || request.extensions().get::<FromOwnAddress>().is_some()) && !is_proxied
 }
 
 fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
@@ -68,5 +117,42 @@ fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
         _ => Err(ApiError::unauthenticated(
             "send the header Authorization: Bearer <token>",
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[test]
+    fn only_direct_loopback_peers_are_local() {
+        let check = |peer: Option<&str>, header: &str| {
+            let mut request = Request::builder()
+                .header(header, "1")
+                .body(Body::empty())
+                .unwrap();
+            if let Some(peer) = peer {
+                let peer: SocketAddr = peer.parse().unwrap();
+                request.extensions_mut().insert(ConnectInfo(peer));
+            }
+            is_local(&request)
+        };
+        for near in ["127.0.0.1:5", "127.9.9.9:5", "[::1]:5", "[::ffff:127.0.0.1]:5"] {
+            assert!(check(Some(near), "accept"), "{near}");
+            for header in ["Forwarded", "Via", "X-Forwarded-For", "X-Real-IP"] {
+                assert!(!check(Some(near), header), "{near} {header}");
+            }
+        }
+        for far in [
+            None,
+            Some("10.0.0.1:5"),
+            Some("0.0.0.0:5"),
+            Some("[fe80::1]:5"),
+            Some("[::ffff:10.0.0.1]:5"),
+        ] {
+            assert!(!check(far, "accept"), "{far:?}");
+        }
     }
 }

@@ -21,7 +21,14 @@ const GRACE: Duration = Duration::from_millis(250);
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
-const SERVED_PATHS: [&str; 5] = ["/livez", "/readyz", "/health", "/metrics", "/metrics/prometheus"];
+const SERVED_PATHS: [&str; 6] = [
+    "/livez",
+    "/readyz",
+    "/readyz/node",
+    "/health",
+    "/metrics",
+    "/metrics/prometheus",
+];
 
 #[derive(Debug, Default)]
 pub(super) struct Overflow {

@@ -81,6 +81,8 @@ async fn connections_over_the_limit_get_probes_or_a_rejection() {
     let rejected = second.request("POST", "/api/v1/push", push).await.expect(503);
     assert_eq!(rejected.json()["code"], "overloaded");
     assert_eq!(second.try_answer("GET").await, None);
+    let on_v1 = broker.client().await.request("GET", "/v1/queues", "").await;
+    assert_eq!(on_v1.expect(503).json()["error"]["code"], "overloaded");
 
     // More silent clients than there are spare sockets.
     let mut silent = Vec::new();

@@ -26,7 +26,7 @@ pub enum Denied {
 #[derive(Clone, Debug)]
 pub struct Principal(Arc<Identity>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Identity {
     actor: String,
     subject: Option<Arc<str>>,
@@ -75,6 +75,13 @@ impl Principal {
             roles: spec.roles,
             key: Some(id),
             queues: spec.queues,
+        }))
+    }
+
+    pub(super) fn in_project(&self, project: &str) -> Self {
+        Self(Arc::new(Identity {
+            project: project.to_owned(),
+            ..Identity::clone(&self.0)
         }))
     }
 

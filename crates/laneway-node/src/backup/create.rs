@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
 use laneway_storage::backup::{BackupEncoder, BackupHeader, Record};
@@ -15,9 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::source::Source;
-use super::{cut, interrupted, replay_settings};
+use super::{AUTHENTICATION, cut, interrupted, replay_settings};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::routing::{AtLeader, Router};
+use crate::cluster::requests::RunningBackup;
+use crate::routing::{AtLeader, Router, group_name};
 
 /// Snapshots being made at a time.
 const SNAPSHOTS_MAX: usize = 16;
@@ -35,7 +37,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(crate) async fn start(router: Arc<Router>) -> Result<Self, RequestError> {
+    pub(crate) async fn start(
+        router: Arc<Router>,
+        running: Arc<RunningBackup>,
+        is_authenticated: bool,
+    ) -> Result<Self, RequestError> {
         let identity = router.standing.identity();
         let mut header = BackupHeader {
             cluster: identity.cluster,
@@ -44,14 +50,20 @@ impl Backup {
             partitions: router.at_group(PartitionId::CATALOG, StableCount).await?,
             settings: replay_settings(identity.partitions, &router.replicas.limits),
         };
+        // Release 0.2 restores no backup with a setting that it does not know.
+        if is_authenticated && router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+            header.settings.push((AUTHENTICATION.to_owned(), 1));
+        }
         let opening: Vec<_> = header
             .groups()
             .map(|group| Source::open(Arc::clone(&router), group))
             .collect();
-        let sources: Vec<_> = stream::iter(opening)
-            .buffered(SNAPSHOTS_MAX)
-            .try_collect()
-            .await?;
+        let (mut opened, mut sources) = (stream::iter(opening).buffered(SNAPSHOTS_MAX), Vec::new());
+        for group in header.groups() {
+            running.waits_for(format!("the snapshot of {}", group_name(group)));
+            sources.extend(opened.try_next().await?);
+        }
+        running.waits_for("a moment at which all leaders pause");
         // After the snapshots: they lack payloads that were deleted while they were made, and the log must say so.
         let last_indexes = cut::find(&router, header.partitions).await?;
         header.created = WallTime(router.replicas.clock.wall_us());
@@ -64,7 +76,10 @@ impl Backup {
             encoder: BackupEncoder::default(),
         };
         tokio::spawn(async move {
-            match writer.write_all(header, sources, last_indexes).await {
+            let writing = writer.write_all(header, sources, last_indexes, &running);
+            let written = running.run(writing).await;
+            drop(running);
+            match written {
                 Ok(()) => tracing::info!("backup sent"),
                 Err(error) => {
                     tracing::warn!(%error, "backup failed");
@@ -115,9 +130,12 @@ impl Writer {
         header: BackupHeader,
         sources: Vec<Source>,
         last_indexes: Vec<u64>,
+        running: &RunningBackup,
     ) -> Result<(), RequestError> {
+        let groups: Vec<_> = header.groups().collect();
         self.write(Record::Header(header)).await?;
-        for (source, last_index) in sources.into_iter().zip(last_indexes) {
+        for ((source, last_index), group) in sources.into_iter().zip(last_indexes).zip(groups) {
+            running.waits_for(format!("the download of {}", group_name(group)));
             self.write(Record::Group {
                 offer: source.offer.encode().into(),
                 last_index,

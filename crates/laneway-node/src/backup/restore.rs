@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
+use laneway_core::access::ApiKeyId;
 use laneway_core::catalog::CatalogEntry;
 use laneway_core::ids::PartitionId;
 use laneway_core::time::Stamps;
@@ -13,19 +14,31 @@ use laneway_storage::snapshot::{Generation, IncomingSnapshot};
 use laneway_storage::vfs::{RealVfs, Vfs};
 
 use super::offline::{DataDir, OfflineError, lock};
-use super::replay_settings;
+use super::{AUTHENTICATION, replay_settings};
 use crate::cluster::regrow;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::options::NodeOptions;
 
 /// Restores into an empty or missing data directory. A failure leaves no data there. Blocking.
 pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary, OfflineError> {
+    restore_checked(backup, options, || Ok(()))
+}
+
+/// Like [`restore`]. If the backup's cluster required credentials or had API keys, `if_authenticated` can reject it.
+pub fn restore_checked(
+    backup: impl Read,
+    options: &NodeOptions,
+    if_authenticated: impl Fn() -> Result<(), OfflineError>,
+) -> Result<BackupSummary, OfflineError> {
     let (reader, header) = BackupReader::open(backup)?;
+    if header.settings.iter().any(|(key, _)| key == AUTHENTICATION) {
+        if_authenticated()?;
+    }
     let configured = replay_settings(options.partitions, &options.limits);
     let differing = header
         .settings
         .iter()
-        .filter(|setting| !configured.contains(setting));
+        .filter(|setting| setting.0 != AUTHENTICATION && !configured.contains(setting));
     let needed: Vec<_> = differing
         .map(|(key, value)| format!("{} = {value}", key.escape_debug()))
         .collect();
@@ -41,7 +54,7 @@ pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary
     check_empty(dir)?;
     let _lock = lock(dir)?;
     check_empty(dir)?;
-    unpack(reader, header, options).inspect_err(|_| {
+    unpack(reader, header, options, if_authenticated).inspect_err(|_| {
         // The first error is the one to report.
         drop(regrow::save(&RealVfs, dir, &[]));
         for name in ["wal", "partitions", "catalog"] {
@@ -67,6 +80,7 @@ fn unpack(
     mut reader: BackupReader<impl Read>,
     header: BackupHeader,
     options: &NodeOptions,
+    if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     // A node rejects a catalog without an identity, which is written last. So an interrupted restore never serves.
     RealVfs.create_dir_all(&options.data_dir.join("catalog"))?;
@@ -80,9 +94,13 @@ fn unpack(
     for id in 0..partitions {
         data.replay_partition(PartitionId(id))?;
     }
+    let catalog = data.replay_catalog()?;
+    if catalog.api_keys_from(ApiKeyId(0)).next().is_some() {
+        if_authenticated()?;
+    }
     let stamps = Stamps {
         wall,
-        ..data.replay_catalog()?.stamps()
+        ..catalog.stamps()
     };
     let identity = Identity {
         cluster: options.cluster.clone(),

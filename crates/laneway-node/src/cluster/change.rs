@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Cluster;
+use super::operation::OperationId;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::AtLeader;
 
@@ -92,6 +93,7 @@ pub(super) struct Change<'a> {
 
 impl Change<'_> {
     async fn add(&self, member: u16) -> Result<bool, RequestError> {
+        self.cluster.requests.check(OperationId::AddNode(member))?;
         let Some(raft_id) = self.cluster.router.raft_id_of(member) else {
             return Err(conflict(&format!(
                 "node {member} is not connected to the leader of partition {}: start it, then retry",
@@ -117,6 +119,8 @@ impl Change<'_> {
         }
         let deadline = Instant::now() + CATCH_UP_WAIT;
         while !self.is_caught_up(raft_id) {
+            let operation = OperationId::AddNode(node_number(raft_id));
+            self.cluster.requests.check(operation)?;
             // Only a leader knows how far others are. The next one goes on with it.
             if !self.group.leadership().is_self {
                 let message = format!(

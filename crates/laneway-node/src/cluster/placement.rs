@@ -4,6 +4,7 @@
 //! leader moves its membership towards the layout (`mover`), and each node opens and deletes its replicas (`hosting`).
 //! Every step is derived from the layout and the Raft membership alone, so work resumes after any crash.
 
+mod cancel;
 mod coordinator;
 mod hosting;
 mod leaders;
@@ -11,6 +12,7 @@ mod mover;
 mod operations;
 mod planner;
 mod progress;
+mod running;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ use crate::api::NodeState;
 use crate::routing::Verb;
 use crate::routing::layout::{KnownLayout, Layout};
 
+pub(crate) use cancel::CancelChange;
 pub(crate) use coordinator::ChangeLayout;
 pub(crate) use hosting::{IsRemoved, OpenReplica};
 pub(super) use mover::Mover;

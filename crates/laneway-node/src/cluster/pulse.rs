@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_raft::Peers;
+use laneway_raft::{PeerCallError, Peers};
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 
@@ -22,6 +22,10 @@ const TRY_EVERY: Duration = Duration::from_millis(50);
 /// The same while a request waits for a leader hint.
 const TRIGGERED_EVERY: Duration = Duration::from_millis(20);
 
+/// After this many unanswered pings in a row, about ten seconds, the peer's address is dialled again. A hung process keeps its
+/// connections, while its host name may lead to a replacement.
+const UNANSWERED_MAX: u32 = 7;
+
 /// Asks every peer again and again, also whether they count on this node and what it lacks. Runs until the task is aborted.
 pub(crate) async fn feel_pulses(cluster: Arc<Cluster>, peers: Peers) {
     let asking = peers.for_each_node(|peer| ask(Arc::clone(&cluster), peers.clone(), peer));
@@ -37,10 +41,19 @@ async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     let (trigger, mut led) = (cluster.router.pulses.ping_trigger(peer), Led::new());
     cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;
+    let mut unanswered = 0;
     loop {
         let question = vec![Bytes::from_static(&[Pong::NUMBER])];
         let asked = clock.monotonic_us();
         let answered = peers.call_small(peer, SILENT_AFTER, question).await;
+        unanswered = match answered {
+            Err(PeerCallError::NoAnswer { .. }) => unanswered + 1,
+            _ => 0,
+        };
+        if unanswered == UNANSWERED_MAX {
+            tracing::info!(node = peer, "reconnecting to a peer that does not respond");
+            peers.reconnect(peer);
+        }
         let Some(pong) = answered.ok().and_then(|answer| Pong::decode(&answer)) else {
             tokio::time::sleep(TRY_EVERY).await;
             continue;

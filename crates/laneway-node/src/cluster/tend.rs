@@ -308,15 +308,25 @@ impl Cluster {
     }
 
     /// How requests that come here are served: with a low disk pushes are refused, with damaged files whatever needs them, and with a
-    /// slow disk all of them late.
+    /// slow disk all of them late. A node that its peers cannot reach gets none of their requests.
     pub(crate) fn fitness(&self) -> Fitness {
-        if self.replicas.damaged_files().next().is_some() || self.replicas.disk.is_low() {
+        if self.replicas.damaged_files().next().is_some()
+            || self.replicas.disk.is_low()
+            || self.is_unreachable()
+        {
             Fitness::Impaired
         } else if self.disk_pace.is_slow() {
             Fitness::Slow
         } else {
             Fitness::Whole
         }
+    }
+
+    /// Whether this node reaches peers and none reaches it, as after `replace-node` gave its number to another address.
+    fn is_unreachable(&self) -> bool {
+        self.router.peers.as_ref().is_some_and(|peers| {
+            !peers.has_callers() && peers.nodes().any(|peer| self.router.pulses.answers(peer))
+        })
     }
 
     /// Hands the lead of every group to another node that is there, so that nobody has to notice that this one stops. Returns

@@ -45,7 +45,7 @@ impl Growth {
         }
     }
 
-    async fn split_next(&self, revision: u64, growth: slots::Growth) -> Result<(), RequestError> {
+    async fn split_next(&self, mut revision: u64, growth: slots::Growth) -> Result<(), RequestError> {
         let split = Split {
             initial: self.router.slots().initial(),
             child: PartitionId(growth.count),
@@ -68,6 +68,10 @@ impl Growth {
                 target: split.count(),
             })
             .await?;
+            match self.begin_split(revision, growth).await? {
+                Some(begun) => revision = begun,
+                None => return Ok(()),
+            }
             self.router
                 .at_group(parent, SplitPartition::Commit(split))
                 .await?;

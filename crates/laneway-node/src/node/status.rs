@@ -32,6 +32,16 @@ impl Node {
                     .or_else(|| self.lack_here(group))
             }));
         }
+        self.with_local_problems(reasons)
+    }
+
+    /// Like [`Self::readiness`], but partitions that are down because of other nodes do not count.
+    #[doc(hidden)]
+    pub fn own_readiness(&self) -> Readiness {
+        self.with_local_problems(self.inner.cluster.own_problems(self.inner.started.elapsed()))
+    }
+
+    fn with_local_problems(&self, mut reasons: Vec<String>) -> Readiness {
         if self.waits_for_room() {
             reasons.push(format!(
                 "the disk of {} is full and writes wait: free some space",

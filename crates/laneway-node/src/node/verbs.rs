@@ -111,6 +111,7 @@ verbs! {
         190: messages::subscriptions::status::ReadStatuses => messages,
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
+        202: cluster::placement::CancelChange => cluster,
         210: lanes::dead_letter_list::DeadLettersIn => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
@@ -130,6 +131,7 @@ verbs! {
         161: routing::features::PinLevel => router.serve_pin,
         172: backup::source::Fetch => router.serve_backup,
         191: cluster::recovery::Request => cluster.serve_recovery,
+        203: cluster::requests::ListBackups => cluster.serve_backups,
     }
 }
 
@@ -139,6 +141,7 @@ verbs! {
 impl GroupVerb for access::audit::ListEvents {}
 impl GroupVerb for access::keys::ListKeys {}
 impl GroupVerb for backup::create::StableCount {}
+impl GroupVerb for cluster::placement::CancelChange {}
 impl GroupVerb for cluster::placement::ChangeLayout {}
 impl GroupVerb for growth::Obstacle {}
 impl GroupVerb for registry::Revision {}

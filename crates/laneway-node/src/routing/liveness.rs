@@ -18,7 +18,7 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(1_500);
 pub(crate) enum Fitness {
     /// All that a leader must.
     Whole = 0,
-    /// Its disk is low, or files are damaged.
+    /// Its disk is low, files are damaged, or its peers cannot connect to it.
     Impaired = 1,
     /// Its disk is slow.
     Slow = 2,

@@ -1,4 +1,7 @@
 //! Who is let in: nodes of the same cluster, one process per node.
+//!
+//! If two processes claim a node, the one that responds at the node's address counts. Open connections prove nothing, because a
+//! hung process keeps them. While nothing responds there, the process that connected first counts.
 
 use std::sync::Arc;
 
@@ -7,7 +10,7 @@ use tokio::time::Instant;
 
 use super::handshake::{Class, NodeIntroduction, Refused};
 use super::room::Room;
-use super::{Inner, lock};
+use super::{Inner, PeerView, Peers, lock};
 
 /// Who has connected to this node.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +19,24 @@ pub(super) struct Caller {
     process: u64,
     connections: usize,
     seen: Instant,
+}
+
+impl PeerView {
+    /// The Raft id of the process at the node's address, unless that is `process`.
+    fn other_than(&self, process: u64) -> Option<u64> {
+        let other = self.peer.as_ref().filter(|peer| peer.process != process)?;
+        Some(other.raft_id)
+    }
+}
+
+impl Peers {
+    /// Whether any peer has a connection to this node's peer port.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_callers(&self) -> bool {
+        let callers = lock(&self.inner.callers);
+        callers.values().any(|caller| caller.connections > 0)
+    }
 }
 
 impl Inner {
@@ -71,6 +92,11 @@ impl Inner {
         let Some(room) = self.book.room((node, class)) else {
             return Err(Refused::NotAPeer { node });
         };
+        let view = self.book.view(node);
+        if let Some(ours) = view.and_then(|view| view.borrow().other_than(theirs.process)) {
+            let theirs = theirs.raft_id;
+            return Err(Refused::Twin { node, ours, theirs });
+        }
         let callers = lock(&self.callers);
         let Some(known) = callers.get(&node) else {
             return Ok(room);
@@ -91,6 +117,15 @@ impl Inner {
             });
         }
         Ok(room)
+    }
+
+    /// Resolves once another process than `caller` responds at its node's address.
+    pub(super) async fn superseded(&self, caller: &NodeIntroduction) {
+        if let Some(view) = self.book.view(caller.node()) {
+            let is_other = |view: &PeerView| view.other_than(caller.process).is_some();
+            // `view` keeps the channel open.
+            drop(view.subscribe().wait_for(is_other).await);
+        }
     }
 
     /// Whether other data of the node was heard of so recently that this one is not let in.

@@ -90,6 +90,17 @@ impl Peers {
         self.inner.set_addresses(addresses);
     }
 
+    /// Drops the connections to `node` and dials its address again, which may lead to another process by now.
+    #[doc(hidden)]
+    pub fn reconnect(&self, node: u16) {
+        self.inner.book.0.send_modify(|peers| {
+            if let Some(peer) = peers.get_mut(&node) {
+                peer.disconnect("it stopped responding");
+                peer.connect(&self.inner, node, &peer.address.clone());
+            }
+        });
+    }
+
     /// Runs `task` for every present and future peer, and aborts it when that peer is removed. Never returns.
     pub async fn for_each_node<F>(&self, task: impl Fn(u16) -> F)
     where

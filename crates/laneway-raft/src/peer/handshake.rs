@@ -207,7 +207,7 @@ impl fmt::Display for Refused {
             ),
             Self::Twin { node, ours, theirs } => write!(
                 f,
-                "another process serves as node {node} with data generation {:012x}, this one has {:012x}: stop one of the two; if the other is gone for good, this one is accepted after generation_takeover_ms",
+                "another process serves as node {node} with data generation {:012x}, this one has {:012x}: stop this one; or, if it is to replace the other, give the node its address with laneway ctl cluster replace-node {node} --peer HOST:PORT",
                 ours & crate::GENERATION_MAX,
                 theirs & crate::GENERATION_MAX
             ),

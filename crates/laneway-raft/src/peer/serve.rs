@@ -109,6 +109,7 @@ pub(super) async fn serve(
         refused = inner.incompatible_with(offer) => HandshakeError::RefusedHere(refused).into(),
         refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedHere(refused).into(),
         () = connected.replaced() => ServeError::Replaced,
+        () = inner.superseded(&from) => ServeError::Replaced,
         () = inner.stopping.cancelled() => return,
     };
     match error {

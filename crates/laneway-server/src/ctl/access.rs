@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
 use laneway_client::wire::access::{AuditPage, EventDetails, KeyDetails, NewKey};
 use laneway_client::{AuditQuery, Client};
@@ -12,10 +12,13 @@ use laneway_core::time::WallTime;
 
 use super::shown;
 use super::table::{Table, masked};
+use super::terminal::Exit;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeysCommand {
     /// Create an API key and print its token. For the first key, pass --master-key-file.
+    ///
+    /// The key sees the queues of --project. Lane queues belong to `default`.
     Create {
         /// A label for the key.
         name: String,
@@ -30,9 +33,6 @@ pub(super) enum KeysCommand {
         /// A single permission, such as queues.messages.send or 'queues.redrives.*'. Repeat it, or separate them with commas.
         #[arg(long = "permission", value_name = "PERMISSION", value_delimiter = ',')]
         permissions: Vec<String>,
-        /// Project whose queues the key sees. Lane queues belong to `default` [default: the caller's].
-        #[arg(long)]
-        project: Option<String>,
         /// Limit the key to queues that match, such as 'orders.*'. Repeat it, or separate patterns with commas.
         #[arg(long = "queue", value_name = "PATTERN", value_delimiter = ',')]
         queues: Option<Vec<String>>,
@@ -48,7 +48,7 @@ pub(super) enum KeysCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
-    /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke or quota.set.
+    /// Only this action: peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke, quota.set or cluster.change.
     #[arg(long)]
     action: Option<String>,
     /// Only reads of payloads (data), or only the other events (management).
@@ -75,13 +75,33 @@ pub(super) fn bootstrap_token(master_key_file: &Path) -> Result<String> {
     Ok(laneway_node::access::bootstrap_token(&master, now))
 }
 
-pub(super) async fn keys(client: &Client, command: &KeysCommand, json: bool) -> Result<String> {
+/// A client that acts in `project`.
+pub(super) async fn in_project(client: &Client, project: &str) -> Result<Client> {
+    let project = project.trim();
+    ensure!(
+        !project.is_empty() && project.bytes().all(|byte| byte.is_ascii_graphic()),
+        Exit::Usage("--project takes a name of A-Z a-z 0-9 _ - .")
+    );
+    let client = client.clone().with_project(project);
+    // A broker that ignores the project would act on the default project's queue of the same name.
+    ensure!(
+        client.me().await?.project == project,
+        "this broker is too old for --project: use a key of that project"
+    );
+    Ok(client)
+}
+
+pub(super) async fn keys(
+    client: &Client,
+    command: &KeysCommand,
+    project: Option<&str>,
+    json: bool,
+) -> Result<String> {
     match command {
         KeysCommand::Create {
             name,
             roles,
             permissions,
-            project,
             queues,
         } => {
             let trimmed =
@@ -90,7 +110,7 @@ pub(super) async fn keys(client: &Client, command: &KeysCommand, json: bool) -> 
             request.name.clone_from(name);
             request.roles.clone_from(roles);
             request.permissions.clone_from(permissions);
-            request.project.clone_from(project);
+            request.project = project.map(str::to_owned);
             request.queues = queues.as_ref().map(trimmed);
             let created = client.issue_key(&request).await?;
             // Standard output holds only the token, so that scripts can capture it.

@@ -7,6 +7,7 @@ use laneway_client::wire::{AckItem, AckResult, AckStatus, Object};
 use laneway_client::{Ack, Client};
 
 use super::input::Lines;
+use super::queues::{lane_id, reject_message_queue};
 use super::table::masked;
 use super::terminal::{Exit, note};
 use super::{fail_after_printing, shown};
@@ -26,6 +27,9 @@ pub(super) struct AckArgs {
     /// Lease id from `pop`. If the lane is not leased, --status dlq works on its first unsettled message.
     #[arg(long, requires = "lane_id")]
     lease: Option<String>,
+    /// With this queue's name, LANE_ID is the lane's name, as the console shows it.
+    #[arg(long, requires = "lane_id")]
+    queue: Option<String>,
     /// Consumer group [default: queue mode].
     #[arg(long, requires = "lane_id")]
     group: Option<String>,
@@ -39,7 +43,12 @@ pub(super) struct AckArgs {
 
 impl AckArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        let acks = match &self.lane_id {
+        let mut lane = self.lane_id.clone();
+        if let (Some(queue), Some(name)) = (&self.queue, &self.lane_id) {
+            reject_message_queue(client, queue, "queue ack").await?;
+            lane = Some(lane_id(client, queue, name).await?);
+        }
+        let acks = match &lane {
             Some(lane) => self.transactions.iter().map(|id| self.ack(lane, id)).collect(),
             None => self.read_input()?,
         };

@@ -1,6 +1,8 @@
 //! `laneway ctl backup`.
 
+use std::convert::Infallible;
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,20 +11,24 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use laneway_client::{Client, ClientError};
 use laneway_node::backup::{self, BackupSummary};
+use laneway_node::internal::OperationId;
 use serde_json::{Map, json};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::terminal::note;
 use crate::restore::{describe, is_standard_stream, open_backup, timestamp};
 
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first byte comes only when every partition has made its snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {
-    /// Copy the whole cluster into one file while it serves. Run it on any node's machine.
+    /// Copy the whole cluster into one file while it serves.
     Create {
         /// A new file, or - for standard output.
         #[arg(value_parser = crate::flags::path())]
@@ -44,7 +50,7 @@ impl BackupCommand {
                     !io::stdout().is_terminal(),
                     "a backup is binary: redirect it, or give a file name"
                 );
-                download(client, &mut io::stdout()).await?;
+                download(client, new_id(), &mut io::stdout()).await?;
                 return Ok(String::new());
             }
             Self::Create { file } => {
@@ -89,11 +95,12 @@ async fn create(client: &Client, file: &Path) -> Result<BackupSummary> {
     let cannot_write = || format!("cannot write {}", file.display());
     let absolute = std::path::absolute(file)?;
     let dir = absolute.parent().with_context(cannot_write)?;
-    let mut attempt = 1;
+    // With the same id, the broker rejects the retries of a cancelled backup.
+    let (id, mut attempt) = (new_id(), 1);
     let partial = loop {
         let mut partial =
             tempfile::NamedTempFile::with_prefix_in("laneway-partial-", dir).with_context(cannot_write)?;
-        match download(client, &mut partial).await {
+        match download(client, id, &mut partial).await {
             Ok(()) => break partial,
             Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
                 writeln!(
@@ -121,10 +128,36 @@ fn is_transient(error: &anyhow::Error) -> bool {
     }
 }
 
-async fn download(client: &Client, to: &mut impl Write) -> Result<()> {
-    let mut download = client.clone().with_answer_wait(RESPONSE_TIMEOUT).backup().await?;
-    while let Some(chunk) = download.chunk().await? {
-        to.write_all(&chunk).context("cannot write the backup")?;
+fn new_id() -> u32 {
+    u32::try_from(RandomState::new().hash_one(()) >> 32).expect("32 bits are left")
+}
+
+async fn download(client: &Client, id: u32, to: &mut impl Write) -> Result<()> {
+    let copy = async {
+        let patient = client.clone().with_answer_wait(RESPONSE_TIMEOUT);
+        let mut download = patient.backup_with_id(id).await?;
+        while let Some(chunk) = download.chunk().await? {
+            to.write_all(&chunk).context("cannot write the backup")?;
+        }
+        to.flush().context("cannot write the backup")
+    };
+    tokio::select! {
+        copied = copy => copied,
+        never = show_progress(client, id) => match never {},
     }
-    to.flush().context("cannot write the backup")
+}
+
+async fn show_progress(client: &Client, id: u32) -> Infallible {
+    let (id, mut printed) = (OperationId::Backup(id).to_string(), String::new());
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let running = client.cluster_operations().await.unwrap_or_default().operations;
+        if let Some(backup) = running
+            .into_iter()
+            .find(|one| one.id == id && one.waiting_for != printed)
+        {
+            printed = backup.waiting_for;
+            note(&format!("{id} is waiting for {printed}"));
+        }
+    }
 }

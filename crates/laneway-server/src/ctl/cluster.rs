@@ -1,5 +1,6 @@
 //! `laneway ctl cluster`: nodes and their replicas.
 
+mod operations;
 mod placement;
 mod recover;
 
@@ -56,6 +57,10 @@ pub(super) enum ClusterCommand {
     },
     #[command(flatten)]
     Placement(placement::Command),
+    /// List the running changes of the cluster and backups, and what each waits for.
+    Operations,
+    /// Cancel a running add-node, replace-node, remove-node, drain, configure, grow or backup.
+    Cancel(operations::CancelArgs),
     /// Confirm that this node's system clock is right after a long shutdown or a large jump.
     ///
     /// Cannot be undone: timestamps move forward on all nodes, and retention deletes what is too old by them.
@@ -89,6 +94,30 @@ fn number() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1..)
 }
 
+impl ClusterCommand {
+    pub(super) fn changes(&self) -> bool {
+        !matches!(
+            self,
+            Self::Status | Self::Features | Self::Operations | Self::Placement(placement::Command::Placement)
+        )
+    }
+
+    /// What to ask before a change that deletes replicas or cannot be undone.
+    pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
+        Ok(match self {
+            Self::RemoveNode { node, mode } => mode.removal_question(client, *node).await?,
+            Self::Grow(args) => args.question(client).await?,
+            Self::Finalize => {
+                Some("Finalize the upgrade? The previous release will no longer start.".to_owned())
+            }
+            Self::ConfirmClock => {
+                Some("Confirm this node's clock? Retention will delete what is too old by it.".to_owned())
+            }
+            _ => None,
+        })
+    }
+}
+
 pub(super) async fn answer(
     client: &Client,
     command: &ClusterCommand,
@@ -106,6 +135,8 @@ pub(super) async fn answer(
                 None => Ok(report),
             };
         }
+        ClusterCommand::Operations => return operations::list(client, json).await,
+        ClusterCommand::Cancel(args) => return args.run(client, json, !yes && super::terminal::is_interactive()).await,
         ClusterCommand::Features => return super::upgrade::features(client, json).await,
         ClusterCommand::Finalize => return super::upgrade::finalize(client, json).await,
         ClusterCommand::Grow(args) => return super::grow::run(client, args, json).await,

@@ -1,10 +1,11 @@
-//! `laneway ctl dlq`: the dead letters of lane queues.
+//! `laneway ctl dlq`: dead letters.
 
 mod bulk;
+mod letters;
 
 use std::fmt::Write as _;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use laneway_client::wire::controls::{TaskAction, TaskRequest};
 use laneway_client::wire::{
@@ -17,15 +18,17 @@ use self::bulk::{BulkArgs, TaskRef};
 use laneway_node::FeatureLevel;
 
 use super::group::time;
+use super::queues::{lane_id, reject_message_queue};
 use super::shown;
 use super::table::{Table, masked};
+use super::terminal::Exit;
 
 /// Most dead letters skipped by a listing; the broker's limit.
 const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DlqCommand {
-    /// List dead letters, newest first.
+    /// List dead letters, newest first: those of all lane queues, or of one queue of either kind.
     List(ListArgs),
     /// Move a dead letter to the end of its lane, or to another queue or lane. With --all, replay many.
     #[command(
@@ -59,14 +62,8 @@ pub(super) enum DlqCommand {
     /// Stop a task. What it has done stays done.
     #[command(after_help = "Example:\n  laneway ctl dlq cancel --queue orders")]
     Cancel(TaskRef),
-    /// Delete a message's dead letters in all consumer groups.
-    Delete {
-        /// Lane id from `dlq list`.
-        #[arg(value_name = "LANE_ID")]
-        lane: String,
-        /// Transaction id.
-        transaction: String,
-    },
+    /// Delete one dead letter, or a message's dead letters in all consumer groups.
+    Delete(Which),
     /// Delete a queue's dead letters.
     Purge {
         /// Queue name.
@@ -104,15 +101,26 @@ pub(super) struct ListArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct RetryArgs {
-    /// Lane id from `dlq list`.
-    #[arg(value_name = "LANE_ID", conflicts_with = "bulk")]
+#[group(id = "which")]
+pub(super) struct Which {
+    /// Lane id from `dlq list`. With --from, the lane's name.
+    #[arg(value_name = "LANE_ID")]
     lane_id: Option<String>,
-    /// Transaction id. Selects the message's newest dead letter.
+    /// Transaction id. A retry takes the message's newest dead letter.
     transaction: Option<String>,
-    /// Dead letter id, instead of LANE_ID and TRANSACTION.
-    #[arg(long, conflicts_with_all = ["lane_id", "bulk"])]
+    /// An id from `dlq list` or the console, instead of LANE_ID and TRANSACTION. For any kind of queue.
+    #[arg(long, conflicts_with = "lane_id")]
     id: Option<String>,
+    /// The queue that the dead letter is from. Without it, a retry takes an --id of only digits as one from `dlq list`.
+    #[arg(long, value_name = "QUEUE")]
+    from: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(mut_group("which", |group| group.conflicts_with("bulk")))]
+pub(super) struct RetryArgs {
+    #[command(flatten)]
+    which: Which,
     /// Destination queue. With --all: the queue whose dead letters are replayed.
     #[arg(long)]
     queue: Option<String>,
@@ -123,7 +131,7 @@ pub(super) struct RetryArgs {
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
     /// Replay all matching dead letters of --queue, each to its own lane.
-    #[arg(long, requires = "queue", conflicts_with_all = ["lane_id", "id", "payload"])]
+    #[arg(long, requires = "queue", conflicts_with_all = ["which", "payload"])]
     all: bool,
     #[command(flatten, next_help_heading = "With --all")]
     bulk: BulkArgs,
@@ -136,7 +144,10 @@ impl DlqCommand {
 
     pub(super) async fn question(&self, client: &Client) -> Option<String> {
         match self {
-            Self::Delete { transaction, .. } => Some(format!("Delete the dead letters of {transaction:?}?")),
+            Self::Delete(which) => {
+                let id = which.transaction.as_ref().or(which.id.as_ref())?;
+                Some(format!("Delete the dead letters of {id:?}?"))
+            }
             Self::Purge { queue, group } => {
                 let count = TaskRequest {
                     consumer_group: group.clone(),
@@ -181,26 +192,35 @@ impl DlqCommand {
                 )
                 .await
             }
-            Self::List(which) => list_dead_letters(client, which, json).await,
-            Self::Retry(which) => {
-                let payload = which.payload.as_deref().map(serde_json::from_str);
-                let to = ReplayDestination {
-                    queue: which.queue.as_deref().map(Text::from),
-                    partition: which.lane.as_deref().map(Text::from),
-                    payload: payload.transpose().context("--payload is not JSON")?,
-                };
-                shown(json, &client.replay(&which.dead_letter()?, &to).await?, replayed)
+            Self::List(which) => match letters::list(client, which, json).await? {
+                Some(listed) => Ok(listed),
+                None => list_dead_letters(client, which, json).await,
+            },
+            Self::Retry(args) => args.replay_one(client, json).await,
+            Self::Delete(Which {
+                id: Some(id), from, ..
+            }) => {
+                letters::find(client, from.as_deref(), id)
+                    .await?
+                    .delete(client, json)
+                    .await
             }
-            Self::Delete { lane, transaction } => shown(
-                json,
-                &client.delete_dead_letters(lane, transaction).await?,
-                deleted,
-            ),
-            Self::Purge { queue, group } => shown(
-                json,
-                &client.purge_dead_letters(queue, group.as_deref()).await?,
-                purged,
-            ),
+            Self::Delete(which) => {
+                let (lane, transaction) = which.message(client).await?;
+                shown(
+                    json,
+                    &client.delete_dead_letters(&lane, &transaction).await?,
+                    deleted,
+                )
+            }
+            Self::Purge { queue, group } => {
+                reject_message_queue(client, queue, "queue purge on its dead-letter queue").await?;
+                shown(
+                    json,
+                    &client.purge_dead_letters(queue, group.as_deref()).await?,
+                    purged,
+                )
+            }
         }
     }
 }
@@ -248,18 +268,58 @@ async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Res
     Ok(text)
 }
 
-impl RetryArgs {
-    fn dead_letter(&self) -> Result<DeadLetter> {
-        match (&self.id, &self.lane_id, &self.transaction) {
-            (Some(id), _, _) => Ok(DeadLetter::Row(id.clone())),
-            (None, Some(lane), Some(transaction)) => Ok(DeadLetter::Message {
-                lane_id: lane.clone(),
-                transaction_id: transaction.clone(),
-            }),
-            _ => {
-                bail!("give LANE_ID and TRANSACTION, or --id with the row id that `dlq list` shows, or --all")
+impl Which {
+    /// The lane's id and the transaction id.
+    async fn message(&self, client: &Client) -> Result<(String, String)> {
+        let (Some(lane), Some(transaction)) = (&self.lane_id, &self.transaction) else {
+            bail!(Exit::Usage(
+                "give LANE_ID and TRANSACTION, or --id with an id that `dlq list` or the console shows"
+            ));
+        };
+        let lane = match &self.from {
+            Some(queue) => {
+                reject_message_queue(client, queue, "dlq with --id").await?;
+                lane_id(client, queue, lane).await?
             }
+            None => lane.clone(),
+        };
+        Ok((lane, transaction.clone()))
+    }
+}
+
+impl RetryArgs {
+    async fn replay_one(&self, client: &Client, json: bool) -> Result<String> {
+        let payload = self.payload.as_deref().map(serde_json::from_str);
+        let to = ReplayDestination {
+            queue: self.queue.as_deref().map(Text::from),
+            partition: self.lane.as_deref().map(Text::from),
+            payload: payload.transpose().context("--payload is not JSON")?,
+        };
+        let letter = match (&self.which.id, self.which.from.as_deref()) {
+            (None, _) => {
+                let (lane_id, transaction_id) = self.which.message(client).await?;
+                DeadLetter::Message {
+                    lane_id,
+                    transaction_id,
+                }
+            }
+            (Some(id), None) if id.bytes().all(|byte| byte.is_ascii_digit()) => DeadLetter::Row(id.clone()),
+            (Some(id), from) => {
+                let found = letters::find(client, from, id).await?;
+                let Some(row) = found.row_id() else {
+                    ensure!(
+                        self.queue.is_none() && self.lane.is_none() && self.payload.is_none(),
+                        Exit::Usage("--queue, --lane and --payload are for the dead letters of lane queues")
+                    );
+                    return found.replay(client, json).await;
+                };
+                DeadLetter::Row(row)
+            }
+        };
+        if let Some(destination) = &self.queue {
+            reject_message_queue(client, destination, "dlq retry with a lane queue as --queue").await?;
         }
+        shown(json, &client.replay(&letter, &to).await?, replayed)
     }
 }
 

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use laneway_client::Client;
 use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest, input};
 
+use super::queues::reject_message_queue;
 use super::shown;
 use super::table::Table;
 
@@ -113,6 +114,13 @@ impl GroupCommand {
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let queue = match self {
+            Self::List { queue } | Self::Lag { queue, .. } | Self::Delete { queue, .. } => queue.as_ref(),
+            Self::Seek { queue, .. } => Some(queue),
+        };
+        if let Some(queue) = queue {
+            reject_message_queue(client, queue, "queue get, as it has no consumer groups").await?;
+        }
         match self {
             Self::List { queue } => shown(json, &rows(client, None, queue.as_deref()).await?, |rows| {
                 table(rows)

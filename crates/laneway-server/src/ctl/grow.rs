@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use laneway_client::Client;
 use laneway_client::wire::growth::{GrowRequest, GrowthResponse, SplitState};
@@ -28,6 +28,24 @@ pub(super) struct GrowArgs {
     no_wait: bool,
 }
 
+impl GrowArgs {
+    /// `None` if the command starts no further split. Fails if the growth would be rejected.
+    pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
+        if self.dry_run || self.partitions <= client.growth().await?.target {
+            return Ok(None);
+        }
+        let request = GrowRequest {
+            partitions: self.partitions,
+            dry_run: true,
+        };
+        let plan = client.grow(request).await?;
+        Ok(Some(format!(
+            "Grow from {} to {} partitions? Partitions cannot be merged again.",
+            plan.partitions, plan.target
+        )))
+    }
+}
+
 pub(super) async fn run(client: &Client, args: &GrowArgs, json: bool) -> Result<String> {
     let mut growth = client
         .grow(GrowRequest {
@@ -49,6 +67,11 @@ pub(super) async fn run(client: &Client, args: &GrowArgs, json: bool) -> Result<
             Err(error) => return Err(error).context("the growth continues, but its progress cannot be read"),
         }
     }
+    ensure!(
+        growth.target >= args.partitions,
+        "the growth was cancelled, and the cluster has {} partitions",
+        growth.partitions
+    );
     shown(json, &growth, |growth| {
         if args.dry_run && growth.partitions < growth.target {
             plan(growth)

@@ -47,7 +47,7 @@ pub(super) struct PopArgs {
 
 impl PopArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        reject_message_queue(client, &self.queue, "receive").await?;
+        reject_message_queue(client, &self.queue, "queue receive").await?;
         let messages = self.pop(client).await?;
         for message in &messages {
             let text = if json {

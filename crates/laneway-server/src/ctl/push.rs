@@ -59,7 +59,7 @@ impl PushArgs {
                 "--id needs exactly one PAYLOAD; use --id-field for several"
             ));
         }
-        reject_message_queue(client, &self.queue, "send").await?;
+        reject_message_queue(client, &self.queue, "queue send").await?;
         let mut pushed = Pushed::default();
         let outcome = if reads_input {
             self.push_lines(client, &mut pushed).await
@@ -106,8 +106,6 @@ impl PushArgs {
         let payload = payload.map_err(|error| {
             let hint = if error.is_eof() {
                 "each value must be complete on one line, as jq -c writes it (jq -c '.[]' for an array)"
-            } else if text.contains('\r') {
-                "lines must end with LF or CRLF, not CR"
             } else {
                 "fix it, or use --text for plain text"
             };

@@ -1,6 +1,7 @@
 //! `laneway ctl queues`: one noun for lane queues and message queues.
 
 mod diagnose;
+mod lane_options;
 mod lanes;
 mod lookup;
 mod messages;
@@ -15,19 +16,23 @@ use laneway_client::Client;
 use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::{QueueRequest, QueueType};
 
-pub(super) use self::lookup::reject_message_queue;
-use self::lookup::{AnyQueue, Kind};
+use self::lookup::{AnyQueue, Kind, reject_lane_queue};
+pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue};
 use self::messages::MessageCommand;
 use self::redrive::RedriveCommand;
 use self::settings::Settings;
 use self::subscriptions::SubscriptionCommand;
 use super::shown;
-use super::terminal::Exit;
+use super::terminal::{Exit, note};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum QueueCommand {
     /// List lane queues and message queues.
-    List,
+    List {
+        /// Those of every project. Needs an admin of the default project.
+        #[arg(long, short = 'A')]
+        all_projects: bool,
+    },
     /// Show a queue of either kind.
     Get(AnyQueue),
     /// Delete a queue of either kind, with its messages.
@@ -39,14 +44,14 @@ pub(super) enum QueueCommand {
     Create {
         /// Queue name.
         name: String,
-        /// A message queue by default, unless a lane queue's setting is given.
+        /// `lane` for push and pop, or `message` for send and receive [default: message, unless an option is only for lane queues].
         #[arg(long, ignore_case = true)]
         kind: Option<Kind>,
         /// Message queue: standard (the default) or fifo.
         #[arg(long = "type", value_name = "TYPE")]
         queue_type: Option<QueueType>,
         #[command(flatten)]
-        settings: Settings,
+        settings: Box<Settings>,
     },
     /// Change a queue of either kind. Settings that are not named stay.
     #[command(after_help = "Example:\n  laneway ctl queue update orders --retry-delay 2s")]
@@ -54,7 +59,7 @@ pub(super) enum QueueCommand {
         #[command(flatten)]
         which: AnyQueue,
         #[command(flatten)]
-        settings: Settings,
+        settings: Box<Settings>,
     },
     /// Stop deliveries. Producers can continue.
     #[command(after_help = "Example:\n  laneway ctl queue pause orders")]
@@ -91,13 +96,26 @@ impl QueueCommand {
     pub(super) fn changes(&self) -> bool {
         !matches!(
             self,
-            Self::List
+            Self::List { .. }
                 | Self::Get(_)
                 | Self::Lanes(_)
                 | Self::Message(MessageCommand::Peek { .. })
                 | Self::Redrive(RedriveCommand::Get { .. } | RedriveCommand::List { .. })
                 | Self::Subscriptions(SubscriptionCommand::Get(_) | SubscriptionCommand::List { .. })
         )
+    }
+
+    /// Fails with the right command if this one is only for the other kind of queue.
+    pub(super) async fn check_kind(&self, client: &Client) -> Result<()> {
+        let (queue, advice) = match self {
+            Self::Lanes(args) => return reject_message_queue(client, &args.queue, "queue peek").await,
+            Self::Send(args) => (args.queue.as_str(), "use laneway ctl push"),
+            Self::Message(command) => command.for_lane_queue(),
+            Self::Redrive(command) => command.for_lane_queue(),
+            Self::Subscriptions(command) => (command.queue(), "only message queues have webhooks"),
+            _ => return Ok(()),
+        };
+        reject_lane_queue(client, queue, advice).await
     }
 
     pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
@@ -124,7 +142,8 @@ impl QueueCommand {
 
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         match self {
-            Self::List => lookup::list(client, json).await,
+            Self::List { all_projects: false } => lookup::list(client, json).await,
+            Self::List { all_projects: true } => lookup::list_projects(client, json).await,
             Self::Get(which) => match which.message_queue(client).await? {
                 Some(queue) => settings::show(client, &queue, json).await,
                 None => lanes::get(client, &which.name, json).await,
@@ -151,7 +170,14 @@ impl QueueCommand {
                     kind: *queue_type,
                     ..settings.request(None)?
                 };
-                settings::show(client, &client.create_message_queue(&request).await?, json).await
+                let queue = client.create_message_queue(&request).await?;
+                if kind.is_none() && queue_type.is_none() {
+                    note(&format!(
+                        "{} is a message queue, for queue send and queue receive; push and pop need one created with --kind lane",
+                        queue.name
+                    ));
+                }
+                settings::show(client, &queue, json).await
             }
             Self::Update { which, settings } => update(client, which, settings, json).await,
             Self::Pause(which) => update(client, which, &Settings::paused(true), json).await,

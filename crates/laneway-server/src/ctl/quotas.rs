@@ -16,6 +16,8 @@ pub(super) enum QuotasCommand {
     List,
     /// Change limits of a project. The value `default` restores a limit's default.
     Set {
+        // The global --project has the id `project`.
+        #[arg(id = "name", value_name = "PROJECT")]
         project: String,
         #[command(flatten)]
         limits: Limits,

@@ -1,4 +1,4 @@
-//! `laneway ctl status`.
+//! `laneway ctl status` and `ready`.
 
 use std::fmt::Write as _;
 
@@ -17,6 +17,15 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<String> {
     }
     let reason = response.reasons.first().map_or("", String::as_str);
     fail_after_printing(&report, &format!("node {} is not ready: {reason}", response.node))
+}
+
+pub(super) async fn ready(client: &Client, only_node: bool, json: bool) -> Result<String> {
+    let probe = if only_node {
+        client.node_ready().await?
+    } else {
+        client.ready().await?
+    };
+    shown(json, &probe, |_| "ready\n".to_owned())
 }
 
 fn status(status: &StatusResponse) -> String {

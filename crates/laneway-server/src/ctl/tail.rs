@@ -70,7 +70,7 @@ type Unread = (String, Range<u64>);
 
 impl TailArgs {
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
-        reject_message_queue(client, &self.queue, "peek").await?;
+        reject_message_queue(client, &self.queue, "queue peek").await?;
         let mut tail = Tail {
             args: self,
             client,

@@ -7,6 +7,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use rustix::process::{getpgrp, getpid};
 use serde::Serialize;
 
+use super::failure::JsonError;
+
 /// A failure with an exit code of its own.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum Exit {
@@ -18,7 +20,8 @@ pub(super) enum Exit {
 
 /// The process's exit code for an error.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
-    match error.downcast_ref() {
+    let of_json = || error.downcast_ref::<JsonError>()?.exit.as_ref();
+    match error.downcast_ref().or_else(of_json) {
         None => 1,
         Some(Exit::Usage(_)) => 2,
         Some(Exit::Empty) => 3,

@@ -1,5 +1,6 @@
 //! API keys, roles, projects, queue patterns and the audit trail.
 
+mod admin;
 mod audit;
 mod keys;
 mod lanes;
@@ -110,6 +111,7 @@ async fn only_health_metrics_and_the_schema_are_public() {
         "health",
         "livez",
         "readyz",
+        "readyz/node",
         "metrics",
         "metrics/prometheus",
         "openapi.json",

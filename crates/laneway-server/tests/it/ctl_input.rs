@@ -30,6 +30,7 @@ fn send_stores_the_lines_before_a_bad_one_and_names_it() {
     let send = |input: &[u8]| ctl(&broker, "queues send jobs --group g", input);
 
     send("\u{feff}a\r\n\r\n b \r\nlast".as_bytes()).unwrap();
+    assert_fails(send(b"mac\r\ros\r\n\xff\r"), "line 4 is not UTF-8");
     assert_fails(send(b"good\ncaf\xe9\nnever\n"), "line 2 is not UTF-8");
     assert_fails(send(b"h\0i\0\n\0"), "line 1 is UTF-16");
     assert_fails(send(b"\xff\xfeh\0i\0\n\0"), "line 1 is UTF-16");
@@ -38,5 +39,5 @@ fn send_stores_the_lines_before_a_bad_one_and_names_it() {
     let peeked: Value = serde_json::from_str(&ctl(&broker, "queues peek jobs --json", b"").unwrap()).unwrap();
     let messages = peeked["messages"].as_array().unwrap().iter();
     let bodies: Vec<_> = messages.map(|message| &message["body"]).collect();
-    assert_eq!(bodies, ["a", " b ", "last", "good"]);
+    assert_eq!(bodies, ["a", " b ", "last", "mac", "os", "good"]);
 }

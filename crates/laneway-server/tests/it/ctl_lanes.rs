@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::broker::{Broker, eventually, laneway, wait};
 
 /// A node, and a configuration directory whose current context names it.
-struct Ctl {
+pub(crate) struct Ctl {
     broker: Broker,
     dir: tempfile::TempDir,
 }
 
 impl Ctl {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ctl = Self {
             broker: Broker::start(&dir.path().join("data")),
@@ -34,7 +34,7 @@ impl Ctl {
         ctl
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = laneway();
         command.args(["ctl", "--timeout", "60"]).args(line.split(' '));
         command
@@ -46,7 +46,7 @@ impl Ctl {
 
     /// Checks the exit code. Returns standard output on success, else standard error.
     #[track_caller]
-    fn run(&self, code: i32, line: &str, input: &str) -> String {
+    pub(crate) fn run(&self, code: i32, line: &str, input: &str) -> String {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(input.as_bytes()).unwrap();
         file.rewind().unwrap();
@@ -56,17 +56,17 @@ impl Ctl {
     }
 
     #[track_caller]
-    fn ok(&self, line: &str) -> String {
+    pub(crate) fn ok(&self, line: &str) -> String {
         self.run(0, line, "")
     }
 
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.ok(&format!("{line} --json"))).unwrap()
     }
 
     #[track_caller]
-    fn payloads(&self, line: &str) -> Vec<Value> {
+    pub(crate) fn payloads(&self, line: &str) -> Vec<Value> {
         let text = self.ok(&format!("{line} --json"));
         text.lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap()["data"].take())
@@ -145,7 +145,7 @@ fn push_reads_lines_and_stops_at_the_first_bad_one() {
             .contains("line 1201")
     );
     assert!(ctl.run(1, "push q", "1\0\n\0").contains("UTF-16"));
-    assert!(ctl.run(1, "push q", "1\r2\r").contains("not CR"));
+    assert_eq!(ctl.run(0, "push cr", "1\r2\r"), "pushed 2 message(s)\n");
     ctl.run(1, "push q 1 oops", "");
     ctl.run(2, "push q 1 2 --id same", "");
     assert_eq!(

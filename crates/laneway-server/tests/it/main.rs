@@ -9,6 +9,7 @@ mod clients_page;
 mod controls;
 mod ctl;
 mod ctl_input;
+mod ctl_kinds;
 mod ctl_lanes;
 mod ctl_queues;
 mod ctl_redrive;
@@ -19,6 +20,7 @@ mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod http;
+mod incidents;
 mod logging;
 mod otlp;
 mod overrides;

@@ -1,9 +1,10 @@
-//! Routes for health checks, metrics and operators.
+//! Routes for health checks, metrics and operators. Without authentication, `/admin` serves only the node's own machine.
 
 use serde_json::{Map, Value};
 
 use super::Kind::Number;
 use super::{Operation, describe, doc};
+use crate::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 use crate::growth::{GrowRequest, GrowthResponse};
 use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::recovery::{RecoverRequest, RecoverResponse};
@@ -15,7 +16,7 @@ use crate::{
 #[doc(hidden)]
 #[macro_export]
 macro_rules! admin_routes { ($expand:ident) => { $expand! {
-    get "/api/v1/raft/status" => admin::cluster::shown, Monitor, "cluster",
+    get "/api/v1/raft/status" => admin::cluster::status, Monitor, "cluster",
         doc("Get this node's view of the nodes and Raft groups").json::<ClusterResponse>();
     get "/api/v1/cluster/features" => admin::deployment::features, Monitor, "cluster",
         doc("Get the feature level and what each node supports").json::<FeaturesResponse>();
@@ -27,6 +28,8 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
         doc("Liveness probe").json::<HealthResponse>();
     get "/readyz" => admin::health::ready, Public, "health",
         doc("Readiness probe, with the reasons for not being ready").json::<ReadyResponse>();
+    get "/readyz/node" => admin::health::node_ready, Public, "health",
+        doc("Readiness probe for this node alone, which passes while other partitions are down").json::<ReadyResponse>();
     get "/metrics" => admin::metrics::negotiated, Public, "metrics",
         doc("Get metrics as JSON, or as Prometheus text if Accept prefers it").json::<MetricsReport>();
     get "/metrics/prometheus" => admin::metrics::text, Public, "metrics",
@@ -36,29 +39,34 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/openapi.json" => admin::openapi::document, Public, "health",
         doc("Get this document").json::<Map<String, Value>>();
     get "/admin/v1/status" => admin::status::status, Cluster, "status",
-        doc("Get the node's Raft and storage status (local callers only)").json::<StatusResponse>();
+        doc("Get the node's Raft and storage status").json::<StatusResponse>();
     get "/admin/v1/digest" => admin::status::digest, Cluster, "status",
-        doc("Get state digests (local callers only)").json::<DigestResponse>();
+        doc("Get state digests").json::<DigestResponse>();
     get "/admin/v1/backup" => admin::backup::create, Cluster, "backup",
-        doc("Download a backup of the whole cluster (local callers only)").binary();
+        doc("Download a backup of the whole cluster")
+            .query(&[("id", Number, "Names it among the cluster's operations. Default: a random one.")]).binary();
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
-        doc("Get a replica's applied entries as JSON lines (local callers only)")
+        doc("Get a replica's applied entries as JSON lines")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
     get "/api/v1/cluster/growth" => admin::growth::status, Monitor, "cluster",
         doc("Get the partition count and the progress of its growth").json::<GrowthResponse>();
     post "/admin/v1/cluster/growth" => admin::growth::grow, Cluster, "cluster",
-        doc("Grow the partition count (local callers only)").body::<GrowRequest>().json::<GrowthResponse>();
+        doc("Grow the partition count").body::<GrowRequest>().json::<GrowthResponse>();
     get "/admin/v1/cluster" => admin::cluster::status, Cluster, "cluster",
-        doc("Get nodes, groups and replicas (local callers only)").json::<ClusterResponse>();
+        doc("Get nodes, groups and replicas").json::<ClusterResponse>();
     get "/api/v1/cluster/placement" => admin::placement::show, Monitor, "cluster",
         doc("Get replica placement and the progress of moves").json::<PlacementResponse>();
     post "/admin/v1/cluster/placement" => admin::placement::change, Cluster, "cluster",
-        doc("Add, replace, remove or drain a node, or configure replication (local callers only)")
+        doc("Add, replace, remove or drain a node, or configure replication")
             .body::<PlacementRequest>().json::<PlacementResponse>();
+    get "/api/v1/cluster/operations" => admin::operations::list, Monitor, "cluster",
+        doc("List running cluster changes and backups, and what each waits for").json::<ClusterOperations>();
+    post "/admin/v1/cluster/cancel" => admin::operations::cancel, Cluster, "cluster",
+        doc("Cancel a running cluster change or backup").body::<CancelRequest>().json::<ClusterOperation>();
     post "/admin/v1/cluster/finalize" => admin::deployment::finalize, Cluster, "cluster",
-        doc("Raise the feature level, which ends rollback (local callers only)").json::<FinalizeResponse>();
+        doc("Raise the feature level, which ends rollback").json::<FinalizeResponse>();
     post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
-        doc("Add or remove a node, or transfer leadership (local callers only)")
+        doc("Add or remove a node, or transfer leadership")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();
     post "/admin/v1/cluster/recover" => admin::recovery::recover, Cluster, "cluster",
         doc("Recover the groups that lost their quorum, which can lose data (local callers only)")

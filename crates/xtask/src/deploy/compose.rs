@@ -29,8 +29,8 @@ pub(super) fn render(image: &Container) -> Result<Vec<Container>> {
             .collect();
         let test: Vec<_> = items(&service["healthcheck"]["test"]).map(text).collect();
         ensure!(
-            test.iter().take(2).eq(["CMD", "laneway"]),
-            "{name}: the health check must run laneway"
+            test == ["CMD", "laneway", "ctl", "ready", "--node"],
+            "{name}: the health check must be the probe for the node alone"
         );
         container.probes = vec![Probe::Exec(test[2..].to_vec())];
         for port in items(&service["ports"]) {

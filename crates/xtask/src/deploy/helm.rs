@@ -13,6 +13,7 @@ use crate::repo;
 const CHART: &str = "cluster-config/helm/laneway";
 const NAMESPACE: &str = "queues";
 const POD_INDEX: &str = "metadata.labels['apps.kubernetes.io/pod-index']";
+const POD_ZONE: &str = "metadata.labels['topology.kubernetes.io/zone']";
 
 fn helm(args: &[&str], values: &str) -> Result<String> {
     let values = format!("image.repository=laneway,{values}");
@@ -86,10 +87,19 @@ fn pod(mut container: Container, index: u64, set: &Value, objects: &[Value]) -> 
         let value = match variable["value"].as_str() {
             Some(value) => value.to_owned(),
             None if variable["valueFrom"]["fieldRef"]["fieldPath"] == POD_INDEX => index.to_string(),
+            None if variable["valueFrom"]["fieldRef"]["fieldPath"] == POD_ZONE => zone(index),
             None => bail!("cannot resolve {variable}"),
         };
         container.env.insert(text(&variable["name"]), value);
     }
+    ensure!(
+        container.env.get("LANEWAY_ZONE") == Some(&zone(index)),
+        "the chart sets no zone"
+    );
+    ensure!(
+        spec["readinessProbe"]["httpGet"]["path"] == "/readyz/node",
+        "one partition that is down would take every pod out of service"
+    );
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let get = &spec[probe]["httpGet"];
         let port = &named(&spec["ports"], &get["port"])?["containerPort"];
@@ -112,6 +122,14 @@ fn pod(mut container: Container, index: u64, set: &Value, objects: &[Value]) -> 
         container.mounts.push(path);
     }
     Ok(container)
+}
+
+/// The first pod lacks the label, as on Kubernetes before 1.35.
+fn zone(index: u64) -> String {
+    match index {
+        1 => String::new(),
+        _ => format!("zone-{index}"),
+    }
 }
 
 fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> Result<&'a Value> {

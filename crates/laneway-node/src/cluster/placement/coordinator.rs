@@ -12,6 +12,7 @@ use super::Cluster;
 use super::operations::{self, conflict};
 use super::planner::plan;
 use super::progress::describe;
+use super::running::Undo;
 use super::survey::{GroupReport, NodeReport, Survey};
 use crate::api::{
     ClusterChange, ClusterChanged, ErrorClass, ErrorCode, NodeState, Placement, PlacementChange, RequestError,
@@ -39,6 +40,7 @@ impl AtLeader<Cluster> for ChangeLayout {
         loop {
             cluster.replicas.catalog.read_index().await?;
             let (known, layout, survey) = cluster.observe().await;
+            let undo = Undo::of(&self.change, &layout);
             let mut next = operations::apply(layout, &survey, &self.change, |node| {
                 cluster.addresses.get(&node).cloned()
             })?;
@@ -54,6 +56,9 @@ impl AtLeader<Cluster> for ChangeLayout {
                 next = plan(&next, &assumed);
             }
             let placement = describe(&next, &survey);
+            if let Some(undo) = undo.filter(|_| !self.dry_run) {
+                cluster.save_undo(&known, undo).await?;
+            }
             if self.dry_run || cluster.commit(&known, next, &survey).await? {
                 return Ok(placement);
             }
@@ -130,9 +135,19 @@ impl Cluster {
         let planned = self.change_placement(request, false).await?;
         let changed = planned.moves.iter().map(|planned| planned.partition).collect();
         let deadline = Instant::now() + CHANGE_WAIT;
+        let mut was_in_layout = false;
         loop {
             let now = self.placement().await;
             let is_removed = removes && now.nodes.iter().all(|listed| listed.node != node);
+            let is_in_layout = self
+                .router
+                .layout()
+                .is_some_and(|layout| (layout.state(node) == NodeState::Leaving) == removes);
+            // This node may have been slow to learn of the change.
+            if was_in_layout && !is_in_layout {
+                return Err(conflict(format!("the change of node {node} was cancelled")));
+            }
+            was_in_layout = is_in_layout;
             match now.waiting_for.filter(|_| !is_removed) {
                 None => return Ok(Some(ClusterChanged { changed })),
                 Some(reason) if Instant::now() >= deadline => {
@@ -162,6 +177,7 @@ impl Cluster {
             }
             let (known, layout, survey) = self.observe().await;
             let mut next = plan(&layout, &survey);
+            self.forget_finished(&known, &next, &survey).await;
             let idle = self.idle_leavers(&next, &survey);
             // The second round gives the last membership changes time to commit.
             next.nodes
@@ -196,7 +212,7 @@ impl Cluster {
     }
 
     /// The committed layout, a working copy of it, and the actual state. A first layout lists the present members.
-    async fn observe(&self) -> (KnownLayout, Layout, Survey) {
+    pub(super) async fn observe(&self) -> (KnownLayout, Layout, Survey) {
         let survey = self.survey().await;
         let known = self.router.refresh_layout();
         let mut layout = known.layout.as_deref().cloned().unwrap_or_default();
@@ -216,7 +232,12 @@ impl Cluster {
     }
 
     /// Returns false if the plan is outdated.
-    async fn commit(&self, known: &KnownLayout, next: Layout, survey: &Survey) -> Result<bool, RequestError> {
+    pub(super) async fn commit(
+        &self,
+        known: &KnownLayout,
+        next: Layout,
+        survey: &Survey,
+    ) -> Result<bool, RequestError> {
         if known.layout.as_deref() == Some(&next) {
             return Ok(true);
         }

@@ -92,7 +92,7 @@ fn add(
     Ok(())
 }
 
-fn set_address(layout: &mut Layout, node: u16, peer: &str) -> Result<(), RequestError> {
+pub(super) fn set_address(layout: &mut Layout, node: u16, peer: &str) -> Result<(), RequestError> {
     if !is_peer_address(peer) {
         return Err(invalid(
             "peer must be a reachable host:port without a scheme, such as 10.0.0.1:7632",
@@ -110,7 +110,7 @@ fn set_address(layout: &mut Layout, node: u16, peer: &str) -> Result<(), Request
     Ok(())
 }
 
-fn remove(mut layout: Layout, survey: &Survey, node: u16) -> Result<Layout, RequestError> {
+pub(super) fn remove(mut layout: Layout, survey: &Survey, node: u16) -> Result<Layout, RequestError> {
     let was_leaving =
         std::mem::replace(&mut member(&mut layout, node)?.state, NodeState::Leaving) == NodeState::Leaving;
     let planned = plan(&layout, survey);
@@ -208,7 +208,7 @@ fn require_leaders(survey: &Survey) -> Result<(), RequestError> {
     ))
 }
 
-fn member(layout: &mut Layout, node: u16) -> Result<&mut NodeEntry, RequestError> {
+pub(super) fn member(layout: &mut Layout, node: u16) -> Result<&mut NodeEntry, RequestError> {
     layout.nodes.get_mut(&node).ok_or_else(|| {
         RequestError::of(
             ErrorClass::NotFound,

@@ -1,5 +1,7 @@
 //! Compares a layout with the actual state, for operators.
 
+use std::collections::BTreeSet;
+
 use laneway_core::ids::PartitionId;
 
 use super::survey::{GroupReport, Survey};
@@ -23,15 +25,17 @@ pub(super) fn describe(layout: &Layout, survey: &Survey) -> Placement {
         health: survey.health(layout, node),
         disk_free_bytes: survey.nodes.get(&node).map(|report| report.free_bytes),
     });
-    Placement {
+    let mut now = Placement {
         replicas: layout.replicas,
         rebuild_after_seconds: layout.rebuild_after_seconds,
         move_bytes_per_second: layout.move_bytes_per_second,
-        waiting_for: waiting_for(layout, survey, &groups, &moves),
+        waiting_for: None,
         nodes: nodes.collect(),
         groups,
         moves,
-    }
+    };
+    now.waiting_for = waiting_for(layout, survey, &now);
+    now
 }
 
 fn describe_group(layout: &Layout, survey: &Survey, id: PartitionId) -> GroupPlacement {
@@ -84,25 +88,39 @@ fn pending_move(group: &GroupPlacement, survey: &Survey) -> Option<ReplicaMove> 
     })
 }
 
-fn waiting_for(
-    layout: &Layout,
+/// Counts the selected moves, and names a node that holds them up. `None` if there are none.
+pub(super) fn moves_left(
     survey: &Survey,
-    groups: &[GroupPlacement],
-    moves: &[ReplicaMove],
+    now: &Placement,
+    is_meant: impl Fn(&ReplicaMove) -> bool,
 ) -> Option<String> {
+    let moving: BTreeSet<_> = now
+        .moves
+        .iter()
+        .filter(|one| is_meant(one))
+        .map(|one| one.partition)
+        .collect();
+    let groups = now
+        .groups
+        .iter()
+        .filter(|group| moving.contains(&group.partition));
+    let down = groups
+        .flat_map(|group| &group.target)
+        .find(|node| !survey.is_up(**node));
+    let hindrance = down
+        .map(|node| format!(", and node {node} is down"))
+        .unwrap_or_default();
+    (!moving.is_empty()).then(|| format!("{} move(s) left{hindrance}", moving.len()))
+}
+
+fn waiting_for(layout: &Layout, survey: &Survey, now: &Placement) -> Option<String> {
     if let Some(id) = survey.leaderless.first() {
         return Some(format!("{} has no leader", group_name(*id)));
     }
-    if !moves.is_empty() {
-        let moving = groups.iter().filter(|group| group.voters != group.target);
-        let down = moving
-            .flat_map(|group| &group.target)
-            .find(|node| !survey.is_up(**node));
-        let hindrance = down
-            .map(|node| format!(", and node {node} is down"))
-            .unwrap_or_default();
-        return Some(format!("{} move(s) left{hindrance}", moves.len()));
+    if let Some(moves) = moves_left(survey, now, |_| true) {
+        return Some(moves);
     }
+    let groups = &now.groups;
     let catalog = groups.last()?;
     let of_node = layout.nodes.iter().find_map(|(node, entry)| match entry.state {
         NodeState::Leaving => Some(format!("node {node} is being removed")),

@@ -1,3 +1,5 @@
+mod cancel;
+
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 

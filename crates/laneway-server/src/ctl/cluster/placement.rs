@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::{ArgGroup, Args, Subcommand};
 use laneway_client::wire::placement::{PlacementRequest, PlacementResponse};
@@ -19,6 +19,10 @@ const POLL: Duration = Duration::from_millis(300);
 
 /// A change is retried for this long, which covers an election.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
+
+/// A change that has been missing from the layout for this long was cancelled. Behind a load balancer, the next node may be slow
+/// to learn of it.
+const MISSING_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum Command {
@@ -119,6 +123,25 @@ impl Mode {
         self.dry_run || self.no_wait || client.placement().await.is_ok_and(has_layout)
     }
 
+    /// Fails if the removal would be rejected.
+    pub(super) async fn removal_question(&self, client: &Client, node: u16) -> Result<Option<String>> {
+        if self.dry_run {
+            return Ok(None);
+        }
+        if !self.uses_layout(client).await {
+            return Ok(Some(format!(
+                "Remove node {node}? Every partition will have one replica less."
+            )));
+        }
+        let mut request = request("remove-node", node, None);
+        request.dry_run = Some(true);
+        let moves = client.change_placement(&request).await?.moves;
+        let (groups, bytes) = (moves.len(), ByteSize(moves.iter().map(|one| one.bytes).sum()));
+        Ok(Some(format!(
+            "Remove node {node}? This changes the replicas of {groups} group(s) and copies {bytes}."
+        )))
+    }
+
     pub(super) async fn change(
         &self,
         client: &Client,
@@ -142,10 +165,24 @@ impl Mode {
                 report(plan) + "dry run: nothing was changed\n"
             });
         }
+        if self.no_wait {
+            return shown(json, &placement, report);
+        }
         let (mut printed, mut responded) = (String::new(), Instant::now());
-        while !self.no_wait
-            && let Some(line) = remaining(&request, &placement)
-        {
+        let mut present = Instant::now();
+        loop {
+            let line = if is_in_layout(&request, &placement) {
+                present = Instant::now();
+                remaining(&request, &placement)
+            } else {
+                ensure!(
+                    present.elapsed() < MISSING_MAX,
+                    "{} was cancelled: see laneway ctl cluster placement",
+                    request.action
+                );
+                Some(printed.clone())
+            };
+            let Some(line) = line else { break };
             if line != printed {
                 let _ = writeln!(io::stderr(), "waiting: {}", masked(&line));
                 printed = line;
@@ -162,6 +199,24 @@ impl Mode {
             }
         }
         shown(json, &placement, report)
+    }
+}
+
+fn is_in_layout(request: &PlacementRequest, now: &PlacementResponse) -> bool {
+    let member = now.nodes.iter().find(|member| Some(member.node) == request.node);
+    let state = member.map_or("leaving", |member| member.state.as_str());
+    match request.action.as_str() {
+        "add-node" => state != "leaving",
+        "remove-node" => state == "leaving",
+        "drain" => state == "drained",
+        "replace-node" => {
+            let peer = request
+                .peer
+                .as_deref()
+                .map(|peer| peer.trim().trim_end_matches('/'));
+            member.map(|member| member.address.as_str()) == peer
+        }
+        _ => request.replicas.is_none() || request.replicas == now.replicas,
     }
 }
 
@@ -183,7 +238,7 @@ fn remaining(request: &PlacementRequest, now: &PlacementResponse) -> Option<Stri
             (leads > 0).then(|| format!("{leads} group(s) have no other leader yet"))
         }
         ("add-node" | "replace-node", Some(member)) if member.health != "up" => Some(format!(
-            "node {} does not respond at {}: start it, or see laneway ctl cluster status",
+            "node {} does not respond at {}: start it, or stop this with laneway ctl cluster cancel",
             member.node, member.address
         )),
         ("remove-node", None) | ("undrain", _) => None,

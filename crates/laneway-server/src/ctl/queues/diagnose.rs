@@ -12,7 +12,7 @@ use crate::ctl::table::{Table, masked};
 #[command(after_help = "Example:\n  laneway ctl queue lanes orders --state stuck")]
 pub(crate) struct LanesArgs {
     /// Queue name.
-    queue: String,
+    pub(super) queue: String,
     /// stuck, idle, ready, leased, backoff, delayed, paused or exhausted.
     #[arg(long)]
     state: Option<String>,

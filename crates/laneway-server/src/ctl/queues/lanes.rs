@@ -7,6 +7,8 @@ use laneway_client::Client;
 use laneway_client::wire::controls::Controls;
 use laneway_client::wire::{ConfigureRequest, QueueDetail, QueueList, WithLaneCount};
 
+use super::lane_options::check_dormant_retention;
+use super::lookup::if_visible;
 use super::settings::Settings;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
@@ -31,6 +33,11 @@ pub(super) async fn configure(
     json: bool,
 ) -> Result<String> {
     let (options, patch) = settings.for_lanes()?;
+    if settings.lane_options.implies_retention()
+        && let Some(current) = if_visible(client.queue(name).await)?
+    {
+        check_dormant_retention(&options, &current.options)?;
+    }
     let request = ConfigureRequest {
         queue: name.into(),
         options,

@@ -1,15 +1,23 @@
 //! Finds queues without the user having to know their kind.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use laneway_client::wire::QueueList;
 use laneway_client::wire::queues::{Queue, QueueCounts};
-use laneway_client::{Client, ClientError};
+use laneway_client::{Client, ClientError, LaneQuery};
+use laneway_node::messages::DEFAULT_PROJECT;
 use serde::Serialize;
 
 use super::lanes;
-use crate::ctl::shown;
 use crate::ctl::table::Table;
+use crate::ctl::{access, shown};
+
+const LANES_PER_PAGE: u32 = 1_000;
+
+/// The broker lists no lanes beyond these.
+const LANES_SEARCHED_MAX: u32 = 10_000;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Kind {
@@ -55,22 +63,66 @@ impl AnyQueue {
     }
 }
 
-/// Stops a lane queue command from silently creating a twin of a message queue.
+/// Stops a lane queue command that names a message queue, and names the command to use `instead`.
 pub(crate) async fn reject_message_queue(client: &Client, name: &str, instead: &str) -> Result<()> {
+    if only_message_queue(client, name).await?.is_some() {
+        bail!("{name:?} is a message queue: use laneway ctl {instead}");
+    }
+    Ok(())
+}
+
+/// Stops a message queue command that names a lane queue, and says what to do.
+pub(super) async fn reject_lane_queue(client: &Client, name: &str, advice: &str) -> Result<()> {
+    // The lane queue is looked up first, because reading a message queue also counts its messages.
+    if client.controls(name).await.is_ok()
+        && let Err(ClientError::Refused(refusal)) = client.message_queue(name).get().await
+        && matches!(refusal.status, 400 | 404)
+    {
+        bail!("{name:?} is a lane queue: {advice}");
+    }
+    Ok(())
+}
+
+/// The message queue of this name, unless a lane queue has the name too or the caller cannot tell.
+pub(crate) async fn only_message_queue(client: &Client, name: &str) -> Result<Option<Queue>> {
     let is_missing = match client.controls(name).await {
+        // Other projects have no lane queues.
+        Err(ClientError::Refused(refusal)) if refusal.status == 403 => {
+            client.me().await.is_ok_and(|me| me.project != DEFAULT_PROJECT)
+        }
         Err(ClientError::Refused(refusal)) => refusal.status == 404,
         // Only the push route can name such a queue.
         Ok(_) | Err(ClientError::DotName { .. }) => false,
         Err(error) => return Err(error.into()),
     };
-    if is_missing && client.message_queue(name).get().await.is_ok() {
-        bail!("{name:?} is a message queue: use laneway ctl queue {instead}");
+    if !is_missing {
+        return Ok(None);
     }
-    Ok(())
+    Ok(client.message_queue(name).get().await.ok())
+}
+
+/// The id of the lane that the console and `queue lanes` show by its name.
+pub(crate) async fn lane_id(client: &Client, queue: &str, lane: &str) -> Result<String> {
+    let mut query = LaneQuery {
+        search: Some(lane.to_owned()),
+        limit: Some(LANES_PER_PAGE),
+        ..LaneQuery::default()
+    };
+    while query.skip < LANES_SEARCHED_MAX {
+        let page = client.lanes(queue, &query).await?;
+        if let Some(found) = page.lanes.into_iter().find(|row| row.partition == lane) {
+            return Ok(found.partition_id);
+        }
+        query.skip += LANES_PER_PAGE;
+        if u64::from(query.skip) >= page.total {
+            bail!("{queue:?} has no lane {lane:?}: see laneway ctl queue lanes");
+        }
+    }
+    bail!("more than {LANES_SEARCHED_MAX} lanes have {lane:?} in their names: give the lane's id instead")
 }
 
 /// `None` if the name is invalid for that kind of queue, not found, or outside the caller's project.
-fn if_visible<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+pub(super) fn if_visible<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match result {
         Err(ClientError::Refused(refusal)) if matches!(refusal.status, 400 | 403 | 404) => Ok(None),
         result => result.map(Some),
@@ -86,23 +138,45 @@ struct AllQueues {
 }
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<String> {
+    shown(json, &all_queues(client).await?, tables)
+}
+
+/// Lists the queues of each project that the caller sees.
+pub(super) async fn list_projects(client: &Client, json: bool) -> Result<String> {
+    let mut projects = BTreeMap::new();
+    for quotas in client.quotas().await? {
+        let queues = all_queues(&access::in_project(client, &quotas.project).await?).await?;
+        projects.insert(quotas.project, queues);
+    }
+    shown(json, &projects, |projects| {
+        let sections = projects
+            .iter()
+            .map(|(name, all)| format!("project {name}\n{}", tables(all)));
+        sections.collect::<Vec<_>>().join("\n")
+    })
+}
+
+async fn all_queues(client: &Client) -> Result<AllQueues> {
     let lane_queues = if_visible(client.queues().await)?;
     let message_queues = match client.message_queues().await {
         // A broker of version 0.1 has only lane queues.
         result if lane_queues.is_some() => if_visible(result)?.unwrap_or_default(),
         result => result?,
     };
-    let all = AllQueues {
+    Ok(AllQueues {
         lane_queues,
         message_queues,
-    };
-    shown(json, &all, |all| match &all.lane_queues {
+    })
+}
+
+fn tables(all: &AllQueues) -> String {
+    match &all.lane_queues {
         Some(list) if all.message_queues.is_empty() => lanes::table(list),
         Some(list) if !list.queues.is_empty() => {
             format!("{}\n{}", lanes::table(list), table(&all.message_queues))
         }
         _ => table(&all.message_queues),
-    })
+    }
 }
 
 pub(super) fn table(queues: &[Queue]) -> String {

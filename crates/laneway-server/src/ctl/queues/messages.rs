@@ -74,6 +74,17 @@ pub(crate) struct Receipts {
 }
 
 impl MessageCommand {
+    /// The queue, and what to do if that is a lane queue.
+    pub(super) fn for_lane_queue(&self) -> (&str, &'static str) {
+        match self {
+            Self::Receive(args) => (&args.queue, "use laneway ctl pop"),
+            Self::Ack(which) => (&which.queue, "use laneway ctl ack"),
+            Self::Nack { which, .. } => (&which.queue, "use laneway ctl ack --status failed"),
+            Self::Release(which) => (&which.queue, "use laneway ctl ack --status retry"),
+            Self::Peek { queue, .. } => (queue, "use laneway ctl tail --no-follow"),
+        }
+    }
+
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let response = match self {
             Self::Receive(args) => return args.run(client, json).await,

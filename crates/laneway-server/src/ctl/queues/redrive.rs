@@ -78,6 +78,16 @@ impl RedriveRef {
 }
 
 impl RedriveCommand {
+    /// The queue, and what to do if that is a lane queue.
+    pub(super) fn for_lane_queue(&self) -> (&str, &'static str) {
+        match self {
+            Self::Start { queue, .. } => (queue, "use laneway ctl dlq retry --all"),
+            Self::Get { which, .. } => (&which.queue, "use laneway ctl dlq wait"),
+            Self::List { queue } => (queue, "use laneway ctl dlq tasks"),
+            Self::Cancel(which) => (&which.queue, "use laneway ctl dlq cancel"),
+        }
+    }
+
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let (mut redrive, wait) = match self {
             Self::List { queue } => {

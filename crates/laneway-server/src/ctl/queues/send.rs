@@ -15,7 +15,7 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug, Args)]
 pub(crate) struct SendArgs {
     /// Queue name or id.
-    queue: String,
+    pub(super) queue: String,
     /// Message bodies. Without any, each line of standard input that is not blank is one.
     #[arg(value_name = "BODY")]
     bodies: Vec<String>,

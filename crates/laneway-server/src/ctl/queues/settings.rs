@@ -12,6 +12,7 @@ use laneway_client::wire::queues::{
 };
 use laneway_client::wire::{Given, Int, QueueOptionsPatch};
 
+use super::lane_options::LaneOptions;
 use super::lookup;
 use crate::ctl::shown;
 use crate::ctl::table::Table;
@@ -73,6 +74,8 @@ pub(crate) struct Settings {
     /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=1000))]
     lease_expiry_limit: Option<u32>,
+    #[command(flatten)]
+    pub(super) lane_options: LaneOptions,
 }
 
 impl Settings {
@@ -85,7 +88,7 @@ impl Settings {
     }
 
     pub(super) fn implies_lanes(&self) -> bool {
-        self.retry_limit.is_some() || self.lease_expiry_limit.is_some()
+        self.retry_limit.is_some() || self.lease_expiry_limit.is_some() || !self.lane_options.is_empty()
     }
 
     pub(super) fn for_lanes(&self) -> Result<(QueueOptionsPatch<'static>, ControlsPatch)> {
@@ -119,14 +122,14 @@ impl Settings {
             retry_backoff_max_ms: int(self.max_retry_delay),
             lease_expiry_limit: int(self.lease_expiry_limit),
         };
-        Ok((options, controls))
+        Ok((self.lane_options.add_to(options), controls))
     }
 
     /// The API replaces a policy as a whole, so parts that no flag names come from `current`.
     pub(super) fn request(&self, current: Option<&Queue>) -> Result<QueueRequest> {
         if self.implies_lanes() {
             bail!(Exit::Usage(
-                "--retry-limit and --lease-expiry-limit are for lane queues; use --max-receives"
+                "--retry-limit, --lease-expiry-limit and the lane queue options of --help are for lane queues; a message queue has --max-receives"
             ));
         }
         Ok(QueueRequest {

@@ -61,6 +61,13 @@ pub(crate) struct SubscriptionRef {
 }
 
 impl SubscriptionCommand {
+    pub(super) fn queue(&self) -> &str {
+        match self {
+            Self::Create { queue, .. } | Self::List { queue } => queue,
+            Self::Get(which) | Self::Pause(which) | Self::Resume(which) | Self::Delete(which) => &which.queue,
+        }
+    }
+
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let subscription = match self {
             Self::Create {

@@ -1,0 +1,72 @@
+//! The caller, and dead letters of every kind of queue. A `kind` is `lane`, `message` or `realm`.
+
+use laneway_wire::inspect::{Caller, ErrorGroups, Letters, ResolveRequest, ResolveResponse};
+use laneway_wire::queues::PAGE_MAX;
+
+use crate::path::push_query;
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Who the broker takes the caller for, and in which project.
+    pub async fn me(&self) -> Result<Caller, ClientError> {
+        self.get("/v1/me").await
+    }
+
+    /// A page of dead letters grouped by queue, origin and error, largest group first.
+    pub async fn error_groups(&self, offset: usize) -> Result<ErrorGroups, ClientError> {
+        self.get(&format!("/v1/dead-letters?limit={PAGE_MAX}&offset={offset}"))
+            .await
+    }
+
+    /// A page of the dead letters that one queue holds, newest first.
+    pub async fn letters(
+        &self,
+        kind: &str,
+        queue: &str,
+        cursor: Option<&str>,
+    ) -> Result<Letters, ClientError> {
+        let mut path = letters_path("messages", kind, queue);
+        push_query(&mut path, "limit", &PAGE_MAX.to_string());
+        if let Some(cursor) = cursor {
+            push_query(&mut path, "cursor", cursor);
+        }
+        self.get(&path).await
+    }
+
+    /// Returns the dead letter with this id to its source.
+    pub async fn replay_letter(
+        &self,
+        kind: &str,
+        queue: &str,
+        id: &str,
+    ) -> Result<ResolveResponse, ClientError> {
+        self.post(&letters_path("replay", kind, queue), &only(id)).await
+    }
+
+    /// Deletes the dead letter with this id.
+    pub async fn discard_letter(
+        &self,
+        kind: &str,
+        queue: &str,
+        id: &str,
+    ) -> Result<ResolveResponse, ClientError> {
+        self.post(&letters_path("discard", kind, queue), &only(id)).await
+    }
+}
+
+fn letters_path(action: &str, kind: &str, queue: &str) -> String {
+    let mut path = format!("/v1/dead-letters/{action}");
+    push_query(&mut path, "kind", kind);
+    push_query(&mut path, "queue", queue);
+    path
+}
+
+fn only(id: &str) -> ResolveRequest {
+    ResolveRequest {
+        ids: Some(vec![id.to_owned()]),
+        group: None,
+        search: None,
+        until: None,
+        cursor: None,
+    }
+}

@@ -1,0 +1,54 @@
+//! What operators need beyond their key's own project, and while the catalog has no quorum.
+
+use laneway_core::ids::PartitionId;
+use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
+
+use super::credentials::{self, Credential};
+use super::keys::check_project;
+use super::{Access, AccessError, Denied, Permission, Principal};
+use crate::api::RequestError;
+
+impl Access {
+    /// Like [`Self::authenticate`], but without the catalog's leader it trusts this node's replica, which may lack a revocation.
+    /// Only for reading the state of the cluster.
+    #[doc(hidden)]
+    pub async fn authenticate_for_status(&self, token: &str) -> Result<Option<Principal>, RequestError> {
+        if self.router.why_unavailable(PartitionId::CATALOG).is_some()
+            && let Some(holder) = self.local_holder(token)
+        {
+            return Ok(Some(holder));
+        }
+        let confirmed = self.authenticate(token).await;
+        confirmed.or_else(|error| self.local_holder(token).map(Some).ok_or(error))
+    }
+
+    fn local_holder(&self, token: &str) -> Option<Principal> {
+        let replicas = &self.router.replicas;
+        let now = WallTime(replicas.clock.own_wall_us());
+        let Credential::Key(id) = credentials::verify(self.master_key.as_ref()?, token, now)? else {
+            return None;
+        };
+        let key = replicas.catalog.machine().api_key(id).cloned();
+        key.map(Principal::from_key)
+    }
+
+    /// `caller` acting in `project`. An admin of the default project may choose any, since it could create a key for it.
+    #[doc(hidden)]
+    pub async fn enter_project(&self, caller: &Principal, project: &str) -> Result<Principal, AccessError> {
+        if project == caller.project() {
+            return Ok(caller.clone());
+        }
+        if !caller.in_default_project() {
+            return Err(Denied::Project.into());
+        }
+        caller.check(Permission::Keys)?;
+        check_project(project)?;
+        // A node of release 0.2 would serve the same request in the default project.
+        let action = "acting in another project";
+        self.router
+            .require_level(FeatureLevel::RELEASE_0_3, action)
+            .await?;
+        Ok(caller.in_project(project))
+    }
+}

@@ -1,0 +1,70 @@
+//! The cluster's long operations: listing and cancelling them, whichever part of the node runs them.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use laneway_raft::FeatureLevel;
+
+use super::Node;
+use crate::api::RequestError;
+use crate::backup::Backup;
+use crate::cluster::operation::{Operation, OperationId};
+use crate::cluster::requests::ListBackups;
+
+impl Node {
+    /// What is running, as far as the reachable nodes report it. Needs no quorum.
+    #[doc(hidden)]
+    pub fn operations(&self) -> BoxFuture<'_, Vec<Operation>> {
+        Box::pin(async move {
+            let (mut operations, growth, backups) = tokio::join!(
+                self.inner.cluster.running_changes(),
+                self.inner.growth.operation(),
+                self.inner.cluster.list_backups(ListBackups { cancel: None }),
+            );
+            operations.extend(growth);
+            operations.extend(backups);
+            operations
+        })
+    }
+
+    /// Returns the operation as it was before. Errors: `NotFound` if it is not running, `Conflict` if it cannot be cancelled.
+    #[doc(hidden)]
+    pub fn cancel_operation(&self, id: OperationId) -> BoxFuture<'_, Result<Operation, RequestError>> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            let action = "cancelling an operation";
+            inner
+                .router
+                .require_level(FeatureLevel::RELEASE_0_3, action)
+                .await?;
+            let operation = match id {
+                OperationId::Grow => inner.growth.cancel().await?,
+                OperationId::Backup(_) => {
+                    let backups = inner.cluster.list_backups(ListBackups { cancel: Some(id) }).await;
+                    let found = backups.into_iter().find(|backup| backup.id == id);
+                    found.ok_or_else(|| id.not_running())?
+                }
+                _ => inner.cluster.cancel_change(id).await?,
+            };
+            tracing::info!(%id, "cancelled an operation");
+            Ok(operation)
+        })
+    }
+
+    /// Like [`Self::backup`], listed under this number or else a random one. `is_authenticated` is noted in the backup.
+    #[doc(hidden)]
+    pub fn backup_as(
+        &self,
+        number: Option<u32>,
+        is_authenticated: bool,
+    ) -> BoxFuture<'_, Result<Backup, RequestError>> {
+        Box::pin(async move {
+            let number = number.unwrap_or_else(rand::random);
+            let running = self.inner.cluster.requests.start_backup(number)?;
+            let router = Arc::clone(&self.inner.router);
+            running
+                .run(Backup::start(router, Arc::clone(&running), is_authenticated))
+                .await
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! Runs the commands of the systemd unit, with its directories under a scratch root.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use laneway_rig::{Process, free_port, port_is_free};
+
+use super::output;
+use crate::repo;
+
+pub(super) fn check(binary: &Path, root: &Path) -> Result<()> {
+    let unit = repo::read(Path::new("cluster-config/laneway.service"))?;
+    let values = |key: &'static str| {
+        unit.lines()
+            .filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
+    };
+    let command = |line: &str| {
+        let line = line
+            .trim_start_matches(['-', '+'])
+            .replace("/etc/", &format!("{}/etc/", root.display()))
+            .replace("/var/lib/", &format!("{}/var/lib/", root.display()))
+            .replace("/usr/local/bin/laneway", &binary.to_string_lossy())
+            .replace("$$", "$");
+        let mut command = Command::new("/bin/sh");
+        command.env_clear().env("PATH", "/usr/bin:/bin");
+        command.arg("-c").arg(format!("exec {line}"));
+        command
+    };
+    let state = root
+        .join("var/lib")
+        .join(values("StateDirectory").next().context("no StateDirectory")?);
+    fs::create_dir_all(&state)?;
+    fs::create_dir_all(root.join("etc"))?;
+    let mut init = Command::new(binary);
+    output(
+        init.arg("init")
+            .arg(root.join("prod"))
+            .args(["--port", &free_ports()?.to_string()]),
+    )?;
+    fs::rename(root.join("prod/node-1"), root.join("etc/laneway"))?;
+
+    // Twice, as after a restart.
+    for line in values("ExecStartPre").chain(values("ExecStartPre")) {
+        output(&mut command(line))?;
+    }
+    let start = values("ExecStart").next().context("no ExecStart")?;
+    let mut node = Process::spawn(
+        &mut command(&format!("{start} --log-format json")),
+        &root.join("log"),
+    )?;
+    node.wait_for_url()?;
+    ensure!(
+        state.join("identity").exists(),
+        "the data is outside the state directory, where the unit cannot write"
+    );
+    for line in values("ExecReload") {
+        output(command(line).env("MAINPID", node.id().to_string()))?;
+    }
+    node.wait_until("the reload", |node| {
+        node.log.logged("reloaded keys and log level").pop()
+    })?;
+    Ok(())
+}
+
+/// An HTTP port whose peer port, 1,000 higher, is free too.
+fn free_ports() -> Result<u16> {
+    loop {
+        let port = free_port()?;
+        if port_is_free(port + 1_000) {
+            return Ok(port);
+        }
+    }
+}
