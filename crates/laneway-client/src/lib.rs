@@ -13,6 +13,7 @@ mod cluster;
 mod cluster_operations;
 mod configure;
 mod controls;
+mod dead_letters;
 mod download;
 mod error;
 mod extend;

@@ -1,5 +1,6 @@
 //! Dead letters: listing, replaying, deleting.
 
+use laneway_wire::dead_letters::ReplayOptions;
 use laneway_wire::{
     DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
 };
@@ -93,18 +94,16 @@ impl Client {
         dead_letter: &DeadLetter,
         to: &ReplayDestination<'_>,
     ) -> Result<ReplayResponse<'static>, ClientError> {
-        let path = match dead_letter {
-            DeadLetter::Message {
-                lane_id,
-                transaction_id,
-            } => message_path(lane_id, transaction_id) + "/retry",
-            DeadLetter::Row(id) => {
-                let mut path = String::from("/api/v1/dlq");
-                push_segment(&mut path, id);
-                path + "/replay"
-            }
-        };
-        self.post(&path, to).await
+        self.post(&replay_path(dead_letter), to).await
+    }
+
+    /// Like [`Self::replay`], and can deliver the message to the failed group alone. A node of release 0.2 ignores that option.
+    pub async fn replay_with(
+        &self,
+        dead_letter: &DeadLetter,
+        options: &ReplayOptions<'_>,
+    ) -> Result<ReplayResponse<'static>, ClientError> {
+        self.post(&replay_path(dead_letter), options).await
     }
 
     /// Deletes the dead letters of a message; a refusal with status 404 when there is none.
@@ -128,6 +127,20 @@ impl Client {
             push_query(&mut path, "consumerGroup", group);
         }
         self.delete(&path).await
+    }
+}
+
+fn replay_path(dead_letter: &DeadLetter) -> String {
+    match dead_letter {
+        DeadLetter::Message {
+            lane_id,
+            transaction_id,
+        } => message_path(lane_id, transaction_id) + "/retry",
+        DeadLetter::Row(id) => {
+            let mut path = String::from("/api/v1/dlq");
+            push_segment(&mut path, id);
+            path + "/replay"
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod nack;
 pub(crate) mod recovery;
+pub(crate) mod redirect;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,12 @@ pub enum Command {
     /// 130
     #[doc(hidden)]
     Recovery(recovery::RecoveryCommand),
+    /// 120: as [`Self::ReplayDeadLetter`], but only the group that failed the message receives the copy.
+    #[doc(hidden)]
+    ReplayToGroup(ReplayDeadLetter),
+    /// 121
+    #[doc(hidden)]
+    FinishRedirect(redirect::FinishRedirect),
 }
 
 impl Command {
@@ -99,6 +106,8 @@ impl Command {
             Self::Extend(_) => 4,
             Self::ReleaseClaim(_) => 5,
             Self::ReplayDeadLetter(_) => 6,
+            Self::ReplayToGroup(_) => 120,
+            Self::FinishRedirect(_) => 121,
             Self::DeleteDeadLetter(_) => 7,
             Self::PutQueue(_) => 8,
             Self::DeleteQueue(_) => 9,
@@ -132,7 +141,8 @@ impl Command {
                 ack.request.as_ref()
             }
             Self::Extend(extend) => extend.request.as_ref(),
-            Self::ReplayDeadLetter(replay) => replay.request.as_ref(),
+            Self::ReplayDeadLetter(replay) | Self::ReplayToGroup(replay) => replay.request.as_ref(),
+            Self::FinishRedirect(finish) => finish.request.as_ref(),
             Self::DeleteDeadLetter(delete) => delete.request.as_ref(),
             Self::Seek(seek) => seek.request.as_ref(),
             Self::Claim(_)

@@ -8,6 +8,7 @@
 //! share of expiry and ripening ([`Limits::expire_max`]) has left over; neither stamp ever goes back.
 
 mod ack;
+mod addressed;
 mod bundle;
 mod cataloging;
 mod checkpoint;
@@ -48,6 +49,7 @@ use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::{LaneRow, MetaRow, Row, RowKey, Standing};
 use crate::time::{LeaseTime, Stamps, WallTime};
 use crate::tracker::Tracker;
+use dead_letter::Audience;
 use holds::Holds;
 use index::{GroupNumber, Index};
 use tables::Tables;
@@ -159,7 +161,9 @@ impl PartitionMachine {
             Command::NackV2(nack) => self.nack_v2(&nack),
             Command::Extend(extend) => self.extend(&extend),
             Command::ReleaseClaim(release) => self.release_claim(&release),
-            Command::ReplayDeadLetter(replay) => self.replay_dead_letter(&replay),
+            Command::ReplayDeadLetter(replay) => self.replay_dead_letter(&replay, Audience::AllGroups),
+            Command::ReplayToGroup(replay) => self.replay_dead_letter(&replay, Audience::FailedGroup),
+            Command::FinishRedirect(finish) => self.finish_redirect(&finish),
             Command::DeleteDeadLetter(delete) => self.delete_dead_letter(&delete),
             Command::PutQueue(put) => self.put_queue(&put),
             Command::DeleteQueue(delete) => self.delete_queue(&delete),
@@ -261,6 +265,7 @@ impl PartitionMachine {
     ///
     /// A lane that stays claimable keeps its place; one that becomes so goes to the end.
     fn refresh(&mut self, lane_id: LaneId, group: GroupNumber, effects: &mut Vec<Effect>) {
+        self.skip_foreign(lane_id, group);
         self.prune_failures(lane_id, group);
         let lane = &self.tables.lanes[&lane_id];
         let queue = lane.queue;

@@ -1,5 +1,8 @@
 //! Small replicated key-value tables in the catalog. Protocol adapters keep their metadata there, in their own format.
 
+#[doc(hidden)]
+pub mod tables;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

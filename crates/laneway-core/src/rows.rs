@@ -54,6 +54,9 @@ pub enum RowKey {
     Split,
     /// A lane queue's controls, or a lane's failures.
     Controls(ControlKey),
+    /// A message that only one consumer group receives.
+    #[doc(hidden)]
+    Addressee(LaneId, Offset),
 }
 
 /// A row.
@@ -91,6 +94,9 @@ pub enum Row {
     Split(Split),
     /// Of [`RowKey::Controls`].
     Controls(ControlRow),
+    /// Of [`RowKey::Addressee`]: the name of the group.
+    #[doc(hidden)]
+    Addressee(String),
 }
 
 /// Counters and stamps of the whole partition.

@@ -4,7 +4,6 @@ pub(crate) mod reads;
 pub(crate) mod scope;
 
 use axum::http::Extensions;
-use axum::response::{IntoResponse, Response};
 use laneway_node::access::{AccessError, Denied, Principal};
 use laneway_node::{ErrorClass, RequestError};
 
@@ -15,31 +14,6 @@ pub(crate) fn caller(extensions: &Extensions) -> &Principal {
     extensions
         .get()
         .expect("the guard adds the caller to every request")
-}
-
-/// Tells the audit trail what a request's body asked for. It travels among the response's extensions.
-#[derive(Clone, Debug)]
-pub(crate) struct AuditedBody {
-    pub(crate) json: String,
-    pub(crate) is_dry_run: bool,
-}
-
-impl AuditedBody {
-    pub(crate) fn of(request: &impl serde::Serialize, is_dry_run: bool) -> Self {
-        let mut json = serde_json::to_value(request).unwrap_or_default();
-        if let Some(fields) = json.as_object_mut() {
-            fields.retain(|name, value| !value.is_null() && name != "dryRun");
-        }
-        let json = json.to_string();
-        Self { json, is_dry_run }
-    }
-
-    /// Also to a failure, which may have taken effect.
-    pub(crate) fn attach(self, result: Result<Response, impl Into<ApiError>>) -> Response {
-        let mut response = result.unwrap_or_else(|error| error.into().into_response());
-        response.extensions_mut().insert(self);
-        response
-    }
 }
 
 impl From<Denied> for ApiError {

@@ -12,6 +12,7 @@
 
 mod access;
 mod admin;
+mod audit_note;
 mod auth;
 mod browser;
 mod error;

@@ -5,6 +5,7 @@ mod nodes;
 mod queues;
 mod timeline;
 
+pub use crate::dead_letters::Kind;
 pub use dead_letters::{GroupedLetters, LetterPage, Resolved};
 pub use nodes::NodeUsage;
 pub use queues::{Depth, QueueSummary};
@@ -16,17 +17,10 @@ use std::sync::{Arc, Mutex};
 use laneway_core::ids::QueueId;
 
 use crate::access::Principal;
+use crate::dead_letters::DeadLetters;
 use crate::lanes::Lanes;
 use crate::messages::{Error, Messages, Queue};
 use crate::routing::Router;
-
-/// The delivery model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    Lane,
-    Message,
-    Realm,
-}
 
 /// Selects among the queues that a caller may see.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +44,7 @@ pub struct Inspector {
     router: Arc<Router>,
     lanes: Arc<Lanes>,
     messages: Arc<Messages>,
+    pub(crate) dead_letters: Arc<DeadLetters>,
     timeline: Mutex<timeline::Timeline>,
 }
 
@@ -66,10 +61,12 @@ struct Member {
 
 impl Inspector {
     pub(crate) fn new(router: Arc<Router>, lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
+        let dead_letters = DeadLetters::new(Lanes::clone(&lanes), Arc::clone(&messages.realm_format));
         Self {
             router,
             lanes,
             messages,
+            dead_letters: Arc::new(dead_letters),
             timeline: Mutex::default(),
         }
     }

@@ -2,7 +2,10 @@
 
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
-pub use crate::lanes::dead_letter_list::DeadLetterScope;
+pub use crate::dead_letters::DeadLetters;
+pub use crate::dead_letters::listing::DeadLetterScope;
+pub use crate::dead_letters::task::{Source, TaskOptions};
+pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};

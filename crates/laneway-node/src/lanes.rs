@@ -9,8 +9,7 @@ pub(crate) mod browse;
 pub(crate) mod busy;
 mod claim_guard;
 mod configure;
-pub mod controls;
-pub(crate) mod dead_letter_list;
+pub(crate) mod controls;
 pub(crate) mod dead_letters;
 mod fan_out;
 pub(crate) mod fetch;
@@ -34,7 +33,6 @@ pub(crate) mod spans;
 mod tests;
 pub(crate) mod traces;
 pub(crate) mod transact;
-pub(crate) mod triage;
 mod whole;
 pub(crate) mod written;
 
@@ -49,6 +47,7 @@ use tokio::task::JoinHandle;
 
 use crate::api::RequestError;
 use crate::encryption::Keyring;
+use crate::quotas::Quotas;
 use crate::routing::{Router, unexpected};
 use crate::waiting::Waiters;
 
@@ -58,20 +57,27 @@ const STALE_RETRIES_MAX: u32 = 5;
 /// Serves the requests on lane queues. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Lanes {
-    router: Arc<Router>,
-    replicas: Arc<Replicas>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) replicas: Arc<Replicas>,
     waiters: Arc<Waiters>,
-    keyring: Arc<Keyring>,
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) quotas: Arc<Quotas>,
     sources: Arc<pop::SourceCache>,
 }
 
 impl Lanes {
-    pub(crate) fn new(router: Arc<Router>, waiters: Arc<Waiters>, keyring: Arc<Keyring>) -> Self {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        waiters: Arc<Waiters>,
+        keyring: Arc<Keyring>,
+        quotas: Arc<Quotas>,
+    ) -> Self {
         Self {
             replicas: Arc::clone(&router.replicas),
             router,
             waiters,
             keyring,
+            quotas,
             sources: Arc::default(),
         }
     }

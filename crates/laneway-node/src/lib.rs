@@ -3,6 +3,7 @@
 //! [`Node`] is a facade over these owners. Each uses only those listed after it:
 //!
 //! - [`inspect`]: the operator's view across all kinds of queue.
+//! - `dead_letters`: searches and bulk tasks on dead letters of every kind.
 //! - `lanes`: the verbs of lane queues.
 //! - [`messages`]: message queues.
 //! - `quotas`: limits per project.
@@ -23,6 +24,8 @@ mod api;
 pub mod backup;
 pub mod budget;
 mod cluster;
+pub mod controls;
+mod dead_letters;
 mod encryption;
 pub mod growth;
 mod hash;
@@ -35,6 +38,7 @@ mod level_file;
 pub mod messages;
 mod node;
 mod options;
+mod pacing;
 mod process;
 mod quotas;
 pub mod registry;
@@ -46,7 +50,7 @@ mod waiting;
 
 pub use api::*;
 pub use identity::Resident;
-pub use lanes::{PopReply, controls};
+pub use lanes::PopReply;
 pub use laneway_raft::{
     FeatureLevel, PeerListener, PeerStream, PeerTransport, SecuredStream, TcpTransport, offload,
     offload_future,

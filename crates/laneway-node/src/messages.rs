@@ -14,9 +14,10 @@ mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
 mod queues;
+mod realm_format;
 mod receive;
 pub(crate) mod redrive;
-mod redrive_coordinator;
+pub(crate) mod redrive_coordinator;
 pub(crate) mod redrive_dry_run;
 pub(crate) mod redrive_step;
 mod send;
@@ -28,7 +29,6 @@ pub(crate) mod subscriptions;
 mod tests;
 mod traffic;
 mod transfer;
-pub(crate) mod triage;
 mod types;
 mod upkeep;
 mod validate;
@@ -42,9 +42,12 @@ pub use laneway_core::messages::{
 };
 pub use laneway_core::time::WallTime;
 pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
+pub(crate) use payloads::{MOVE_BYTES_MAX, Stored};
+pub use realm_format::RealmFormat;
+pub(crate) use redrive_dry_run::is_idle;
 pub use transfer::Replacement;
-pub use triage::RealmFormat;
 pub use types::*;
+pub(crate) use validate::message_bytes;
 
 use std::sync::{Arc, OnceLock};
 
@@ -64,6 +67,7 @@ pub struct Messages {
     waiters: Arc<Waiters>,
     quotas: Arc<Quotas>,
     peeks: Arc<peek::RateLimiter>,
+    redrive_waits: Arc<redrive_coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
@@ -77,6 +81,7 @@ impl Messages {
             waiters,
             quotas,
             peeks: Arc::default(),
+            redrive_waits: Arc::default(),
             deliveries: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),

@@ -25,6 +25,7 @@ use crate::access::Access;
 use crate::api::RequestError;
 use crate::backup::Backup;
 use crate::cluster::Cluster;
+use crate::dead_letters::DeadLetters;
 use crate::encryption::Keyring;
 use crate::growth::Growth;
 use crate::inspect::Inspector;
@@ -53,6 +54,7 @@ pub(crate) struct Inner {
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) lanes: Arc<Lanes>,
+    dead_letters: Arc<DeadLetters>,
     access: Access,
     relay: Relay,
     growth: Arc<Growth>,
@@ -111,6 +113,12 @@ impl Node {
         &self.inner.inspector
     }
 
+    /// Replays and bulk tasks for every kind of queue.
+    #[doc(hidden)]
+    pub fn dead_letter_service(&self) -> &DeadLetters {
+        &self.inner.dead_letters
+    }
+
     /// Grows the partition count.
     pub fn growth(&self) -> &Growth {
         &self.inner.growth
@@ -151,6 +159,7 @@ impl Node {
         tasks.extend(inner.lanes.spawn_tasks());
         tasks.extend(self.lane_controls().spawn_tasks());
         tasks.extend(inner.messages.spawn_tasks());
+        tasks.push(tokio::spawn(Arc::clone(&inner.dead_letters).coordinate()));
         tasks.push(tokio::spawn(Arc::clone(&inner.growth).coordinate()));
         tasks.extend(inner.cluster.spawn_tasks());
         tasks.extend(inner.waiters.spawn_tasks());

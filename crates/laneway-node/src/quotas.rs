@@ -10,7 +10,7 @@ pub(crate) mod measure;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use laneway_core::registry::{Table, Write, WriteError};
+use laneway_core::registry::{Table, Write, WriteError, tables};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub(crate) const DEFAULT_PROJECT: &str = "default";
 pub(crate) const PROJECT_BYTES_MAX: usize = 80;
 
 /// One [`Row`] per project, under the hash of its name.
-const TABLE: Table = Table(75);
+const TABLE: Table = tables::QUOTAS;
 
 /// What a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,6 @@
-//! Replicated key-value tables for the metadata of protocol adapters. Reads use this node's replica of the catalog.
+//! Replicated key-value tables for metadata. Reads use this node's replica of the catalog.
+//!
+//! All table numbers are listed in `registry/tables.rs` of `laneway-core`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +8,8 @@ use std::time::Duration;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::VALUE_BYTES_MAX;
+#[doc(hidden)]
+pub use laneway_core::registry::tables;
 pub use laneway_core::registry::{Entry, Table, Write, WriteError};
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;

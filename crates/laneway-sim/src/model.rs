@@ -94,6 +94,8 @@ struct Lane {
     name: String,
     head: Offset,
     messages: Vec<Message>,
+    /// The messages that only one group receives, with its name.
+    addressed: Vec<(Offset, String)>,
     /// By name; one for each registered group.
     groups: Vec<Group>,
 }
@@ -194,7 +196,8 @@ impl Model {
             Command::Ack(ack) => ack.request.clone(),
             Command::Nack(nack) | Command::NackV2(nack) => nack.ack.request.clone(),
             Command::Extend(extend) => extend.request.clone(),
-            Command::ReplayDeadLetter(replay) => replay.request.clone(),
+            Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => replay.request.clone(),
+            Command::FinishRedirect(finish) => finish.request.clone(),
             Command::DeleteDeadLetter(delete) => delete.request.clone(),
             Command::Seek(seek) => seek.request.clone(),
             _ => None,
@@ -232,6 +235,8 @@ impl Model {
             Command::Extend(extend) => Reply::Extended(self.extend(&extend)),
             Command::ReleaseClaim(release) => Reply::Released(self.release_claim(&release)),
             Command::ReplayDeadLetter(replay) => self.replay(&replay).unwrap_or_else(Reply::Refused),
+            Command::ReplayToGroup(replay) => self.replay_to_group(&replay).unwrap_or_else(Reply::Refused),
+            Command::FinishRedirect(finish) => self.finish_redirect(&finish).unwrap_or_else(Reply::Refused),
             Command::DeleteDeadLetter(delete) => {
                 self.delete_dead_letter(&delete).unwrap_or_else(Reply::Refused)
             }

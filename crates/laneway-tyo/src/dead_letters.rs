@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use laneway_node::access::AuditAction;
 use laneway_node::messages::{
-    BATCH_MESSAGES_MAX, DeadLetterInfo, PageRequest, Queue, Receipt, Replacement, WallTime,
+    self, BATCH_MESSAGES_MAX, DeadLetterInfo, ErrorCode, PageRequest, Queue, Receipt, Replacement, WallTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,8 @@ use crate::ids::{iso_time, now_ms};
 use crate::store::{Record, TTL_MS_DEFAULT, decode, encode, holds_dead_letters, queue_of, realm_of};
 use crate::subscription::Subscription;
 
+/// The actor of the admin's commands in the audit trail.
+const ACTOR: &str = "tyo-mq";
 const LIST_ENTRIES_MAX: usize = 10_000;
 const LIST_BYTES_MAX: usize = 16 << 20;
 /// Larger messages are moved alone, so that a batch fits into one log entry.
@@ -135,7 +138,9 @@ impl Broker {
         };
         let truncated = self.scan(realm, &mut collect).await?.is_some();
         let (access, target) = (&self.store.access, realm.unwrap_or_default());
-        access.record_adapter_peek("tyo-mq", target, "dlq_list").await?;
+        access
+            .record_for_adapter(ACTOR, AuditAction::Peek, target, "dlq_list")
+            .await?;
         entries.sort_by(|a, b| a.dead_lettered_at.cmp(&b.dead_lettered_at));
         Ok(to_json(&Listing {
             ok: true,
@@ -157,13 +162,19 @@ impl Broker {
             ttl_ms: record.ttl_ms,
             dead_letter: None,
         };
-        if self
+        let replayed = self
             .store
             .messages
             .transfer(&source, vec![(receipt, Some(replacement))])
-            .await?
-            != [Ok(())]
-        {
+            .await;
+        self.audit(
+            &replayed,
+            AuditAction::Redrive,
+            &source,
+            format!("dlq_replay {id}"),
+        )
+        .await;
+        if replayed? != [Ok(())] {
             return Err(not_found());
         }
         self.metrics.queued.count(&letter.entry.realm);
@@ -172,12 +183,39 @@ impl Broker {
 
     pub(crate) async fn discard(&self, realm: Option<&str>, id: &str) -> Result<()> {
         if let Some((source, receipt, _)) = self.find(realm, id).await? {
-            self.store
-                .messages
-                .transfer(&source, vec![(receipt, None)])
-                .await?;
+            let discarded = self.store.messages.transfer(&source, vec![(receipt, None)]).await;
+            self.audit(
+                &discarded,
+                AuditAction::Purge,
+                &source,
+                format!("dlq_discard {id}"),
+            )
+            .await;
+            discarded?;
         }
         Ok(())
+    }
+
+    /// Records a change that may have taken effect.
+    async fn audit<T: Sync>(
+        &self,
+        result: &std::result::Result<T, messages::Error>,
+        action: AuditAction,
+        queue: &Queue,
+        detail: String,
+    ) {
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.code == ErrorCode::OutcomeUnknown)
+        {
+            // The change cannot be undone, so an event that cannot be committed is only logged.
+            let _ = self
+                .store
+                .access
+                .record_for_adapter(ACTOR, action, realm_of(queue), &detail)
+                .await;
+        }
     }
 
     async fn find(&self, realm: Option<&str>, id: &str) -> Result<Option<(Arc<Queue>, Receipt, DeadLetter)>> {

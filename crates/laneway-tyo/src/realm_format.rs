@@ -1,4 +1,4 @@
-//! Lets the HTTP API list, replay and discard the dead letters of realms.
+//! Lets the HTTP API list, edit, replay and discard the dead letters of realms.
 
 use bytes::Bytes;
 use laneway_node::Node;
@@ -6,7 +6,8 @@ use laneway_node::messages::{Queue, RealmFormat};
 use serde::Deserialize;
 
 use crate::dead_letters::DeadLetter;
-use crate::fields::Json;
+use crate::fields::{Fields, Json, to_json};
+use crate::session::produce::MESSAGE_BYTES_MAX;
 use crate::store::{PROJECT, Record, TTL_MS_DEFAULT, decode, encode, holds_dead_letters, realm_of};
 
 /// Call it on every node, whether or not that node serves the protocol: any node may lead a realm's partition.
@@ -44,5 +45,22 @@ impl RealmFormat for Format {
             Some(TTL_MS_DEFAULT),
         );
         Some((encode(&record), record.ttl_ms))
+    }
+
+    fn edit(&self, body: &[u8], payload: &[u8]) -> Result<Bytes, String> {
+        let unreadable = |_| "the dead letter cannot be read".to_owned();
+        let mut letter: DeadLetter = decode(body).map_err(unreadable)?;
+        let mut envelope = Fields::parse(letter.entry.message.get()).map_err(unreadable)?;
+        if envelope.raw(&["enc"]).is_some() {
+            return Err("the producer encrypted this message, so its payload cannot be edited".to_owned());
+        }
+        let message =
+            serde_json::from_slice(payload).map_err(|error| format!("payload must be JSON: {error}"))?;
+        envelope.0.insert("message".to_owned(), message);
+        letter.entry.message = to_json(&envelope.0);
+        if letter.entry.message.get().len() > MESSAGE_BYTES_MAX {
+            return Err(format!("the edited message exceeds {MESSAGE_BYTES_MAX} bytes"));
+        }
+        Ok(encode(&letter))
     }
 }

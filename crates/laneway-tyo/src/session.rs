@@ -3,7 +3,7 @@
 mod access;
 mod chunks;
 mod names;
-mod produce;
+pub(crate) mod produce;
 mod subscribe;
 
 use std::collections::BTreeMap;

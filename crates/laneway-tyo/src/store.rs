@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use laneway_node::Node;
 use laneway_node::messages::{ErrorCode, Messages, NewQueue, PageRequest, Queue, QueuePatch, QueueRef};
-use laneway_node::registry::{Registry, Table, Write, WriteError};
+use laneway_node::registry::{Registry, Table, Write, WriteError, tables};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, UNAVAILABLE};
@@ -14,10 +14,10 @@ use crate::fields::Json;
 use crate::ids::{hash, now_ms, random_id};
 use crate::subscription::Subscription;
 
-const SUBSCRIPTIONS: Table = Table(1);
-const NONCES: Table = Table(2);
-pub(crate) const AUTH_CHANGES: Table = Table(3);
-pub(crate) const ENROLMENTS: Table = Table(4);
+const SUBSCRIPTIONS: Table = tables::TYO_SUBSCRIPTIONS;
+const NONCES: Table = tables::TYO_NONCES;
+pub(crate) const AUTH_CHANGES: Table = tables::TYO_AUTH_CHANGES;
+pub(crate) const ENROLMENTS: Table = tables::TYO_ENROLMENTS;
 
 /// No API key can have this project, so other protocols cannot reach the queues.
 pub(crate) const PROJECT: &str = "tyo:mq";

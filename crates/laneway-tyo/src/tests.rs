@@ -1,6 +1,7 @@
 //! The protocol, against a node in this process.
 
 mod access;
+mod dead_letters;
 mod delivery;
 mod limits;
 mod socket;

@@ -13,6 +13,7 @@ mod cluster;
 pub mod cluster_operations;
 mod configure;
 pub mod controls;
+pub mod dead_letters;
 mod deployment;
 mod error;
 mod extend;

@@ -1,5 +1,6 @@
 //! Moving messages out of a dead-letter queue.
 
+use laneway_wire::dead_letters::RedriveDetails;
 use laneway_wire::queues::{Redrive, RedriveOptions, RedrivePage, RedriveRequest};
 
 use super::MessageQueue;
@@ -18,6 +19,11 @@ impl MessageQueue {
 
     /// Reads a redrive's progress.
     pub async fn redrive(&self, id: &str) -> Result<Redrive, ClientError> {
+        self.client.get(&self.path(&["redrives", id])).await
+    }
+
+    /// Like [`Self::redrive`], with what the redrive is waiting for.
+    pub async fn redrive_details(&self, id: &str) -> Result<RedriveDetails, ClientError> {
         self.client.get(&self.path(&["redrives", id])).await
     }
 

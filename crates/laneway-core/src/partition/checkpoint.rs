@@ -129,6 +129,7 @@ impl PartitionMachine {
         self.index_queues()?;
         self.index_lanes()?;
         self.index_dead_letters()?;
+        self.check_addressees()?;
         self.index_kept()?;
         self.tables.messages.finish_load()?;
         for row in self.tables.bundles.values() {

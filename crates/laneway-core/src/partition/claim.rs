@@ -79,7 +79,7 @@ impl PartitionMachine {
         effects: &mut Vec<Effect>,
     ) -> Option<ClaimedLane> {
         let (from, end) = self.deliverable(id, &self.tables.lanes[&id], group, self.stamps())?;
-        let mut batch_end = end.min(from.plus(messages_max));
+        let mut batch_end = self.end_of_own(id, group, from..end.min(from.plus(messages_max)));
         if from >= batch_end {
             return None;
         }

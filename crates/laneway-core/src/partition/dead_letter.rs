@@ -1,10 +1,18 @@
 //! Dead letters: filing, replay, deletion.
 
 use super::PartitionMachine;
+use crate::command::redirect::FinishRedirect;
 use crate::command::{Ack, DeleteDeadLetter, NackContext, REASON_UNACKED, ReplayDeadLetter};
 use crate::ids::{DeadLetterId, LaneId, Offset};
 use crate::reply::{DeadLetter, Outcome, Refusal, Replayed, Reply, StoreChange};
 use crate::rows::RowKey;
+
+/// The consumer groups that receive a replayed message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    AllGroups,
+    FailedGroup,
+}
 
 /// What an ack knows of the message that it files.
 pub(super) struct Filing {
@@ -65,12 +73,19 @@ impl PartitionMachine {
         StoreChange::Pinned { lane, offset }
     }
 
-    pub(super) fn replay_dead_letter(&mut self, replay: &ReplayDeadLetter) -> Outcome {
+    pub(super) fn replay_dead_letter(&mut self, replay: &ReplayDeadLetter, audience: Audience) -> Outcome {
         self.answered(replay.request.as_ref(), |machine| {
             let Some(row) = machine.dead_letter(replay.id).cloned() else {
                 return Outcome::refused(Refusal::DeadLetterGone);
             };
             let (queue, lane, block) = (row.queue, row.lane, replay.block);
+            if audience == Audience::FailedGroup {
+                // No group would receive the copy, so the message would be lost.
+                if !machine.has_group(queue, &row.group) {
+                    return Outcome::refused(Refusal::GroupUnknown);
+                }
+                machine.address_next(lane, row.group.clone());
+            }
             let mut effects = Vec::new();
             let offset = machine.append(lane, 1, &mut effects);
             let stored = StoreChange::Stored {
@@ -94,6 +109,23 @@ impl PartitionMachine {
                 changes,
                 effects,
             }
+        })
+    }
+
+    pub(super) fn finish_redirect(&mut self, finish: &FinishRedirect) -> Outcome {
+        self.answered(finish.request.as_ref(), |machine| {
+            let Some(row) = machine.dead_letter(finish.id).cloned() else {
+                return Outcome::refused(Refusal::DeadLetterGone);
+            };
+            let unpinned = machine.remove_dead_letter(&row);
+            let mut outcome = Outcome::reply(Reply::Replayed(Replayed {
+                lane: finish.lane,
+                offset: finish.offset,
+                wall: finish.wall,
+                dead_letter: row,
+            }));
+            outcome.changes.extend(unpinned);
+            outcome
         })
     }
 

@@ -33,6 +33,8 @@ impl PartitionMachine {
             | Command::Extend(_)
             | Command::ReleaseClaim(_)
             | Command::ReplayDeadLetter(_)
+            | Command::ReplayToGroup(_)
+            | Command::FinishRedirect(_)
             | Command::DeleteDeadLetter(_)
             | Command::PutQueue(_)
             | Command::DeleteQueue(_)

@@ -113,6 +113,7 @@ impl PartitionMachine {
             RowKey::Slot(slot) | RowKey::OffsetFloor(_, slot) => Some(slot),
             RowKey::Lane(lane)
             | RowKey::LaneStart(lane)
+            | RowKey::Addressee(lane, _)
             | RowKey::Controls(ControlKey::Failures(lane))
             | RowKey::Messages(MessageKey::Lane(lane)) => Some(lane.slot()),
             RowKey::Messages(MessageKey::Page(page)) => Some(page.lane.slot()),

@@ -78,6 +78,7 @@ impl PartitionMachine {
             self.remove_row(RowKey::LaneStart(id));
         }
         self.remove_control_row(ControlKey::Failures(id));
+        self.forget_addressees(id, lane.tail);
         self.remove_row(RowKey::Lane(id));
     }
 }

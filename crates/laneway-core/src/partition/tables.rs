@@ -31,6 +31,7 @@ pub(super) struct Tables {
     pub(super) nack_contexts: BTreeMap<BundleId, Vec<NackContext>>,
     pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
     pub(super) lane_starts: BTreeMap<LaneId, Offset>,
+    pub(super) addressees: BTreeMap<(LaneId, Offset), String>,
     pub(super) messages: MessageTables,
     pub(super) controls: ControlTable,
 }
@@ -53,6 +54,7 @@ impl Tables {
             nack_contexts: BTreeMap::new(),
             offset_floors: BTreeMap::new(),
             lane_starts: BTreeMap::new(),
+            addressees: BTreeMap::new(),
             messages: MessageTables::default(),
             controls: ControlTable::default(),
         }
@@ -74,6 +76,7 @@ impl Tables {
             RowKey::NackContexts(id) => self.nack_contexts.contains_key(&id),
             RowKey::OffsetFloor(queue, slot) => self.offset_floors.contains_key(&(queue, slot)),
             RowKey::LaneStart(lane) => self.lane_starts.contains_key(&lane),
+            RowKey::Addressee(lane, offset) => self.addressees.contains_key(&(lane, offset)),
             RowKey::Messages(key) => self.messages.contains(key),
             RowKey::Controls(key) => self.controls.get(key).is_some(),
         }
@@ -119,6 +122,9 @@ impl Tables {
                 .copied()
                 .map(Row::OffsetFloor),
             RowKey::LaneStart(lane) => self.lane_starts.get(&lane).copied().map(Row::LaneStart),
+            RowKey::Addressee(lane, offset) => {
+                self.addressees.get(&(lane, offset)).cloned().map(Row::Addressee)
+            }
             RowKey::Messages(key) => self.messages.row(key).map(Row::Messages),
             RowKey::Controls(key) => self.controls.get(key).cloned().map(Row::Controls),
         }
@@ -168,6 +174,9 @@ impl Tables {
             (RowKey::LaneStart(lane), Row::LaneStart(row)) => {
                 self.lane_starts.insert(lane, row);
             }
+            (RowKey::Addressee(lane, offset), Row::Addressee(group)) => {
+                self.addressees.insert((lane, offset), group);
+            }
             (RowKey::Messages(key), Row::Messages(row)) => return self.messages.put(key, row),
             (RowKey::Controls(key), Row::Controls(row)) => return self.controls.put(key, row),
             (_, _) => return false,
@@ -191,6 +200,7 @@ impl Tables {
             RowKey::NackContexts(id) => drop(self.nack_contexts.remove(&id)),
             RowKey::OffsetFloor(queue, slot) => drop(self.offset_floors.remove(&(queue, slot))),
             RowKey::LaneStart(lane) => drop(self.lane_starts.remove(&lane)),
+            RowKey::Addressee(lane, offset) => drop(self.addressees.remove(&(lane, offset))),
             RowKey::Messages(key) => self.messages.remove(key),
             RowKey::Controls(key) => drop(self.controls.remove(key)),
         }
@@ -267,6 +277,7 @@ impl Tables {
             .chain(self.messages.keys_after(after))
             .chain(self.split.map(|_| RowKey::Split).filter(|key| after < Some(*key)))
             .chain(self.controls.keys_after(after))
+            .chain(self.addressee_keys_after(after))
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.

@@ -2,6 +2,7 @@
 
 mod ack;
 mod ack_deleted;
+mod addressed;
 mod bundle;
 mod cataloging;
 mod checkpoint;

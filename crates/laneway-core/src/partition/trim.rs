@@ -18,6 +18,7 @@ impl PartitionMachine {
             let lane = self.lane_mut(id);
             lane.head = head;
             holds.prune(lane, wall);
+            self.forget_addressees(id, head);
             outcome.changes.push(StoreChange::HeadMoved { lane: id, head });
             self.refresh_all(id, trim.queue, &mut outcome.effects);
         }

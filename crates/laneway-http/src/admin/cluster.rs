@@ -10,7 +10,7 @@ use laneway_wire::{
     Int,
 };
 
-use crate::access::AuditedBody;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -33,7 +33,7 @@ pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Respons
     } else {
         change_members(&gateway, parse(&received.bytes)?).await
     };
-    Ok(AuditedBody::of(&body, false).attach(response))
+    Ok(AuditNote::body(&body, false).on_result(response))
 }
 
 async fn change_members(gateway: &Gateway, change: ClusterChange) -> Result<Response, ApiError> {

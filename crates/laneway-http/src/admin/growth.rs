@@ -8,7 +8,7 @@ use axum::response::Response;
 use laneway_node::growth::GrowthStatus;
 use laneway_wire::growth::{GrowRequest, GrowthResponse, PartitionSplit, SplitState};
 
-use crate::access::AuditedBody;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -22,7 +22,7 @@ pub(crate) async fn grow(gateway: Gateway, request: Request) -> Result<Response,
     let request: GrowRequest = json::parse(&received.bytes)?;
     let GrowRequest { partitions, dry_run } = request;
     let status = gateway.node.growth().grow(partitions, dry_run).await;
-    Ok(AuditedBody::of(&request, dry_run).attach(status.map(|status| respond(status, dry_run))))
+    Ok(AuditNote::body(&request, dry_run).on_result(status.map(|status| respond(status, dry_run))))
 }
 
 fn respond(status: GrowthStatus, dry_run: bool) -> Response {

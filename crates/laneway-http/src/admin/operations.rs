@@ -6,7 +6,7 @@ use axum::response::Response;
 use laneway_node::internal::{Operation, OperationId};
 use laneway_wire::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 
-use crate::access::AuditedBody;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -29,7 +29,7 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     })?;
     let cancelled = gateway.node.cancel_operation(id).await;
     let response = cancelled.map(|operation| json::response(StatusCode::OK, &to_wire(operation)));
-    Ok(AuditedBody::of(&request, false).attach(response))
+    Ok(AuditNote::body(&request, false).on_result(response))
 }
 
 fn to_wire(operation: Operation) -> ClusterOperation {

@@ -11,7 +11,7 @@ use laneway_wire::placement::{
     PlacementMove, PlacementNode, PlacementPartition, PlacementRequest, PlacementResponse,
 };
 
-use crate::access::AuditedBody;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::exposition::Page;
 use crate::gateway::Gateway;
@@ -25,9 +25,9 @@ pub(crate) async fn change(gateway: Gateway, request: Request) -> Result<Respons
     let (_, received) = gateway.receive(request).await?;
     let request: PlacementRequest = json::parse(&received.bytes)?;
     let dry_run = request.dry_run.unwrap_or(false);
-    let audited = AuditedBody::of(&request, dry_run);
+    let audited = AuditNote::body(&request, dry_run);
     let placement = gateway.node.change_placement(parse(request)?, dry_run).await;
-    Ok(audited.attach(placement.map(respond)))
+    Ok(audited.on_result(placement.map(respond)))
 }
 
 fn parse(request: PlacementRequest) -> Result<PlacementChange, ApiError> {

@@ -3,18 +3,28 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use bytes::Bytes;
+use laneway_core::ids::DeadLetterId;
 use laneway_core::time::WallTime;
+use laneway_node::access::{LaneObject, Permission};
 use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
-use laneway_node::inspect::Scope;
-use laneway_node::triage::{Action, Filter, SortKey};
+use laneway_node::inspect::{Kind, Scope};
+use laneway_node::internal::{Audience, Source};
+use laneway_node::triage::{Action, Filter, LetterId, SortKey};
+use laneway_node::{DeadLetterRef, Destination};
+use laneway_wire::dead_letters::{LetterReplay, ReplayedLetter};
 use laneway_wire::inspect::{self as wire, RESOLVE_MAX};
+use serde_json::value::RawValue;
 
 use super::{kind_name, page, scope};
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::quoted;
+use crate::names::{Segments, quoted};
 use crate::queues::call::Call;
 use crate::{json, stamp};
+
+const RETRY_ADVICE: &str = "retry it: a dead letter that was already replayed is not found";
 
 pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(
@@ -130,6 +140,129 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     Ok(json::response(StatusCode::OK, &body))
 }
 
+/// Replays one dead letter of any kind, perhaps with a new payload.
+pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let id = Segments::of(request.uri().path()).get(3);
+    let call = Call::read(gateway, request, &["kind", "queue"]).await?;
+    let (id, body): (_, LetterReplay) = (id?, call.body()?);
+    let source = source(&call).await?;
+    let (audience, is_edited) = (audience(&source, body.only_failed_group)?, body.payload.is_some());
+    if is_edited {
+        // An edit puts the caller's own content into the queue.
+        call.caller().check(Permission::Send)?;
+    }
+    let payload = body
+        .payload
+        .map(|text| checked_payload(source.kind, text))
+        .transpose()?;
+    let existed = if source.kind == Kind::Lane {
+        replay_row(&call, &source, row_id(&id)?, payload, audience).await?
+    } else {
+        replay_message(
+            &call,
+            &source,
+            id.trim().parse().map_err(|_| invalid("id", &id))?,
+            payload,
+        )
+        .await?
+    };
+    if !existed {
+        let message = format!(
+            "the queue has no dead letter {}: it may have been replayed or discarded",
+            quoted(&id)
+        );
+        return Err(ApiError::not_found(message));
+    }
+    let mut body = ReplayedLetter::default();
+    (body.id, body.kind, body.queue) = (id, kind_name(source.kind).to_owned(), source.name.clone());
+    Ok(AuditNote::replayed(source.name, is_edited).on(json::response(StatusCode::OK, &body)))
+}
+
+async fn replay_row(
+    call: &Call,
+    source: &Source,
+    row: DeadLetterId,
+    payload: Option<Bytes>,
+    audience: Audience,
+) -> Result<bool, ApiError> {
+    let node = &call.gateway.node;
+    let owners = node
+        .access()
+        .owning_queues(&[LaneObject::DeadLetter(row)])
+        .await?;
+    if !owners.is_some_and(|queues| queues.contains(&source.name)) {
+        return Ok(false);
+    }
+    let to = Destination {
+        payload,
+        ..Destination::default()
+    };
+    let replayed = node
+        .dead_letter_service()
+        .replay_row(None, DeadLetterRef::Row(row), to, audience);
+    Ok(replayed
+        .await
+        .map_err(|error| error.advising(RETRY_ADVICE))?
+        .is_some())
+}
+
+async fn replay_message(
+    call: &Call,
+    source: &Source,
+    id: LetterId,
+    payload: Option<Bytes>,
+) -> Result<bool, ApiError> {
+    let service = call.gateway.node.dead_letter_service();
+    if payload.is_some() && call.caller().has_patterns() {
+        let Some(origin) = service.origin_of(source, id).await? else {
+            return Ok(false);
+        };
+        call.caller().check_queue(&origin)?;
+    }
+    Ok(service
+        .replay_message(source, id, payload)
+        .await
+        .map_err(|error| error.advising(RETRY_ADVICE))?)
+}
+
+/// A message queue stores any text. The other kinds store JSON.
+fn checked_payload(kind: Kind, text: String) -> Result<Bytes, ApiError> {
+    if kind == Kind::Message {
+        return Ok(text.into());
+    }
+    let value: &RawValue = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+        ApiError::bad_request(format!(
+            "payload must be JSON text in this kind of queue: {error}"
+        ))
+    })?;
+    Ok(Bytes::copy_from_slice(value.get().as_bytes()))
+}
+
+/// Where the dead letters of the queue in the query are.
+pub(super) async fn source(call: &Call) -> Result<Source, ApiError> {
+    let scope = Some(scope(call)?).filter(|scope| scope.name.is_some());
+    let scope = scope.ok_or_else(|| ApiError::bad_request("queue is required"))?;
+    Ok(call.gateway.node.inspector().dead_letter_source(scope).await?)
+}
+
+pub(super) fn audience(source: &Source, only_failed_group: Option<bool>) -> Result<Audience, ApiError> {
+    match Audience::of(only_failed_group) {
+        Audience::FailedGroup if source.kind != Kind::Lane => Err(ApiError::bad_request(
+            "onlyFailedGroup applies only to lane queues: other dead letters always return to their own source alone",
+        )),
+        audience => Ok(audience),
+    }
+}
+
+/// A lane queue's dead letter, by its id in this API or in the Queen API.
+pub(super) fn row_id(text: &str) -> Result<DeadLetterId, ApiError> {
+    let row = text
+        .trim()
+        .parse()
+        .or_else(|_| text.trim().parse().map(LetterId::row));
+    row.map_err(|_| invalid("id", text))
+}
+
 fn one_queue(call: &Call) -> Result<Scope<'_>, ApiError> {
     Some(scope(call)?)
         .filter(|scope| scope.kind.is_some() && scope.name.is_some())
@@ -149,7 +282,7 @@ fn parse<T>(what: &str, text: Option<&str>, parser: fn(&str) -> Option<T>) -> Re
         .transpose()
 }
 
-fn invalid(what: &str, text: &str) -> ApiError {
+pub(super) fn invalid(what: &str, text: &str) -> ApiError {
     ApiError::bad_request(format!("{} is not a valid {what}", quoted(text)))
 }
 

@@ -10,8 +10,10 @@ use laneway_node::controls::{Action, Filter, NewTask, Task, TaskStatus};
 use laneway_node::messages::REDRIVE_RATE_DEFAULT;
 use laneway_wire::controls::{DeadLetterTask, DeadLetterTasks, TaskAction, TaskRequest};
 use laneway_wire::queues::RedriveStatus;
+use serde::Serialize;
 
 use super::controls::{NoFields, queue_of, read, within};
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, check_names, quoted};
@@ -19,7 +21,7 @@ use crate::query::Query;
 use crate::{json, stamp};
 
 const IDS_MAX: usize = 1_000;
-const ERROR_BYTES_MAX: usize = 65_535;
+const TEXT_BYTES_MAX: usize = 65_535;
 
 pub(crate) async fn replay(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     start(gateway, request, Action::Replay).await
@@ -38,13 +40,13 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (queue, id) = (queue_of(&request)?, task_id(&request)?);
+    let (queue, id) = (queue_of(&request)?, task_id(&request, 7)?);
     let task = gateway.node.lane_controls().task(&queue, id).await?;
     Ok(json::response(StatusCode::OK, &to_wire(task, false)))
 }
 
 pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let id = task_id(&request);
+    let id = task_id(&request, 7);
     let (queue, NoFields {}) = read(&gateway, request).await?;
     let task = gateway.node.lane_controls().cancel_task(&queue, id?).await?;
     Ok(json::response(StatusCode::OK, &to_wire(task, false)))
@@ -53,33 +55,52 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
 async fn start(gateway: Gateway, request: Request, action: Action) -> Result<Response, ApiError> {
     let (queue, body): (_, TaskRequest) = read(&gateway, request).await?;
     check_names(&queue, body.partition.as_deref(), body.consumer_group.as_deref())?;
-    let dry_run = body.dry_run.unwrap_or(false);
+    let new = new_task(action, body)?;
+    let dry_run = new.dry_run;
+    let task = to_wire(
+        gateway.node.lane_controls().start_task(&queue, new).await?,
+        dry_run,
+    );
+    Ok(started(&task, &task))
+}
+
+pub(crate) fn new_task(action: Action, body: TaskRequest) -> Result<NewTask, ApiError> {
     let rate = within("maxMessagesPerSecond", body.max_messages_per_second, 1..=100_000)?;
-    let new = NewTask {
+    Ok(NewTask {
         action,
         rate: NonZeroU32::new(rate.unwrap_or(REDRIVE_RATE_DEFAULT)).expect("the range starts at 1"),
-        dry_run,
+        dry_run: body.dry_run.unwrap_or(false),
         expect_count: body.expect_count,
         filter: filter(body)?,
+    })
+}
+
+/// The response to the start of `task`.
+pub(crate) fn started(task: &DeadLetterTask, body: &impl Serialize) -> Response {
+    let Some(id) = &task.id else {
+        return AuditNote::DryRun.on(json::response(StatusCode::OK, body));
     };
-    let task = gateway.node.lane_controls().start_task(&queue, new).await?;
-    let status = if dry_run {
-        StatusCode::OK
-    } else {
-        StatusCode::CREATED
+    let note = AuditNote::Changed {
+        queue: task.queue.clone(),
+        detail: format!(" task {id} of {} dead letter(s)", task.total),
     };
-    Ok(json::response(status, &to_wire(task, dry_run)))
+    note.on(json::response(StatusCode::CREATED, body))
 }
 
 fn filter(body: TaskRequest) -> Result<Filter, ApiError> {
-    if body
-        .error
-        .iter()
-        .chain(&body.error_contains)
-        .any(|text| text.len() > ERROR_BYTES_MAX)
+    let texts = [
+        &body.consumer_group,
+        &body.partition,
+        &body.error,
+        &body.error_contains,
+    ];
+    if texts
+        .into_iter()
+        .flatten()
+        .any(|text| text.len() > TEXT_BYTES_MAX)
     {
         return Err(ApiError::bad_request(format!(
-            "an error filter has at most {ERROR_BYTES_MAX} bytes"
+            "a filter has at most {TEXT_BYTES_MAX} bytes"
         )));
     }
     if body.error_contains.as_deref() == Some("") {
@@ -119,12 +140,13 @@ fn filter(body: TaskRequest) -> Result<Filter, ApiError> {
     })
 }
 
-fn task_id(request: &Request) -> Result<u128, ApiError> {
-    let text = Segments::of(request.uri().path()).get(7)?;
+/// The task id in segment `at` of the path.
+pub(crate) fn task_id(request: &Request, at: usize) -> Result<u128, ApiError> {
+    let text = Segments::of(request.uri().path()).get(at)?;
     parse_uuid(&text).map_err(|_| ApiError::not_found(format!("{} is not a task id", quoted(&text))))
 }
 
-fn to_wire(task: Task, dry_run: bool) -> DeadLetterTask {
+pub(crate) fn to_wire(task: Task, dry_run: bool) -> DeadLetterTask {
     DeadLetterTask {
         id: (!dry_run).then(|| UuidText::new(task.id).to_string()),
         queue: task.queue,

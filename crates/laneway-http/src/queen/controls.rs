@@ -11,6 +11,7 @@ use laneway_wire::{Int, controls as wire};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -62,7 +63,7 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
         pending: purged.pending,
         dry_run,
     };
-    Ok(json::response(StatusCode::OK, &purged))
+    Ok(unless_dry_run(dry_run, json::response(StatusCode::OK, &purged)))
 }
 
 async fn set_paused(gateway: Gateway, request: Request, paused: bool) -> Result<Response, ApiError> {

@@ -9,18 +9,20 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
-use laneway_node::internal::{DeadLetterScope, Page};
+use laneway_node::internal::{Audience, DeadLetterScope, Page};
 use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, FeatureLevel, ReplayReply};
+use laneway_wire::dead_letters::ReplayOptions;
 use laneway_wire::limits::{DEAD_LETTERS_DEFAULT, DEAD_LETTERS_MAX, SKIP_MAX};
 use laneway_wire::{
     DeadLetterList, DeadLetterRow, DeleteDeadLettersResponse, Pagination, PurgeDeadLettersResponse,
-    PushStatus, ReplayDestination, ReplayResponse, ReplayedAs,
+    PushStatus, ReplayResponse, ReplayedAs,
 };
 
 use super::listing::{self, ArrayWriter, Listing};
 use super::message::{Address, raw, time};
 use super::queue::no_such_queue;
 use crate::access::caller;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -108,20 +110,32 @@ async fn replayed(
     letter: Option<DeadLetterRef>,
 ) -> Result<Option<Response>, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
-    let destination = destination(&received.bytes)?;
+    let (destination, audience) = destination(&received.bytes)?;
     if let Some(queue) = &destination.queue {
         caller(&parts.extensions).check_queue(queue)?;
     }
     let request_id = request_id(&parts.headers)?;
-    let reply = match letter {
-        Some(letter) if destination != Destination::default() => {
-            let moved = gateway.node.replay_to(letter, destination).await;
-            moved.map_err(|error| error.advising("the dead letter is still there; retry the replay"))?
-        }
-        Some(letter) => gateway.node.replay(request_id, letter).await?,
-        None => None,
+    let Some(letter) = letter else { return Ok(None) };
+    let (is_edited, is_redirect) = (
+        destination.payload.is_some(),
+        destination.queue.is_some() || destination.lane.is_some(),
+    );
+    let service = gateway.node.dead_letter_service();
+    let reply = match service
+        .replay_row(request_id, letter, destination, audience)
+        .await
+    {
+        Err(error) if is_redirect => Err(error.advising("the dead letter is still there; retry the replay")),
+        result => result,
     };
-    Ok(reply.map(|reply| json::response(StatusCode::OK, &replay_answer(&reply))))
+    Ok(reply?.map(|reply| {
+        let response = json::response(StatusCode::OK, &replay_answer(&reply));
+        if is_redirect {
+            // The event's target stays the queue that held the dead letter.
+            return response;
+        }
+        AuditNote::replayed(reply.queue, is_edited).on(response)
+    }))
 }
 
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -195,9 +209,9 @@ fn scope(raw_query: &str) -> Result<DeadLetterScope, ApiError> {
     })
 }
 
-/// Queue, lane and payload of a replay, where they are not the message's own.
-pub(crate) fn destination(body: &[u8]) -> Result<Destination, ApiError> {
-    let given: ReplayDestination<'_> = json::parse(body)?;
+/// Queue, lane and payload of a replay, where they are not the message's own, and who receives it.
+pub(crate) fn destination(body: &[u8]) -> Result<(Destination, Audience), ApiError> {
+    let given: ReplayOptions<'_> = json::parse(body)?;
     for (name, text) in [("queue", &given.queue), ("partition", &given.partition)] {
         if text.as_deref() == Some("") {
             return Err(ApiError::bad_request(format!("{name} must not be empty")).with_success_key());
@@ -205,13 +219,14 @@ pub(crate) fn destination(body: &[u8]) -> Result<Destination, ApiError> {
     }
     let (queue, lane) = (given.queue.as_deref(), given.partition.as_deref());
     check_names(queue.unwrap_or_default(), lane, None).map_err(ApiError::with_success_key)?;
-    Ok(Destination {
+    let destination = Destination {
         queue: queue.map(Arc::from),
         lane: lane.map(Arc::from),
         payload: given
             .payload
             .map(|payload| Bytes::copy_from_slice(payload.get().as_bytes())),
-    })
+    };
+    Ok((destination, Audience::of(given.only_failed_group)))
 }
 
 fn row(info: &DeadLetterInfo) -> Result<DeadLetterRow<'_>, ApiError> {
@@ -315,8 +330,11 @@ mod tests {
 
     #[test]
     fn destination_is_what_differs_from_the_own_lane() {
-        let read =
-            |body: &str| destination(body.as_bytes()).map_err(|error| (error.parts().0, error.parts().1));
+        let read = |body: &str| {
+            destination(body.as_bytes())
+                .map(|(to, _)| to)
+                .map_err(|error| (error.parts().0, error.parts().1))
+        };
         assert_eq!(read("{}"), Ok(Destination::default()));
         assert_eq!(read(r#"{"queue":null,"other":1}"#), Ok(Destination::default()));
         assert_eq!(

@@ -6,9 +6,11 @@ use axum::response::Response;
 use laneway_core::internal::OnExpired;
 use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, NewRedrive, REDRIVE_RATE_DEFAULT, Redrive, RedriveStatus};
+use laneway_wire::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
+use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::{json, stamp};
@@ -49,25 +51,29 @@ pub(crate) async fn start(gateway: Gateway, request: Request) -> Result<Response
         .messages()
         .start_redrive_with(&queue, new, on_expired, call.idempotency_key()?)
         .await?;
-    Ok(json::response(StatusCode::CREATED, &to_wire(redrive)))
+    Ok(unless_dry_run(
+        redrive.dry_run,
+        json::response(StatusCode::CREATED, &to_wire(redrive)),
+    ))
 }
 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, PAGING).await?;
     let queue = call.queue().await?;
     let page = call.messages().list_redrives(&queue, &call.page()?).await?;
-    let page = wire::RedrivePage {
-        redrives: page.items.into_iter().map(to_wire).collect(),
-        next_cursor: page.next_cursor,
-    };
-    Ok(json::response(StatusCode::OK, &page))
+    let mut body = RedriveDetailsPage::default();
+    body.next_cursor = page.next_cursor;
+    for redrive in page.items {
+        body.redrives.push(details(&call, redrive).await);
+    }
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let (queue, id) = (call.queue().await?, call.item_id(ErrorCode::RedriveNotFound)?);
     let redrive = call.messages().redrive(&queue, id).await?;
-    Ok(json::response(StatusCode::OK, &to_wire(redrive)))
+    Ok(json::response(StatusCode::OK, &details(&call, redrive).await))
 }
 
 /// Cancelling is idempotent, so it needs no key.
@@ -76,7 +82,12 @@ pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Respons
     let NoFields {} = call.body()?;
     let (queue, id) = (call.queue().await?, call.item_id(ErrorCode::RedriveNotFound)?);
     let redrive = call.messages().cancel_redrive(&queue, id).await?;
-    Ok(json::response(StatusCode::OK, &to_wire(redrive)))
+    Ok(json::response(StatusCode::OK, &details(&call, redrive).await))
+}
+
+async fn details(call: &Call, redrive: Redrive) -> RedriveDetails {
+    let waiting_for = call.messages().redrive_waiting_for(&redrive).await;
+    RedriveDetails::new(to_wire(redrive), waiting_for)
 }
 
 fn to_wire(redrive: Redrive) -> wire::Redrive {

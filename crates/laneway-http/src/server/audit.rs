@@ -8,8 +8,8 @@ use laneway_node::messages::QueueRef;
 
 use super::router::Route;
 use super::scope::Target;
-use crate::access::AuditedBody;
 use crate::access::reads::record_receive;
+use crate::audit_note::AuditNote;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::names::Segments;
@@ -60,14 +60,21 @@ impl Audited {
     ) -> Result<Response, ApiError> {
         let task = tokio::spawn(async move {
             // The handler may delete what the URI names.
-            let target = self.queue_name().await.unwrap_or_default();
+            let mut target = self.queue_name().await.unwrap_or_default();
             let response = handler.await;
-            let body = response.extensions().get::<AuditedBody>().cloned();
-            if !may_have_taken_effect(&response) || body.as_ref().is_some_and(|body| body.is_dry_run) {
+            if !may_have_taken_effect(&response) {
                 return Ok(response);
             }
             let mut detail = self.detail(response.status());
-            detail.extend(body.map(|body| format!(" {}", body.json)));
+            match response.extensions().get::<AuditNote>().cloned() {
+                Some(AuditNote::DryRun) => return Ok(response),
+                Some(AuditNote::Changed { queue, detail: more }) => {
+                    target = queue;
+                    detail.push_str(&more);
+                }
+                Some(AuditNote::Body(json)) => detail = format!("{detail} {json}"),
+                None => {}
+            }
             match self
                 .gateway
                 .node

@@ -136,3 +136,39 @@ async fn dead_letter_stays_encrypted_when_replayed_into_a_plain_queue() {
         assert!(holds(&folder, format!("dlq:{row}").as_bytes()) && !holds(&folder, expected.as_bytes()));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edited_dead_letter_stays_encrypted_after_its_queue_turns_encryption_off() {
+    const EDITED: &str = "the moon is made of chalk";
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().to_path_buf();
+    let broker = Broker::start_with_keys(dir, &[EncryptionKey([7; 32])]).await;
+    let configure = |enabled| json!({"queue": "q", "options": {"encryptionEnabled": enabled}});
+    broker
+        .post("/api/v1/configure", &configure(true))
+        .await
+        .expect(200);
+    broker
+        .push_items(&json!([{"queue": "q", "payload": SECRET}]))
+        .await;
+    broker.make_dead_letter("q", "").await;
+    broker
+        .post("/api/v1/configure", &configure(false))
+        .await
+        .expect(200);
+    let letters = broker
+        .get("/v1/dead-letters/messages?kind=lane&queue=q")
+        .await
+        .json();
+    let id = letters["messages"][0]["id"].as_str().unwrap();
+    let edit = json!({"payload": json!(EDITED).to_string()});
+    broker
+        .post(&format!("/v1/dead-letters/messages/{id}/replay?queue=q"), &edit)
+        .await
+        .expect(200);
+    assert_eq!(
+        broker.pop("q", "autoAck=true").await["messages"][0]["data"],
+        EDITED
+    );
+    assert!(holds(&folder, b"dlq:") && !holds(&folder, EDITED.as_bytes()));
+}

@@ -80,15 +80,16 @@ impl Access {
             .await
     }
 
-    /// Records a peek by the admin of a protocol that has credentials of its own.
+    /// Records an action by the admin of a protocol that has credentials of its own.
     #[doc(hidden)]
-    pub async fn record_adapter_peek(
+    pub async fn record_for_adapter(
         &self,
         actor: &str,
+        action: AuditAction,
         target: &str,
         detail: &str,
     ) -> Result<(), RequestError> {
-        self.record(&Principal::admin(actor), AuditAction::Peek, target, detail)
+        self.record(&Principal::admin(actor), action, target, detail)
             .await
     }
 

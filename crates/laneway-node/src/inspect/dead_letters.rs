@@ -4,27 +4,21 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, try_join_all};
-use laneway_core::ids::LaneId;
+use futures_util::future::{BoxFuture, try_join, try_join_all};
 
 use super::{Inspector, Kind, Member, Scope};
-use crate::lanes::triage as lanes;
-use crate::messages::triage::{self as messages, Holder};
+use crate::api::DeadLetterRef;
+use crate::dead_letters::search::{Matches, Search, SearchLetters};
+use crate::dead_letters::task::{Source, Task};
+use crate::dead_letters::{START, messages};
 use crate::messages::{Error, ErrorCode, WallTime};
-use crate::routing::RouteTable;
-use crate::triage::{Action, ErrorGroup, Filter, Letter, LetterId, Matches, Search, SortKey};
+use crate::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
 
 /// Reads or writes that one request has in flight.
 const CONCURRENCY: usize = 8;
 
 /// A cursor that every dead letter follows.
-const BEFORE_ALL: SortKey = (
-    WallTime(0),
-    LetterId {
-        lane: LaneId(0),
-        number: 0,
-    },
-);
+const BEFORE_ALL: SortKey = (WallTime(0), START);
 
 #[derive(Debug)]
 pub struct GroupedLetters {
@@ -53,13 +47,26 @@ impl Member {
     fn may_hold_dead_letters(&self) -> bool {
         self.kind != Kind::Realm || self.is_dead_letter_queue
     }
+}
 
-    fn holder(&self) -> Holder {
-        Holder {
-            id: self.id,
-            is_realm: self.kind == Kind::Realm,
-        }
+impl Scope<'_> {
+    /// Whether the caller may see a task, and has selected its queue or the message queue that it is limited to.
+    #[doc(hidden)]
+    pub fn includes_task(&self, task: &Task) -> bool {
+        let (caller, kind) = (self.caller, task.kind());
+        let origin = task.filter().group.as_deref().filter(|_| kind == Kind::Message);
+        task.project() == caller.project()
+            && !(kind == Kind::Realm && caller.has_patterns())
+            && caller.can_access(&task.queue)
+            && (self.includes(kind, &task.queue) || origin.is_some_and(|name| self.includes(kind, name)))
     }
+}
+
+fn not_found() -> Error {
+    Error::new(
+        ErrorCode::QueueNotFound,
+        "there is no such queue, or realm with dead letters",
+    )
 }
 
 impl Inspector {
@@ -72,15 +79,11 @@ impl Inspector {
         Box::pin(async move {
             let mut members = self.members(scope).await?;
             members.retain(Member::may_hold_dead_letters);
-            let matches = self
-                .search(
-                    &members,
-                    &Arc::new(Search {
-                        filter,
-                        ..Search::default()
-                    }),
-                )
-                .await?;
+            let search = Arc::new(Search {
+                filter,
+                ..Search::default()
+            });
+            let matches = self.search(&members, &search).await?;
             let by_id: BTreeMap<_, _> = members.iter().map(|member| (member.id, member)).collect();
             let named = matches.groups.into_iter().filter_map(|((queue, key), group)| {
                 by_id
@@ -107,25 +110,19 @@ impl Inspector {
         limit: usize,
     ) -> BoxFuture<'a, Result<LetterPage, Error>> {
         Box::pin(async move {
-            let (queue, ids, next, _) = self
-                .page(
-                    scope,
-                    Search {
-                        filter,
-                        newest_first: true,
-                        cursor,
-                        limit,
-                    },
-                )
-                .await?;
+            let search = Search {
+                filter,
+                newest_first: true,
+                cursor,
+                limit,
+            };
+            let (queue, ids, next, _) = self.page(scope, search).await?;
             let mut letters = Vec::new();
             for ids in ids.chunks(CONCURRENCY) {
-                letters.extend(
-                    try_join_all(ids.iter().map(|id| self.read(&queue, *id)))
-                        .await?
-                        .into_iter()
-                        .flatten(),
-                );
+                let reads = ids
+                    .iter()
+                    .map(|id| self.dead_letters.read((queue.kind, queue.id), *id));
+                letters.extend(try_join_all(reads).await?.into_iter().flatten());
             }
             Ok(LetterPage { letters, next })
         })
@@ -143,26 +140,20 @@ impl Inspector {
         action: Action,
     ) -> BoxFuture<'a, Result<Resolved, Error>> {
         Box::pin(async move {
-            let (queue, mut ids, mut next, truncated) = self
-                .page(
-                    scope,
-                    Search {
-                        filter,
-                        newest_first: false,
-                        cursor,
-                        limit,
-                    },
-                )
-                .await?;
+            let search = Search {
+                filter,
+                newest_first: false,
+                cursor,
+                limit,
+            };
+            let (queue, mut ids, mut next, truncated) = self.page(scope, search).await?;
             // The sort is stable, which keeps the order within each lane.
             ids.sort_by_key(|id| id.lane);
             let lanes: Vec<_> = ids.chunk_by(|a, b| a.lane == b.lane).map(<[_]>::to_vec).collect();
             let mut done = 0;
             for lanes in lanes.chunks(CONCURRENCY) {
-                done += try_join_all(lanes.iter().map(|ids| self.resolve_lane(&queue, ids, action)))
-                    .await?
-                    .iter()
-                    .sum::<u64>();
+                let resolved = try_join_all(lanes.iter().map(|ids| self.resolve_lane(&queue, ids, action)));
+                done += resolved.await?.iter().sum::<u64>();
             }
             if truncated && done > 0 {
                 // The unread dead letters may be older than those just resolved, so the next call searches from the same place.
@@ -170,7 +161,7 @@ impl Inspector {
             } else if truncated && next.is_none() {
                 return Err(Error::new(
                     ErrorCode::InvalidRequest,
-                    "the search reached its read limit, so matching dead letters may remain: resolve others first, or start a redrive",
+                    "the search reached its read limit, so matching dead letters may remain: start a task instead",
                 ));
             }
             Ok(Resolved {
@@ -181,6 +172,39 @@ impl Inspector {
         })
     }
 
+    /// Where the dead letters of the one queue in `scope` are. For a message queue, that may be its dead-letter queue.
+    #[doc(hidden)]
+    pub async fn dead_letter_source(&self, scope: Scope<'_>) -> Result<Source, Error> {
+        let mut members = self.members(scope).await?;
+        members.retain(Member::may_hold_dead_letters);
+        let (mut member, mut origin) = (members.pop().ok_or_else(not_found)?, None);
+        if !members.is_empty() {
+            return Err(Error::new(
+                ErrorCode::InvalidRequest,
+                "queues of several kinds have this name: give its kind",
+            ));
+        }
+        let policy = member
+            .row
+            .as_ref()
+            .and_then(|row| row.settings.dead_letter.as_ref());
+        if let Some(target) = policy
+            .map(|policy| policy.queue.queue_id())
+            .filter(|_| !member.is_dead_letter_queue)
+        {
+            let mut all = self.members(Scope { name: None, ..scope }).await?.into_iter();
+            origin = Some(member.name);
+            member = all.find(|member| member.id == target).ok_or_else(not_found)?;
+        }
+        Ok(Source {
+            kind: member.kind,
+            name: member.name,
+            project: scope.caller.project().to_owned(),
+            id: member.id,
+            origin,
+        })
+    }
+
     /// Ids from a client act only through this search, so they cannot reach another queue's messages.
     /// The flag tells whether the search stopped at its read limit.
     async fn page(
@@ -188,17 +212,10 @@ impl Inspector {
         scope: Scope<'_>,
         search: Search,
     ) -> Result<(Member, Vec<LetterId>, Option<SortKey>, bool), Error> {
-        let queue = self
-            .members(scope)
-            .await?
-            .into_iter()
-            .find(Member::may_hold_dead_letters);
-        let queue = queue.ok_or_else(|| {
-            Error::new(
-                ErrorCode::QueueNotFound,
-                "there is no such queue, or realm with dead letters",
-            )
-        })?;
+        let mut members = self.members(scope).await?.into_iter();
+        let queue = members
+            .find(Member::may_hold_dead_letters)
+            .ok_or_else(not_found)?;
         let search = Arc::new(search);
         let matches = self.search(std::slice::from_ref(&queue), &search).await?;
         let (ids, next) = matches.page(&search);
@@ -208,56 +225,51 @@ impl Inspector {
     async fn search(&self, members: &[Member], search: &Arc<Search>) -> Result<Matches, Error> {
         let (of_lanes, others): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.kind == Kind::Lane);
-        let of_lanes = lanes::SearchLetters {
+        let of_lanes = SearchLetters {
             queues: of_lanes.iter().map(|member| member.id).collect(),
             search: Arc::clone(search),
         };
-        let others = messages::SearchLetters {
-            queues: others.iter().map(|member| member.holder()).collect(),
+        let others = SearchLetters::<messages::MessageHolder> {
+            queues: others
+                .iter()
+                .map(|member| (member.kind, member.id).into())
+                .collect(),
             search: Arc::clone(search),
         };
-        let (of_lanes, others) =
-            tokio::try_join!(self.router.ask_all(of_lanes), self.router.ask_all(others))?;
+        let (router, host) = (&*self.router, &*self.dead_letters);
+        let parts = router.on_each_partition(|route| {
+            let deadline = router.leader_deadline();
+            try_join(
+                router.at_route_with(host, deadline, route, of_lanes.clone()),
+                router.at_route_with(host, deadline, route, others.clone()),
+            )
+        });
         let mut matches = Matches::default();
-        for part in of_lanes.into_iter().chain(others) {
-            matches.merge(search, part);
+        for part in parts.await {
+            let (of_lanes, others) = part?;
+            matches.merge(search, of_lanes);
+            matches.merge(search, others);
         }
         Ok(matches)
     }
 
-    async fn read(&self, queue: &Member, id: LetterId) -> Result<Option<Letter>, Error> {
-        let router = &*self.router;
-        let read = move |table: RouteTable| async move {
-            let (deadline, route) = (router.leader_deadline(), table.route(id.lane.slot()));
-            if queue.kind == Kind::Lane {
-                return router
-                    .at_route_with(&*self.lanes, deadline, route, lanes::ReadLetter(id))
-                    .await;
-            }
-            let request = messages::ReadLetter(queue.holder(), id);
-            router
-                .at_route_with(&*self.messages, deadline, route, request)
-                .await
-        };
-        Ok(router.routed(read).await?)
-    }
-
+    /// Resolves dead letters of one lane in the given order, and returns how many still existed.
     async fn resolve_lane(&self, queue: &Member, ids: &[LetterId], action: Action) -> Result<u64, Error> {
         if queue.kind == Kind::Lane {
-            return Ok(self.lanes.resolve_letters(ids, action).await?);
+            let mut resolved = 0;
+            for row in ids.iter().map(|id| DeadLetterRef::Row(id.row())) {
+                resolved += match action {
+                    Action::Replay => u64::from(self.lanes.replay(None, row).await?.is_some()),
+                    Action::Discard => self.lanes.delete_dead_letters(None, row).await?,
+                };
+            }
+            return Ok(resolved);
         }
-        let router = &*self.router;
-        let resolve = move |table: RouteTable| async move {
-            let request = messages::ResolveLetters {
-                queue: queue.holder(),
-                ids: ids.to_vec(),
-                action,
-            };
-            let route = table.route(ids[0].lane.slot());
-            router
-                .at_route_with(&*self.messages, router.leader_deadline(), route, request)
-                .await
+        let request = messages::ResolveLetters {
+            queue: (queue.kind, queue.id).into(),
+            ids: ids.to_vec(),
+            action,
         };
-        router.routed(resolve).await?
+        self.dead_letters.at_lane(ids[0], request).await?
     }
 }

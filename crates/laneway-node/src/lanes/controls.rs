@@ -1,12 +1,8 @@
-//! What operators do with lane queues: pause, tune retries, diagnose, purge, and replay or discard dead letters in bulk.
+//! What operators do with lane queues: pause, tune retries, diagnose and purge.
 
-mod coordinator;
 pub(crate) mod diagnose;
 mod expired;
 pub(crate) mod purge;
-pub(crate) mod selection;
-pub(crate) mod step;
-mod task;
 
 use std::time::Duration;
 
@@ -20,8 +16,6 @@ use super::Lanes;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 pub use diagnose::{Header, LaneLease, LanePage, LaneQuery, LaneReport, LaneState};
 pub use purge::Purged;
-pub use selection::Filter;
-pub use task::{Action, NewTask, Task, TaskStatus};
 
 /// How often the background tasks check for work, and how long they wait after an error.
 const POLL: Duration = Duration::from_millis(250);
@@ -59,18 +53,15 @@ impl LaneControls {
             .is_some_and(|row| self.local(row.id).paused)
     }
 
-    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 2] {
-        [
-            tokio::spawn(self.clone().coordinate()),
-            tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone())),
-        ]
+    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 1] {
+        [tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone()))]
     }
 
     fn local(&self, queue: QueueId) -> Controls {
         self.lanes.replicas.catalog.machine().controls(queue)
     }
 
-    async fn resolve(&self, queue: &str) -> Result<QueueId, RequestError> {
+    pub(crate) async fn resolve(&self, queue: &str) -> Result<QueueId, RequestError> {
         self.lanes.router.catalog_up_to_date().await?;
         let row = self.lanes.known_queue(queue);
         row.map(|row| row.id)

@@ -1,7 +1,8 @@
-//! Replaying and deleting dead letters.
+//! Replaying and deleting one dead letter of a lane queue. Searches and bulk tasks are in [`crate::dead_letters`].
+
+mod redirect;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Block, Command, DeleteDeadLetter, ReplayDeadLetter, RequestKey};
@@ -9,7 +10,7 @@ use laneway_core::ids::{DeadLetterId, LaneId, MessageId, Offset, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply};
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::{FeatureLevel, run_blocking};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, PartitionHandle, Running};
 use laneway_replica::position::{At, note};
@@ -20,27 +21,47 @@ use serde::{Deserialize, Serialize};
 use super::Lanes;
 use super::names::check_request_id;
 use super::pop::to_message;
-use super::push::Encrypt;
+use super::push::check_bytes;
 use crate::api::{
-    DeadLetterRef, Destination, ErrorClass, ErrorCode, FetchRead, FetchRequest, PoppedMessage, PushItem,
-    PushReply, PushRequest, Pushed, ReplayReply, RequestError, RequestId,
+    DeadLetterRef, Destination, ErrorClass, ErrorCode, PoppedMessage, PushItem, ReplayReply, RequestError,
+    RequestId,
 };
 use crate::encryption::is_sealed;
 use crate::hash::content_hash;
 use crate::routing::{AtLeader, Route, RouteError, RouteTable, refused, unexpected, unreadable};
 
-/// The id of no row: a repeat is known by its request id alone.
+/// The id of no row, for a retry that is answered by its request id alone.
 const NO_ROW: DeadLetterId = DeadLetterId(u64::MAX);
 
-/// A dead letter with the names of where it was.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Named {
-    pub(super) row: DeadLetter,
-    pub(super) queue: String,
-    pub(super) lane: String,
+/// The consumer groups that receive a replayed message. Stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Audience {
+    #[default]
+    AllGroups,
+    /// Needs feature level 3.
+    FailedGroup,
 }
 
-pub(super) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
+impl Audience {
+    /// From the option `onlyFailedGroup`.
+    pub fn of(only_failed_group: Option<bool>) -> Self {
+        if only_failed_group == Some(true) {
+            Self::FailedGroup
+        } else {
+            Self::AllGroups
+        }
+    }
+}
+
+/// A dead letter with the names of its queue and lane.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Named {
+    pub(crate) row: DeadLetter,
+    pub(crate) queue: String,
+    pub(crate) lane: String,
+}
+
+pub(crate) fn named(running: &Running, row: &DeadLetter) -> Option<Named> {
     let queue = running.machine.queue(row.queue)?.name.clone();
     let lane = running.machine.lane(row.lane)?.name.to_owned();
     Some(Named {
@@ -57,36 +78,51 @@ impl Lanes {
         request_id: Option<RequestId>,
         which: DeadLetterRef,
     ) -> Result<Option<ReplayReply>, RequestError> {
-        check_request_id(request_id.as_ref())?;
-        self.replicas.check_disk()?;
-        let request = request_key(request_id, 0, "replay", &which);
-        self.send_replay(Replay {
-            request,
-            which,
-            to: None,
-        })
-        .await
+        self.replay_with(request_id, which, Destination::default(), Audience::AllGroups)
+            .await
     }
 
-    /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`: there is no such row.
-    pub(crate) async fn replay_to(
+    /// Like [`Self::replay`], perhaps into another lane, with another payload, or for one group.
+    pub(crate) async fn replay_with(
         &self,
+        request_id: Option<RequestId>,
         which: DeadLetterRef,
         to: Destination,
+        audience: Audience,
     ) -> Result<Option<ReplayReply>, RequestError> {
-        self.send_replay(Replay {
-            request: None,
-            which,
-            to: Some(to),
-        })
-        .await
-    }
-
-    async fn send_replay(&self, replay: Replay) -> Result<Option<ReplayReply>, RequestError> {
-        let (router, replay) = (&self.router, &replay);
+        check_request_id(request_id.as_ref())?;
+        self.replicas.check_disk()?;
+        if audience == Audience::FailedGroup {
+            if is_redirect(&to) {
+                let message = "onlyFailedGroup replays into the dead letter's own lane, so it excludes queue and partition";
+                return Err(RequestError::of(
+                    ErrorClass::Invalid,
+                    ErrorCode::BadRequest,
+                    message,
+                ));
+            }
+            self.router
+                .require_level(FeatureLevel::RELEASE_0_3, "onlyFailedGroup")
+                .await?;
+        }
+        let to = Some(to).filter(|to| *to != Destination::default());
+        // A plain replay hashes as it did in 0.2, so its retry can span an upgrade.
+        let verb = match (&to, audience) {
+            (None, Audience::AllGroups) => "replay".to_owned(),
+            options => format!("replay {}", content_hash(&[&codec::encode(&options)])),
+        };
+        let request = request_key(request_id, 0, &verb, &which);
+        let (router, replay) = (&self.router, &Replay { request, which, to });
         self.at_dead_letter(&replay.which, |table, route| async move {
-            let replayed = router.at_route_with(self, router.leader_deadline(), route, replay.clone());
-            let replayed = replayed.await?;
+            let (deadline, sent) = (router.leader_deadline(), replay.clone());
+            let replayed = match audience {
+                Audience::AllGroups => router.at_route_with(self, deadline, route, sent).await?,
+                Audience::FailedGroup => {
+                    router
+                        .at_route_with(self, deadline, route, ReplayToGroup(sent))
+                        .await?
+                }
+            };
             // A split copies the recorded reply to both halves, and only the one with the lane knows its names.
             let has_moved = |reply: &ReplayReply| table.route(reply.dead_letter.lane.slot()) != route;
             if replay.request.is_some() && replayed.answer.as_ref().is_some_and(has_moved) {
@@ -97,7 +133,26 @@ impl Lanes {
         .await
     }
 
-    /// Deletes a dead letter's rows; says how many there were.
+    /// Checks quotas for what a replay adds: a queue, a lane, or bytes beyond the dead letter's own.
+    async fn admit_replay(
+        &self,
+        queue: &str,
+        lane: &str,
+        payload: &Bytes,
+        old_bytes: usize,
+    ) -> Result<impl Send + use<>, RequestError> {
+        let added = PushItem {
+            queue: queue.into(),
+            lane: lane.into(),
+            transaction_id: Arc::default(),
+            trace_id: None,
+            producer: None,
+            payload: payload.slice(old_bytes.min(payload.len())..),
+        };
+        self.quotas.admit_push(&[added]).await
+    }
+
+    /// Deletes a dead letter's rows, and returns how many there were.
     pub(crate) async fn delete_dead_letters(
         &self,
         request_id: Option<RequestId>,
@@ -143,7 +198,10 @@ impl Lanes {
     }
 }
 
-/// A replay.
+fn is_redirect(to: &Destination) -> bool {
+    to.queue.is_some() || to.lane.is_some()
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Replay {
     request: Option<RequestKey>,
@@ -152,81 +210,141 @@ pub(crate) struct Replay {
     to: Option<Destination>,
 }
 
+/// A [`Replay`] for [`Audience::FailedGroup`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplayToGroup(Replay);
+
 impl AtLeader<Lanes> for Replay {
     const WRITES: bool = true;
     type Answer = At<Option<ReplayReply>>;
 
-    async fn run(self, gateway: &Lanes, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let Self { request, which, to } = self;
-        let partition = gateway.replicas.own_partition(group)?;
-        if let Some(to) = to {
-            return move_away(gateway.clone(), group, which, to).await;
+    async fn run(self, lanes: &Lanes, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.run_for(lanes, group, Audience::AllGroups).await
+    }
+}
+
+impl AtLeader<Lanes> for ReplayToGroup {
+    const WRITES: bool = true;
+    type Answer = At<Option<ReplayReply>>;
+
+    async fn run(self, lanes: &Lanes, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        self.0.run_for(lanes, group, Audience::FailedGroup).await
+    }
+}
+
+impl Replay {
+    async fn run_for(
+        self,
+        lanes: &Lanes,
+        group: PartitionId,
+        audience: Audience,
+    ) -> Result<At<Option<ReplayReply>>, RequestError> {
+        if self.to.as_ref().is_some_and(is_redirect) {
+            return redirect::redirect(lanes.clone(), group, self).await;
         }
+        let partition = lanes.replicas.own_partition(group)?;
         let shared = partition.moving.read().await;
-        if let Some(kept) = kept_answer(partition, request.clone()).await? {
-            // The row may be gone, and its place taken by nothing: what is repeated is known by its request id.
-            let id = match &kept {
-                Reply::Replayed(kept) => kept.dead_letter.id,
-                _ => NO_ROW,
-            };
-            return replay_row(partition, request, id, Bytes::new()).await;
+        if let Some(response) = self.kept_response(partition).await? {
+            return Ok(response);
         }
-        let At {
-            position,
-            answer: mut found,
-        } = find(partition, &which).await?;
+        let mut found = find(partition, &self.which).await?;
         let nothing = At {
-            position,
+            position: found.position,
             answer: None,
         };
-        let Some(named) = found.pop() else {
+        let Some(named) = found.answer.pop() else {
             return Ok(nothing);
         };
-        if has_replayed(partition, &named).await? {
+        if audience == Audience::AllGroups && has_replayed(partition, &named).await? {
             drop(shared);
-            return move_away(gateway.clone(), group, which, Destination::default()).await;
+            return redirect::redirect(lanes.clone(), group, self).await;
         }
-        let Some(prepared) = prepare_replay(gateway, partition, &named).await? else {
+        let edited = self.to.and_then(|to| to.payload);
+        let Some(prepared) = prepare_replay(lanes, partition, &named, edited.clone()).await? else {
             return Ok(nothing);
         };
-        prepared.commit(gateway, partition, request).await
+        let _reserved = match &edited {
+            Some(payload) => Some(
+                lanes
+                    .admit_replay(&named.queue, &named.lane, payload, prepared.old_bytes)
+                    .await?,
+            ),
+            None => None,
+        };
+        prepared.commit(lanes, partition, self.request, audience).await
+    }
+
+    /// The response to an earlier attempt with the same request id.
+    async fn kept_response(
+        &self,
+        partition: &Arc<PartitionHandle>,
+    ) -> Result<Option<At<Option<ReplayReply>>>, RequestError> {
+        let id = match kept_answer(partition, self.request.clone()).await? {
+            None => return Ok(None),
+            Some(Reply::Replayed(kept)) => kept.dead_letter.id,
+            Some(_) => NO_ROW,
+        };
+        // The row is gone, so this command only returns the kept reply.
+        let retry = ReplayDeadLetter {
+            request: self.request.clone(),
+            id,
+            block: Block::default(),
+        };
+        let mut response = propose_replay(partition, Command::ReplayDeadLetter(retry), Bytes::new()).await?;
+        if let (Some(reply), Some(to)) = (&mut response.answer, &self.to) {
+            reply.queue = to.queue.as_deref().unwrap_or(&reply.queue).to_owned();
+            reply.lane_name = to.lane.as_deref().unwrap_or(&reply.lane_name).to_owned();
+        }
+        Ok(Some(response))
     }
 }
 
 /// A dead letter's message as a replay stores it.
-pub(super) struct PreparedReplay {
+pub(crate) struct PreparedReplay {
     row: DeadLetterId,
     original: MessageId,
     trace_id: Option<u128>,
-    pub(super) frame: Bytes,
+    /// The size of the dead letter's stored payload.
+    old_bytes: usize,
+    pub(crate) frame: Bytes,
 }
 
 impl PreparedReplay {
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         self,
-        gateway: &Lanes,
+        lanes: &Lanes,
         partition: &Arc<PartitionHandle>,
         request: Option<RequestKey>,
+        audience: Audience,
     ) -> Result<At<Option<ReplayReply>>, RequestError> {
-        let replayed = replay_row(partition, request, self.row, self.frame).await?;
+        let replay = ReplayDeadLetter {
+            request,
+            id: self.row,
+            block: Block::default(),
+        };
+        let command = match audience {
+            Audience::AllGroups => Command::ReplayDeadLetter(replay),
+            Audience::FailedGroup => Command::ReplayToGroup(replay),
+        };
+        let replayed = propose_replay(partition, command, self.frame).await?;
         if let Some(reply) = &replayed.answer {
-            gateway.trace_replay(self.trace_id, self.original, &reply.queue, reply.message_id);
+            lanes.trace_replay(self.trace_id, self.original, &reply.queue, reply.message_id);
         }
         Ok(replayed)
     }
 }
 
 /// `None` if the message is gone.
-pub(super) async fn prepare_replay(
-    gateway: &Lanes,
+pub(crate) async fn prepare_replay(
+    lanes: &Lanes,
     partition: &Arc<PartitionHandle>,
     named: &Named,
+    edited: Option<Bytes>,
 ) -> Result<Option<PreparedReplay>, RequestError> {
-    let (lane, offset) = (named.row.lane, named.row.offset);
-    let Some(message) = read_some(partition, lane, offset, offset.plus(1)).await?.pop() else {
+    let Some(message) = read_message(partition, &named.row).await? else {
         return Ok(None);
     };
-    // The queue may have turned encryption on after this message was stored.
+    // The queue may have turned encryption on or off after this message was stored. What was encrypted stays so.
     let queue = named.row.queue;
     let encrypts = move |running: &Running| {
         running
@@ -234,24 +352,28 @@ pub(super) async fn prepare_replay(
             .queue(queue)
             .is_some_and(|row| row.settings.encryption_enabled)
     };
-    let mut payload = message.payload;
-    if !is_sealed(&payload) && partition.look(encrypts).await? {
-        payload = gateway.keyring.seal(&named.queue, &payload)?;
+    let (was_sealed, old_bytes) = (is_sealed(&message.payload), message.payload.len());
+    let is_plain = edited.is_some() || !was_sealed;
+    let mut payload = edited.unwrap_or(message.payload);
+    if is_plain && (was_sealed || partition.look(encrypts).await?) {
+        payload = lanes.keyring.seal(&named.queue, &payload)?;
     }
     let mut frame = BytesMut::with_capacity(payload.len() + 64);
     let id = replay_transaction_id(&named.row);
     let producer = message.producer.as_deref();
     codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
+    check_bytes(frame.len())?;
     Ok(Some(PreparedReplay {
         row: named.row.id,
         original: message.id,
         trace_id: message.trace_id,
+        old_bytes,
         frame: frame.freeze(),
     }))
 }
 
-/// Whether its lane has a message that is this one replayed, perhaps mended: an earlier try got no further.
-pub(super) async fn has_replayed(
+/// Whether an earlier replay pushed this message to its own lane, and failed before it deleted the row.
+pub(crate) async fn has_replayed(
     partition: &Arc<PartitionHandle>,
     named: &Named,
 ) -> Result<bool, RequestError> {
@@ -263,125 +385,24 @@ pub(super) async fn has_replayed(
     Ok(stored.map_err(|error| unreadable(&error))?.is_some())
 }
 
-/// Stores the message as it is to be, then deletes its row. A task of its own does both, also when nobody waits for the answer any more.
-async fn move_away(
-    gateway: Lanes,
-    group: PartitionId,
-    which: DeadLetterRef,
-    to: Destination,
-) -> Result<At<Option<ReplayReply>>, RequestError> {
-    let moving = tokio::spawn(async move {
-        let partition = gateway.replicas.own_partition(group)?;
-        let _alone = partition.moving.write().await;
-        store_and_delete(&gateway, partition, &which, to).await
-    });
-    moving.await.unwrap_or_else(|error| Err(unreadable(&error)))
-}
-
-async fn store_and_delete(
-    gateway: &Lanes,
+async fn propose_replay(
     partition: &Arc<PartitionHandle>,
-    which: &DeadLetterRef,
-    to: Destination,
-) -> Result<At<Option<ReplayReply>>, RequestError> {
-    let At {
-        position,
-        answer: mut found,
-    } = find(partition, which).await?;
-    let at = |answer| At { position, answer };
-    let Some(Named { row, queue, lane }) = found.pop() else {
-        return Ok(at(None));
-    };
-    let message = read_some(partition, row.lane, row.offset, row.offset.plus(1)).await?;
-    let Some(mut message) = message.into_iter().next() else {
-        return Ok(at(None));
-    };
-    // What was stored encrypted stays so, edited or not. Readers decrypt by the payload, whatever its queue's setting.
-    let encrypt = if is_sealed(&message.payload) {
-        Encrypt::Always
-    } else {
-        Encrypt::IfQueueDoes
-    };
-    gateway.keyring.open_one(&mut message)?;
-    let transaction_id = replay_transaction_id(&row);
-    let item = PushItem {
-        queue: to.queue.unwrap_or_else(|| queue.into()),
-        lane: to.lane.unwrap_or_else(|| lane.into()),
-        transaction_id: transaction_id.as_str().into(),
-        trace_id: message.trace_id,
-        producer: message.producer.map(Arc::from),
-        payload: to.payload.unwrap_or(message.payload),
-    };
-    let push = PushRequest {
-        request_id: None,
-        items: vec![item.clone()],
-    };
-    let (pushed, duplicate) = match gateway.push_with(push, encrypt).await?.pop() {
-        Some(PushReply::Queued(pushed)) => (pushed, false),
-        Some(PushReply::Duplicate(pushed)) => (pushed, true),
-        Some(PushReply::Refused(error)) => return Err(error),
-        None => return Err(unexpected(&"no response for the message")),
-    };
-    if duplicate && !is_stored(gateway, &item, &pushed).await? {
-        let message = format!(
-            "partition {:?} of queue {:?} has another message with the transaction id {transaction_id:?}; the dead letter is kept: choose another partition, or delete it if that message replaces it",
-            item.lane, item.queue
-        );
-        return Err(RequestError::of(
-            ErrorClass::Conflict,
-            ErrorCode::Conflict,
-            message,
-        ));
-    }
-    gateway.trace_replay(message.trace_id, message.id, &item.queue, pushed.message_id);
-    let removed = delete_row(partition, None, row.id).await.is_ok();
-    Ok(at(Some(ReplayReply {
-        dead_letter: row,
-        queue: item.queue.to_string(),
-        lane_name: item.lane.to_string(),
-        duplicate,
-        removed,
-        message_id: pushed.message_id,
-        transaction_id,
-        offset: pushed.offset,
-    })))
-}
-
-/// Whether the message that has the transaction id of `item` is that one, as far as it is still there.
-async fn is_stored(gateway: &Lanes, item: &PushItem, pushed: &Pushed) -> Result<bool, RequestError> {
-    let read = FetchRead {
-        queue: Arc::clone(&item.queue),
-        lane: Arc::clone(&item.lane),
-        from: pushed.offset,
-        bytes_max: 1,
-    };
-    let fetch = FetchRequest {
-        reads: vec![read],
-        wait: Duration::ZERO,
-        bytes_min: 0,
-    };
-    let fetched = gateway.fetch(fetch, Box::pin(std::future::pending())).await?;
-    let stored = fetched.first().and_then(|found| found.messages.first());
-    Ok(stored.is_none_or(|message| message.payload == item.payload))
-}
-
-async fn replay_row(
-    partition: &Arc<PartitionHandle>,
-    request: Option<RequestKey>,
-    id: DeadLetterId,
+    command: Command,
     frame: Bytes,
 ) -> Result<At<Option<ReplayReply>>, RequestError> {
     let bytes = frame.len();
-    let replay = ReplayDeadLetter {
-        request,
-        id,
-        block: Block::default(),
-    };
-    let ask = Ask::Command(Command::ReplayDeadLetter(replay), frame);
-    let At { position, answer } = partition.ask(ask, bytes).await?;
+    let At { position, answer } = partition.ask(Ask::Command(command, frame), bytes).await?;
     let answer = match answer {
         Reply::Replayed(answer) => Some(replayed(partition, answer).await?),
         Reply::Refused(Refusal::DeadLetterGone) => None,
+        Reply::Refused(Refusal::GroupUnknown) => {
+            let message = "the consumer group that failed the message was deleted, so the dead letter is kept: replay it without onlyFailedGroup";
+            return Err(RequestError::of(
+                ErrorClass::Conflict,
+                ErrorCode::Conflict,
+                message,
+            ));
+        }
         Reply::Refused(refusal) => return Err(refused(refusal)),
         reply => return Err(unexpected(&reply)),
     };
@@ -404,18 +425,17 @@ async fn replayed(partition: &Arc<PartitionHandle>, replayed: Replayed) -> Resul
     })
 }
 
-/// A deletion of all rows meant.
+/// Deletes every row that `which` names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DeleteDeadLetters {
     request_id: Option<RequestId>,
     which: DeadLetterRef,
 }
 
-/// What a deletion did.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Deleted {
     rows: u64,
-    /// Of its entries, else of the look that found nothing.
+    /// The log positions of the deletions, or of the read that found nothing to delete.
     positions: Vec<Position>,
 }
 
@@ -428,7 +448,7 @@ impl AtLeader for DeleteDeadLetters {
         let partition = replicas.own_partition(group)?;
         let _shared = partition.moving.read().await;
         let mut deleted = Deleted::default();
-        // What an earlier, interrupted try of the same request has done counts; the rest follows.
+        // Rows that an interrupted attempt with the same request id deleted count too.
         let done = count_kept(partition, request_id.as_ref(), &which).await?;
         let request = |part| request_key(request_id.clone(), part, "delete", &which);
         for part in 0..done {
@@ -446,7 +466,7 @@ impl AtLeader for DeleteDeadLetters {
 }
 
 impl Deleted {
-    /// Deletes one, or has the kept answer told.
+    /// Deletes one row, or gets the kept reply of an earlier attempt.
     async fn row(
         &mut self,
         partition: &Arc<PartitionHandle>,
@@ -460,8 +480,8 @@ impl Deleted {
     }
 }
 
-/// Says whether it was there.
-pub(super) async fn delete_row(
+/// Returns whether the row existed.
+pub(crate) async fn delete_row(
     partition: &Arc<PartitionHandle>,
     request: Option<RequestKey>,
     id: DeadLetterId,
@@ -481,7 +501,7 @@ fn replay_transaction_id(row: &DeadLetter) -> String {
     format!("dlq:{}", row.id)
 }
 
-/// The rows meant, oldest first.
+/// The rows that `which` names, oldest first.
 async fn find(
     partition: &Arc<PartitionHandle>,
     which: &DeadLetterRef,
@@ -505,7 +525,17 @@ async fn find(
         .await
 }
 
-/// The messages of `[from, to)` that are still there.
+/// The message that a dead letter keeps.
+pub(crate) async fn read_message(
+    partition: &Arc<PartitionHandle>,
+    row: &DeadLetter,
+) -> Result<Option<PoppedMessage>, RequestError> {
+    Ok(read_some(partition, row.lane, row.offset, row.offset.plus(1))
+        .await?
+        .pop())
+}
+
+/// The messages of `[from, to)` that are still stored.
 pub(super) async fn read_some(
     partition: &Arc<PartitionHandle>,
     lane: LaneId,
@@ -551,7 +581,7 @@ async fn kept_answer(
         .await
 }
 
-/// How many parts of a deletion have an answer.
+/// How many rows earlier attempts of a deletion have deleted.
 async fn count_kept(
     partition: &Arc<PartitionHandle>,
     request_id: Option<&RequestId>,

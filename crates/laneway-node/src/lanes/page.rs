@@ -10,7 +10,7 @@ use crate::api::RequestError;
 use crate::budget::{self, Grant};
 
 /// What a [`Page`] lists.
-pub(super) trait Row: Sized + Send + 'static {
+pub(crate) trait Row: Sized + Send + 'static {
     type Key: Send + Sync + 'static;
     /// The most rows to load in one call.
     const AT_ONCE_MAX: usize;
@@ -26,7 +26,7 @@ pub(super) trait Row: Sized + Send + 'static {
 }
 
 /// How many keys a page of `limit` rows starts with. The spare ones replace rows that are deleted while it is read.
-pub(super) fn candidates_for(limit: usize) -> usize {
+pub(crate) fn candidates_for(limit: usize) -> usize {
     limit.saturating_mul(2)
 }
 
@@ -45,7 +45,7 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    pub(super) fn new(lanes: &Lanes, keys: Vec<T::Key>, limit: usize) -> Self
+    pub(crate) fn new(lanes: &Lanes, keys: Vec<T::Key>, limit: usize) -> Self
     where
         T: Row,
     {

@@ -20,14 +20,14 @@ use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, refused, unexpected};
 
 /// A partition on the node that leads it.
-pub(super) struct Leader<'a> {
-    pub(super) replicas: &'a Replicas,
+pub(crate) struct Leader<'a> {
+    pub(crate) replicas: &'a Replicas,
     pub(super) partition: &'a PartitionHandle,
     pub(super) stores: Arc<Stores>,
 }
 
 impl<'a> Leader<'a> {
-    pub(super) fn new(replicas: &'a Replicas, partition: &'a PartitionHandle) -> Result<Self, RequestError> {
+    pub(crate) fn new(replicas: &'a Replicas, partition: &'a PartitionHandle) -> Result<Self, RequestError> {
         Ok(Self {
             replicas,
             partition,
@@ -56,7 +56,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Reads the tables and the current time, without confirming leadership.
-    pub(super) async fn query<T: Send + 'static>(
+    pub(crate) async fn query<T: Send + 'static>(
         &self,
         read: impl FnOnce(&MessageTables, Stamps) -> T + Send + 'static,
     ) -> Result<T, RequestError> {
@@ -66,7 +66,7 @@ impl<'a> Leader<'a> {
     }
 
     /// Makes later queries reflect every acknowledged request and every deadline that has passed.
-    pub(super) async fn sync(&self) -> Result<(), RequestError> {
+    pub(crate) async fn sync(&self) -> Result<(), RequestError> {
         if self
             .query(|tables, now| {
                 tables
@@ -85,7 +85,7 @@ impl<'a> Leader<'a> {
         self.partition.read_index().await.map(drop)
     }
 
-    pub(super) async fn propose(
+    pub(crate) async fn propose(
         &self,
         command: MessageCommand,
         blob: Bytes,

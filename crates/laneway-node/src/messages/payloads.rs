@@ -19,15 +19,15 @@ use crate::api::RequestError;
 use crate::routing::unreadable;
 
 /// Payload bytes that one command copies between queues.
-pub(super) const MOVE_BYTES_MAX: u64 = 2 << 20;
+pub(crate) const MOVE_BYTES_MAX: u64 = 2 << 20;
 
 /// A message as it was read.
-pub(super) struct Stored {
+pub(crate) struct Stored {
     offset: Offset,
     appended: WallTime,
     sort_age: Age,
-    pub(super) envelope: Envelope,
-    body: Bytes,
+    pub(crate) envelope: Envelope,
+    pub(crate) body: Bytes,
 }
 
 impl Stored {
@@ -63,11 +63,11 @@ impl Stored {
         ))
     }
 
-    pub(super) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {
+    pub(crate) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {
         write_block(blob, |blob| self.envelope.push_frame(blob, &self.body))
     }
 
-    pub(super) fn into_message(self, receive_count: u32) -> Message {
+    pub(crate) fn into_message(self, receive_count: u32) -> Message {
         let sent = self.sent();
         let Envelope {
             id_seed,
@@ -109,7 +109,7 @@ pub(super) fn write_block(blob: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) 
 
 impl Leader<'_> {
     /// Reads messages in the given order, and stops after the one that reaches `bytes_max`. `None` is one that was deleted.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         positions: Vec<Position>,
         bytes_max: u64,

@@ -12,11 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::idempotency::idempotency;
 use super::leader::Leader;
+use super::redrive_coordinator::WaitingFor;
 use super::{
-    Error, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts, RedriveStatus,
-    ResourceId, validate,
+    Error, ErrorCode, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts,
+    RedriveStatus, ResourceId, validate,
 };
 use crate::api::{ErrorClass, RequestError};
+use crate::pacing::describe_wait;
 use crate::routing::{AtLeader, unexpected};
 
 const FINISH_POLL: Duration = Duration::from_millis(20);
@@ -124,11 +126,40 @@ impl Messages {
 
     /// Stops a redrive after its current batch. A finished redrive is returned unchanged.
     pub async fn cancel_redrive(&self, queue: &QueueRef, id: ResourceId) -> Result<Redrive, Error> {
-        let cancelling = redrive_of(self.change(queue, QueueAction::CancelRedrive(id)).await?)?;
-        // The cancellation stands even if the progress cannot be read.
-        Ok(self.redrive(queue, id).await.unwrap_or(cancelling))
+        match self.change(queue, QueueAction::CancelRedrive(id)).await {
+            // The cancellation stands even if the progress cannot be read.
+            Ok(reply) => self.redrive(queue, id).await.or_else(|_| redrive_of(reply)),
+            // It also stands while a partition that is down has not heard of it.
+            Err(error) if error.code == ErrorCode::OutcomeUnknown => {
+                let redrive = self.redrive(queue, id).await.ok();
+                redrive
+                    .filter(|redrive| redrive.status != RedriveStatus::Running)
+                    .ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
     }
 
+    /// What an unfinished redrive waits for, if anything.
+    #[doc(hidden)]
+    pub async fn redrive_waiting_for(&self, redrive: &Redrive) -> Option<String> {
+        let router = &self.router;
+        if redrive.finished.is_some() {
+            return None;
+        }
+        if router.feature_level() < FeatureLevel::RELEASE_0_3 {
+            // The coordinator cannot be asked yet, but this node knows which partitions are down.
+            let down: Vec<_> = router
+                .partition_ids()
+                .filter_map(|id| Some((id, router.why_unavailable(id)?)))
+                .collect();
+            return describe_wait(down.iter().map(|(id, why)| (*id, why.as_str())));
+        }
+        let asked = router.at_group_with(self, Instant::now(), PartitionId::CATALOG, WaitingFor(redrive.id));
+        Box::pin(asked).await.unwrap_or_else(|error| Some(error.message))
+    }
+
+    /// The messages of a partition that does not respond count as remaining.
     async fn add_progress(&self, queue: &Queue, redrive: &mut Redrive) -> Result<(), Error> {
         if redrive.finished.is_some() {
             return Ok(());
@@ -142,16 +173,26 @@ impl Messages {
             id: redrive.id,
             version: self.replicas.catalog.version(),
         };
-        redrive.counts = RedriveCounts::default();
-        for share in Box::pin(self.router.ask_all(Progress(task))).await? {
-            let Some(share) = share else {
-                // It has finished meanwhile, so the catalog has the counts.
-                self.queue(&queue.into()).await?;
-                *redrive = self.catalog(|catalog| catalog.redrive(task.queue, task.id).cloned())?;
-                break;
-            };
-            redrive.counts += share;
+        let router = &self.router;
+        let shares = router.on_each_partition(|route| router.at_route(route, Progress(task)));
+        let (mut counts, mut is_partial) = (RedriveCounts::default(), false);
+        for share in Box::pin(shares).await {
+            match share {
+                Ok(Some(share)) => counts += share,
+                Ok(None) => {
+                    // It has finished meanwhile, so the catalog has the counts.
+                    self.queue(&queue.into()).await?;
+                    *redrive = self.catalog(|catalog| catalog.redrive(task.queue, task.id).cloned())?;
+                    return Ok(());
+                }
+                Err(_) => is_partial = true,
+            }
         }
+        if is_partial {
+            counts.remaining += redrive.counts.total.saturating_sub(counts.total);
+            counts.total = counts.total.max(redrive.counts.total);
+        }
+        redrive.counts = counts;
         Ok(())
     }
 }

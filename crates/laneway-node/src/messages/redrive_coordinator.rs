@@ -1,113 +1,116 @@
-//! Pacing redrives, on the catalog's leader.
-//!
-//! All progress is in the partitions, so a new coordinator starts from nothing, and two at once only go faster.
+//! Runs redrives on the catalog's leader, and remembers what each one waits for.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::internal::OnExpired;
 use laneway_core::messages::{AdminAction, QueueAction};
-use tokio::time::{Instant, sleep, sleep_until};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::redrive::Task;
 use super::redrive_step::{DeadLetterStep, Step, Stepped};
 use super::{Error, Messages, REDRIVE_RATE_DEFAULT, RedriveCounts, ResourceId};
+use crate::api::RequestError;
+use crate::pacing::{self, POLL, Pass};
+use crate::routing::{AtLeader, Route};
 
 const BATCHES_PER_SECOND: u32 = 10;
 
-/// How much lost time a redrive makes up for by going faster.
-const CATCH_UP_MAX: Duration = Duration::from_millis(500);
+/// What the redrives that this node coordinates wait for.
+#[derive(Debug, Default)]
+pub(super) struct Waits(Mutex<BTreeMap<ResourceId, Option<String>>>);
 
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+impl Waits {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Option<String>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Asks the catalog's leader what a redrive waits for. Needs feature level 3.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WaitingFor(pub(super) ResourceId);
+
+impl AtLeader<Messages> for WaitingFor {
+    const WRITES: bool = false;
+    type Answer = Option<String>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(owner.redrive_waits.lock().get(&self.0).cloned().flatten())
+    }
+}
 
 impl Messages {
     /// Runs until the task is aborted.
     pub(super) async fn coordinate_redrives(self) {
-        let mut version = self.replicas.catalog.version.subscribe();
-        let mut leadership = self.replicas.catalog.leadership.subscribe();
-        let mut running = BTreeSet::new();
-        let mut drivers = FuturesUnordered::new();
-        loop {
-            if self.replicas.leads(PartitionId::CATALOG) {
-                let active: Vec<_> = self.catalog(|catalog| {
-                    catalog
-                        .redriving()
-                        .filter_map(|queue| Some((queue.queue_id(), queue.redrive?.id)))
-                        .collect()
-                });
-                for (queue, id) in active {
-                    if running.insert(id) {
-                        drivers.push(self.drive(queue, id).map(move |()| id));
-                    }
-                }
-            }
-            tokio::select! {
-                biased;
-                Some(id) = drivers.next() => { running.remove(&id); }
-                _ = version.changed() => {}
-                _ = leadership.changed() => {}
-            }
-        }
+        let unfinished = || {
+            self.catalog(|catalog| {
+                let queues = catalog.redriving();
+                queues
+                    .filter_map(|queue| Some((queue.queue_id(), queue.redrive?.id)))
+                    .collect()
+            })
+        };
+        let revision = || self.replicas.catalog.version().0;
+        pacing::coordinate(&self.replicas, revision, unfinished, |(queue, id)| {
+            self.drive(queue, id)
+        })
+        .await;
     }
 
     /// Steps the partitions in turn until the redrive ends or another node coordinates.
     async fn drive(&self, queue: QueueId, id: ResourceId) {
-        let mut table = self.router.slots();
-        let mut routes: VecDeque<_> = table.routes().collect();
+        let mut pass = Pass::new(&self.router, format!("redrive {id}"), ());
         let mut counts = RedriveCounts::default();
-        let mut due = Instant::now();
-        while let Some((rate, on_expired)) = self.coordinated(queue, id) {
-            if table.count() < self.replicas.partition_count() {
-                table = self.router.slots();
-                (routes, counts) = (table.routes().collect(), RedriveCounts::default());
-            }
-            let Some(route) = routes.pop_front() else {
+        loop {
+            let turn = pass.next().await;
+            let Some((rate, on_expired)) = self.coordinated(queue, id) else {
+                break;
+            };
+            let Some((route, ())) = turn else {
                 let finish = AdminAction::Change(queue, QueueAction::FinishRedrive(id, counts));
                 if let Err(error) = self.administer(None, finish).await {
-                    pause_after(id, &error).await;
+                    tracing::debug!(redrive = %id, %error, "the end of a redrive is not recorded yet");
+                    sleep(POLL).await;
                 }
                 continue;
             };
-            let task = Task {
-                queue,
-                id,
-                version: self.replicas.catalog.version(),
-            };
+            let version = self.replicas.catalog.version();
             let step = Step {
-                task,
+                task: Task { queue, id, version },
                 messages_max: rate.div_ceil(BATCHES_PER_SECOND),
             };
-            let stepped = async {
-                let (router, now) = (&self.router, Instant::now());
-                match on_expired {
-                    Some(on_expired) => {
-                        let step = DeadLetterStep { step, on_expired };
-                        router.at_route_with(self, now, route, step).await
-                    }
-                    None => router.at_route_with(self, now, route, step).await,
-                }
-            };
-            let stepped = Box::pin(stepped).await;
-            if let Err(error) = &stepped {
-                // After a split, the next iteration starts over with the new table.
-                self.router.await_new_route(error).await;
-            }
-            match stepped.unwrap_or_else(|error| Err(error.into_error().into())) {
+            match Box::pin(self.send_step(route, step, on_expired)).await {
                 Ok(Stepped::Finished(share)) => {
                     counts += share;
-                    continue;
+                    pass.advance(None, 0, rate);
                 }
-                Ok(Stepped::Moved(moved)) => {
-                    due += due.elapsed().saturating_sub(CATCH_UP_MAX) + Duration::from_secs(moved) / rate;
-                    sleep_until(due).await;
-                }
-                Err(error) => pause_after(id, &error).await,
+                Ok(Stepped::Moved(moved)) => pass.advance(Some(()), moved, rate),
+                Err(error) => pass.retry(error.message),
             }
-            routes.push_back(route);
+            self.redrive_waits.lock().insert(id, pass.waiting_for());
         }
+        self.redrive_waits.lock().remove(&id);
+    }
+
+    /// Makes one attempt, so that a partition without a leader does not hold up the others.
+    async fn send_step(
+        &self,
+        route: Route,
+        step: Step,
+        on_expired: Option<OnExpired>,
+    ) -> Result<Stepped, Error> {
+        let (router, now) = (&self.router, Instant::now());
+        let stepped = match on_expired {
+            Some(on_expired) => {
+                router
+                    .at_route_with(self, now, route, DeadLetterStep { step, on_expired })
+                    .await
+            }
+            None => router.at_route_with(self, now, route, step).await,
+        };
+        stepped.unwrap_or_else(|error| Err(error.into_error().into()))
     }
 
     /// The redrive's rate and expiry policy, while it is unfinished and this node coordinates it.
@@ -124,9 +127,4 @@ impl Messages {
         });
         options.filter(|_| self.replicas.leads(PartitionId::CATALOG))
     }
-}
-
-async fn pause_after(redrive: ResourceId, error: &Error) {
-    tracing::debug!(%redrive, %error, "redrive step failed");
-    sleep(RETRY_PAUSE).await;
 }

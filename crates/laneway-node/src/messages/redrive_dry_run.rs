@@ -1,21 +1,29 @@
 //! Predicting what a redrive would move, skip and drop.
 
-use std::collections::BTreeSet;
-
 use laneway_core::ids::{CatalogVersion, Offset, PartitionId, QueueId};
 use laneway_core::internal::OnExpired;
-use laneway_core::messages::{AdminError, Age, Position};
-use laneway_core::partition::MessageTables;
+use laneway_core::messages::{AdminError, Age, DeliveryState, Position};
+use laneway_core::partition::{MessageTables, MessageView};
 use laneway_replica::Replicas;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
 use super::leader::Leader;
 use super::payloads::skip_older;
-use super::triage::{idle_message, next_positions};
 use super::{Error, Messages, Queue, QueueKey, RedriveCounts, WallTime};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
+
+/// Messages visited in one turn of the partition's actor.
+const MESSAGES_PER_STEP: usize = 1_024;
+
+/// Whether a message can be moved: no consumer has it in flight, and no redrive holds it.
+pub(crate) fn is_idle(message: MessageView<'_>) -> bool {
+    matches!(
+        message.state(),
+        DeliveryState::Visible | DeliveryState::Delayed(_)
+    )
+}
 
 impl Messages {
     /// The counts of a redrive that ran now, with what it would move as `remaining`.
@@ -67,11 +75,11 @@ impl AtLeader for DryRun {
         let leader = Leader::at_version(replicas, group, self.version).await?;
         leader.sync().await?;
         let mut counts = RedriveCounts::default();
-        let mut starts = leader.lane_starts(self.queue).await?;
-        while !starts.is_empty() {
+        let mut next = Some(Position::MIN);
+        while let Some(from) = next {
             let (step, undecided);
-            ((step, undecided), starts) = leader
-                .query(move |tables, now| (self.count_next(tables, &mut starts, now.wall), starts))
+            (step, undecided, next) = leader
+                .query(move |tables, now| self.count_next(tables, from, now.wall))
                 .await?;
             counts += step;
             if !undecided.is_empty() {
@@ -86,21 +94,23 @@ impl AtLeader for DryRun {
 }
 
 impl DryRun {
-    /// Counts as many messages as suit one turn of the partition's actor.
+    /// Counts as many messages as suit one turn of the partition's actor, and returns where to continue.
     fn count_next(
         self,
         tables: &MessageTables,
-        starts: &mut BTreeSet<Position>,
+        from: Position,
         now: WallTime,
-    ) -> (RedriveCounts, Vec<Undecided>) {
+    ) -> (RedriveCounts, Vec<Undecided>, Option<Position>) {
         let (mut counts, mut undecided) = (RedriveCounts::default(), Vec::new());
-        for position in next_positions(tables, starts) {
+        let mut messages = tables.queue_messages_from(self.queue, from);
+        for message in messages.by_ref().take(MESSAGES_PER_STEP) {
+            let position = message.position;
             counts.total += 1;
             let source = tables
                 .lane(self.queue, position.lane)
                 .and_then(|lane| lane.name.source);
             let destination = source.and_then(|source| tables.queue(self.destination.unwrap_or(source)));
-            let Some((message, destination)) = idle_message(tables, position).zip(destination) else {
+            let Some(destination) = destination.filter(|_| is_idle(message)) else {
                 counts.skipped += 1;
                 continue;
             };
@@ -110,7 +120,7 @@ impl DryRun {
                 None => undecided.push((position, cutoff)),
             }
         }
-        (counts, undecided)
+        (counts, undecided, messages.next().map(|message| message.position))
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) fn settle_action(action: &SettleAction) -> Result<(), Error> {
     }
 }
 
-pub(super) fn message_bytes(body: &[u8], attributes: &[Attribute]) -> usize {
+pub(crate) fn message_bytes(body: &[u8], attributes: &[Attribute]) -> usize {
     let bytes = |attribute: &Attribute| {
         attribute.name.len() + attribute.data_type.as_ref().map_or(0, String::len) + attribute.value.len()
     };

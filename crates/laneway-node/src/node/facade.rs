@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::Node;
 use crate::api::*;
 use crate::lanes::PopReply;
+use crate::lanes::dead_letters::Audience;
 
 impl Node {
     /// Where spans go, if this node traces.
@@ -218,7 +219,7 @@ impl Node {
 
     /// Moves a dead letter to the tail of another lane, or with another payload to that of its own. `None`: there is no such row.
     ///
-    /// The message is pushed there under the transaction id `dlq:<row id>`, then the row is deleted: a failure in between leaves
+    /// An edit alone is atomic. Otherwise the message is pushed under the transaction id `dlq:<row id>`, then the row is deleted: a failure in between leaves
     /// both, and a repeat finds the message by its transaction id. Errors as [`Node::push`]; the row stays then. Cancel safety:
     /// dropping the future withdraws nothing.
     pub fn replay_to(
@@ -226,7 +227,7 @@ impl Node {
         which: DeadLetterRef,
         to: Destination,
     ) -> BoxFuture<'_, Result<Option<ReplayReply>, RequestError>> {
-        Box::pin(self.inner.lanes.replay_to(which, to))
+        Box::pin(self.inner.lanes.replay_with(None, which, to, Audience::AllGroups))
     }
 
     /// Deletes a dead letter's rows; says how many there were.

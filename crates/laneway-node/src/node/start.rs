@@ -283,13 +283,16 @@ impl Foundation {
             Arc::clone(&router),
             Arc::clone(&waiters),
             Arc::clone(&keyring),
+            Arc::clone(&quotas),
         ));
+        let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key, quotas),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
             keyring,
-            inspector: Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages)),
+            dead_letters: Arc::clone(&inspector.dead_letters),
+            inspector,
             messages,
             lanes,
             cluster: Arc::new(Cluster::new(

@@ -15,7 +15,8 @@ use super::Inner;
 use crate::routing::wire::{self, WireError};
 use crate::routing::{AtLeader, GroupVerb, Verb};
 use crate::{
-    access, backup, cluster, encryption, growth, lanes, messages, registry, relay, routing, waiting,
+    access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
+    waiting,
 };
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
@@ -48,8 +49,8 @@ verbs! {
         4: lanes::plain::PlainCommand => replicas,
         5: lanes::dead_letters::Replay => lanes,
         6: lanes::dead_letters::DeleteDeadLetters => replicas,
-        7: lanes::dead_letter_list::DeadLetters => replicas,
-        8: lanes::dead_letter_list::ReadDeadLetter => replicas,
+        7: dead_letters::listing::Newest => replicas,
+        8: dead_letters::listing::ReadDeadLetter => replicas,
         9: lanes::queues::Sums => replicas,
         10: lanes::queues::DescribeQueue => replicas,
         11: lanes::read::FindMessage => replicas,
@@ -85,16 +86,16 @@ verbs! {
         68: messages::redrive_step::Step => messages,
         80: registry::Revision => replicas,
         100: lanes::backlog::MeasureBacklog => replicas,
-        101: lanes::triage::SearchLetters => replicas,
-        102: lanes::triage::ReadLetter => lanes,
-        103: messages::triage::SearchLetters => replicas,
-        104: messages::triage::ReadLetter => messages,
-        105: messages::triage::ResolveLetters => messages,
+        101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,
+        102: dead_letters::lanes::ReadLetter => dead_letters,
+        103: dead_letters::search::SearchLetters<dead_letters::messages::MessageHolder> => dead_letters,
+        104: dead_letters::messages::ReadLetter => dead_letters,
+        105: dead_letters::messages::ResolveLetters => dead_letters,
         110: lanes::controls::diagnose::Diagnose => replicas,
         111: lanes::controls::diagnose::ReadHeader => replicas,
         112: lanes::controls::purge::PurgeLanes => replicas,
-        113: lanes::controls::selection::Count => replicas,
-        114: lanes::controls::step::Step => lanes,
+        113: dead_letters::step::CountV1 => dead_letters,
+        114: dead_letters::step::StepV1 => dead_letters,
         130: routing::catalog::AwaitCatalog => replicas,
         131: waiting::Subscribe => waiters,
         132: cluster::placement::ChangeLayout => cluster,
@@ -112,9 +113,14 @@ verbs! {
         200: crate::quotas::measure::Measure => replicas,
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,
-        210: lanes::dead_letter_list::DeadLettersIn => replicas,
+        210: dead_letters::listing::NewestIn => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
+        235: dead_letters::step::Count => dead_letters,
+        236: dead_letters::step::Step => dead_letters,
+        237: dead_letters::messages::ReplayLetter => dead_letters,
+        238: lanes::dead_letters::ReplayToGroup => lanes,
+        239: messages::redrive_coordinator::WaitingFor => messages,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
@@ -163,10 +169,10 @@ impl GroupVerb for routing::catalog::AwaitCatalog {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::peek::AdmitPeek {}
+impl GroupVerb for messages::redrive_coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 
 // These act on whichever rows the partition has. A caller that must cover every slot sends them by route.
-impl GroupVerb for lanes::controls::step::Step {}
 impl GroupVerb for lanes::plain::PlainCommand {}
 impl GroupVerb for lanes::pop::Claim {}
 impl GroupVerb for messages::lease::Lease {}

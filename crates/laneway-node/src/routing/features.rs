@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Table, Write};
+use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
 use laneway_storage::codec;
@@ -21,7 +21,7 @@ use super::{AtLeader, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
 
 /// The level is a registry entry, which binaries of every level can read.
-const TABLE: Table = Table(0);
+const TABLE: Table = tables::FEATURE_LEVEL;
 const KEY: u128 = 0;
 
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);

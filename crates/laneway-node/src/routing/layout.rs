@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Table, Write};
+use laneway_core::registry::{Table, Write, tables};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Router;
 use crate::api::{NodeState, RequestError};
 
-const TABLE: Table = Table(200);
+const TABLE: Table = tables::LAYOUT;
 const KEY: u128 = 0;
 
 /// Catalog voters in a cluster of at least as many nodes. Smaller clusters have three.

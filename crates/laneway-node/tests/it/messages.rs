@@ -6,6 +6,7 @@ mod growth;
 #[cfg(test)]
 mod recovery;
 mod redrive;
+mod tasks;
 
 use laneway_node::Node;
 use laneway_node::messages::*;

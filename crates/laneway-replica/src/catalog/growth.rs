@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use laneway_core::catalog::CatalogMachine;
-use laneway_core::registry::Table;
+use laneway_core::registry::{Table, tables};
 use laneway_core::slots::{Growth, SlotTable};
 use laneway_storage::codec;
 
 use super::CatalogHandle;
 
 /// Holds one [`Growth`], under key 0.
-pub const GROWTH_TABLE: Table = Table(201);
+pub const GROWTH_TABLE: Table = tables::GROWTH;
 
 /// The newest slot table that this node knows.
 #[derive(Debug)]

@@ -51,7 +51,7 @@ impl Running {
             self.overlay.add_request(request);
         }
         match &mut command {
-            Command::ReplayDeadLetter(replay) => {
+            Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => {
                 replay.block = draft.put_block(blob);
                 let dead = self.machine.dead_letter(replay.id);
                 if let Some(lane) = dead.and_then(|dead| self.machine.lane(dead.lane)) {

@@ -8,13 +8,13 @@ use std::fmt::Write as _;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use laneway_client::wire::controls::{TaskAction, TaskRequest};
+use laneway_client::wire::dead_letters::ReplayOptions;
 use laneway_client::wire::{
-    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayDestination, ReplayResponse,
-    Text,
+    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayResponse, Text,
 };
 use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery, DeadLetterScope};
 
-use self::bulk::{BulkArgs, TaskRef};
+use self::bulk::{BulkArgs, Target, TaskRef};
 use laneway_node::FeatureLevel;
 
 use super::group::time;
@@ -127,9 +127,12 @@ pub(super) struct RetryArgs {
     /// Destination lane. With --all: only this lane.
     #[arg(long)]
     lane: Option<String>,
-    /// Replacement payload.
+    /// Replacement payload: JSON, or any text in a message queue.
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
+    /// In a lane queue, deliver only to the consumer group that failed the message.
+    #[arg(long)]
+    only_failed_group: bool,
     /// Replay all matching dead letters of --queue, each to its own lane.
     #[arg(long, requires = "queue", conflicts_with_all = ["which", "payload"])]
     all: bool,
@@ -165,33 +168,37 @@ impl DlqCommand {
 
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         match self {
-            Self::Retry(RetryArgs {
-                all: true,
-                queue: Some(queue),
-                lane,
-                bulk,
-                ..
-            }) => {
-                bulk.run(client, TaskAction::Replay, queue, lane.as_deref(), json, yes)
-                    .await
+            Self::Retry(
+                args @ RetryArgs {
+                    all: true,
+                    queue: Some(queue),
+                    ..
+                },
+            ) => {
+                let target = Target {
+                    action: TaskAction::Replay,
+                    queue,
+                    lane: args.lane.as_deref(),
+                    only_failed_group: args.only_failed_group,
+                };
+                args.bulk.run(client, target, json, yes).await
             }
             Self::Discard { queue, lane, bulk } => {
-                bulk.run(client, TaskAction::Discard, queue, lane.as_deref(), json, yes)
-                    .await
+                let target = Target {
+                    action: TaskAction::Discard,
+                    queue,
+                    lane: lane.as_deref(),
+                    only_failed_group: false,
+                };
+                bulk.run(client, target, json, yes).await
             }
-            Self::Tasks { queue } => shown(json, &client.tasks(queue.as_deref()).await?, bulk::table),
-            Self::Wait(which) => bulk::follow(client, which.find(client).await?, json).await,
-            Self::Cancel(which) => {
-                let task = which.find(client).await?;
-                bulk::follow(
-                    client,
-                    client
-                        .cancel_task(&task.queue, &task.id.unwrap_or_default())
-                        .await?,
-                    json,
-                )
-                .await
-            }
+            Self::Tasks { queue } => shown(
+                json,
+                &client.bulk_tasks(queue.as_deref(), None).await?,
+                bulk::table,
+            ),
+            Self::Wait(which) => which.wait(client, json).await,
+            Self::Cancel(which) => which.cancel(client, json).await,
             Self::List(which) => match letters::list(client, which, json).await? {
                 Some(listed) => Ok(listed),
                 None => list_dead_letters(client, which, json).await,
@@ -289,12 +296,7 @@ impl Which {
 
 impl RetryArgs {
     async fn replay_one(&self, client: &Client, json: bool) -> Result<String> {
-        let payload = self.payload.as_deref().map(serde_json::from_str);
-        let to = ReplayDestination {
-            queue: self.queue.as_deref().map(Text::from),
-            partition: self.lane.as_deref().map(Text::from),
-            payload: payload.transpose().context("--payload is not JSON")?,
-        };
+        let only_failed_group = self.checked_only_failed_group(client).await?;
         let letter = match (&self.which.id, self.which.from.as_deref()) {
             (None, _) => {
                 let (lane_id, transaction_id) = self.which.message(client).await?;
@@ -308,10 +310,10 @@ impl RetryArgs {
                 let found = letters::find(client, from, id).await?;
                 let Some(row) = found.row_id() else {
                     ensure!(
-                        self.queue.is_none() && self.lane.is_none() && self.payload.is_none(),
-                        Exit::Usage("--queue, --lane and --payload are for the dead letters of lane queues")
+                        self.queue.is_none() && self.lane.is_none() && !self.only_failed_group,
+                        Exit::Usage("--queue, --lane and --only-failed-group are for lane queues")
                     );
-                    return found.replay(client, json).await;
+                    return found.replay(client, self.payload.clone(), json).await;
                 };
                 DeadLetter::Row(row)
             }
@@ -319,7 +321,26 @@ impl RetryArgs {
         if let Some(destination) = &self.queue {
             reject_message_queue(client, destination, "dlq retry with a lane queue as --queue").await?;
         }
-        shown(json, &client.replay(&letter, &to).await?, replayed)
+        let payload = self.payload.as_deref().map(serde_json::from_str);
+        let mut to = ReplayOptions::default();
+        to.queue = self.queue.as_deref().map(Text::from);
+        to.partition = self.lane.as_deref().map(Text::from);
+        to.payload = payload.transpose().context("--payload is not JSON")?;
+        to.only_failed_group = only_failed_group;
+        shown(json, &client.replay_with(&letter, &to).await?, replayed)
+    }
+
+    /// A node of release 0.2 would ignore the option, and replay to every group.
+    async fn checked_only_failed_group(&self, client: &Client) -> Result<Option<bool>> {
+        if !self.only_failed_group {
+            return Ok(None);
+        }
+        let features = client.features().await;
+        ensure!(
+            !features.is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0),
+            "--only-failed-group needs feature level 3: finish the upgrade with laneway ctl cluster finalize"
+        );
+        Ok(Some(true))
     }
 }
 

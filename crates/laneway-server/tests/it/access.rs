@@ -2,6 +2,7 @@
 
 mod admin;
 mod audit;
+mod dead_letters;
 mod keys;
 mod lanes;
 mod permissions;

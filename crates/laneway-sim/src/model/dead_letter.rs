@@ -2,9 +2,31 @@
 
 use laneway_core::command::{DeleteDeadLetter, ReplayDeadLetter};
 use laneway_core::ids::{DeadLetterId, LaneId, Offset};
+use laneway_core::internal::FinishRedirect;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply, StoreChange};
 
-use super::{Answer, Model};
+use super::{Answer, Group, Lane, Model};
+
+impl Lane {
+    /// Whether the message was replayed for another group alone.
+    pub(super) fn is_foreign(&self, offset: Offset, group: &Group) -> bool {
+        let mut addressed = self.addressed.iter();
+        addressed.any(|(at, name)| *at == offset && *name != group.name)
+    }
+
+    /// A group without a lease never rests before a message of another group.
+    pub(super) fn skip_foreign(&mut self, group_at: usize) {
+        loop {
+            let group = &self.groups[group_at];
+            let next = group.cursor.max(self.head);
+            if group.lease.is_some() || !self.is_foreign(next, group) {
+                return;
+            }
+            self.groups[group_at].cursor = next.plus(1);
+            self.groups[group_at].retries_used = 0;
+        }
+    }
+}
 
 impl Model {
     pub(super) fn replay(&mut self, replay: &ReplayDeadLetter) -> Answer {
@@ -17,6 +39,29 @@ impl Model {
             lane: row.lane,
             offset,
             wall,
+            dead_letter: row,
+        }))
+    }
+
+    pub(super) fn replay_to_group(&mut self, replay: &ReplayDeadLetter) -> Answer {
+        let row = self.dead_letter(replay.id).ok_or(Refusal::DeadLetterGone)?;
+        let lane_at = self.lane_at(row.lane).expect("a dead letter keeps its lane");
+        let lane = &mut self.lanes[lane_at];
+        if lane.groups.iter().all(|group| group.name != row.group) {
+            return Err(Refusal::GroupUnknown);
+        }
+        lane.addressed.push((lane.tail(), row.group));
+        self.replay(replay)
+    }
+
+    pub(super) fn finish_redirect(&mut self, finish: &FinishRedirect) -> Answer {
+        let row = self.dead_letter(finish.id).ok_or(Refusal::DeadLetterGone)?;
+        self.remove_dead_letter(row.id);
+        self.unpin(row.lane, row.offset);
+        Ok(Reply::Replayed(Replayed {
+            lane: finish.lane,
+            offset: finish.offset,
+            wall: finish.wall,
             dead_letter: row,
         }))
     }

@@ -96,6 +96,7 @@ impl Model {
             name: name.to_owned(),
             head: start,
             messages: (0..start.0).map(|_| unused).collect(),
+            addressed: Vec::new(),
             groups,
         });
         self.lanes.sort_by_key(|lane| lane.id);

@@ -25,7 +25,9 @@ impl Lane {
         let ripe = self.messages[from..].partition_point(|message| {
             !message.delayed || message.wall.plus_seconds(settings.delayed_processing_seconds) <= now
         });
-        (start, start.plus(ripe as u64))
+        let addressed = self.addressed.iter().map(|(at, _)| *at);
+        let foreign = addressed.filter(|at| *at >= start && self.is_foreign(*at, group));
+        (start, foreign.fold(start.plus(ripe as u64), Offset::min))
     }
 
     /// When the window buffer lets go of the lane, as long as nothing is pushed.
@@ -60,6 +62,7 @@ impl Lane {
 impl Model {
     /// Puts a (lane, group) among the ready ones, or takes it out, as its state now demands.
     pub(super) fn update_ready(&mut self, lane_at: usize, group_at: usize) {
+        self.lanes[lane_at].skip_foreign(group_at);
         let lane = &self.lanes[lane_at];
         let group = &lane.groups[group_at];
         let queue = self

@@ -11,6 +11,7 @@ use laneway_core::dump::{LaneDump, StateDump};
 use laneway_core::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId,
 };
+use laneway_core::internal::FinishRedirect;
 use laneway_core::reply::Reply;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use laneway_core::time::{Stamps, WallTime};
@@ -142,7 +143,10 @@ impl World {
             Act::Replay { letter, request } => {
                 let (request, id) = (request_key(request), pick(&self.letters, letter)?);
                 let block = Block { at: 3, bytes: 5 };
-                Some(Command::ReplayDeadLetter(ReplayDeadLetter { request, id, block }))
+                Some(replay_of_kind(
+                    letter / 16,
+                    ReplayDeadLetter { request, id, block },
+                ))
             }
             Act::DeleteLetter { letter, request } => {
                 let (request, id) = (request_key(request), pick(&self.letters, letter)?);
@@ -582,6 +586,20 @@ impl World {
         let lane =
             |(at, offset): &(Pick, u8)| Some((pick(&self.lanes_seen, *at)?, Offset(u64::from(*offset))));
         lanes.iter().filter_map(lane).collect()
+    }
+}
+
+fn replay_of_kind(kind: Pick, replay: ReplayDeadLetter) -> Command {
+    match kind % 8 {
+        0..=2 => Command::ReplayDeadLetter(replay),
+        3..=6 => Command::ReplayToGroup(replay),
+        _ => Command::FinishRedirect(FinishRedirect {
+            request: replay.request,
+            id: replay.id,
+            lane: LaneId(9),
+            offset: Offset(8),
+            wall: WallTime(7),
+        }),
     }
 }
 

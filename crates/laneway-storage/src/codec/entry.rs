@@ -94,7 +94,8 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::Ack(ack) => encode_into(out, ack),
         Command::Extend(extend) => encode_into(out, extend),
         Command::ReleaseClaim(release) => encode_into(out, release),
-        Command::ReplayDeadLetter(replay) => encode_into(out, replay),
+        Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => encode_into(out, replay),
+        Command::FinishRedirect(finish) => encode_into(out, finish),
         Command::DeleteDeadLetter(delete) => encode_into(out, delete),
         Command::PutQueue(put) => encode_into(out, put),
         Command::DeleteQueue(delete) => encode_into(out, delete),
@@ -149,6 +150,8 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         SPLIT_TAG => Command::Split(decode_from(bytes)?),
         60 => Command::Controls(decode_from(bytes)?),
         105 => Command::NackV2(decode_from(bytes)?),
+        120 => Command::ReplayToGroup(decode_from(bytes)?),
+        121 => Command::FinishRedirect(decode_from(bytes)?),
         130 => Command::Recovery(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
@@ -162,7 +165,7 @@ fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeErr
     let all_fit = |bundle: &Bundle, bytes| bundle.pushes.iter().all(|push| fits(push.block, bytes));
     let is_sound = match command {
         Command::Push(push) => fits(push.block, blob_bytes),
-        Command::ReplayDeadLetter(replay) => fits(replay.block, blob_bytes),
+        Command::ReplayDeadLetter(replay) | Command::ReplayToGroup(replay) => fits(replay.block, blob_bytes),
         Command::Bundle(bundle) | Command::BundleV2(WithNacks { command: bundle, .. }) => {
             all_fit(bundle, blob_bytes)
         }

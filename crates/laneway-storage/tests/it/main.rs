@@ -11,6 +11,7 @@ mod golden_groups;
 mod golden_messages;
 mod golden_recovery;
 mod golden_registry;
+mod golden_replay;
 mod golden_split;
 mod store;
 mod version;

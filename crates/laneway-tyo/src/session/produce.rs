@@ -18,7 +18,7 @@ use crate::ids::{millis, random_id};
 use crate::store::{Record, TTL_MS_DEFAULT, encode, queue_of};
 use crate::subscription::{ANONYMOUS, Subscription};
 
-const MESSAGE_BYTES_MAX: usize = 15 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 const BATCH_BYTES: usize = 4 << 20;
 /// Bounds the copies of a batch that are in memory at once.
 const CONCURRENT_QUEUES: usize = 16;

@@ -3,6 +3,7 @@
 use super::Kind::{Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
+use crate::dead_letters::{BulkRequest, BulkTask, BulkTasks, LetterReplay, ReplayedLetter};
 use crate::inspect::{
     Caller, ClusterOverview, ErrorGroups, GroupLags, Letters, NodeUsages, QueueSummaries, ResolveRequest,
     ResolveResponse,
@@ -42,6 +43,22 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
     post "/v1/dead-letters/discard" => inspect::dead_letters::discard, Purge, "dead_letters",
         doc("Delete dead letters of one queue or realm")
             .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
+    post "/v1/dead-letters/messages/{letter}/replay" => inspect::dead_letters::replay_one, RedrivesStart, "replay",
+        doc("Replay one dead letter, perhaps with a new payload")
+            .query(&[KIND, QUEUE]).body::<LetterReplay>().json::<ReplayedLetter>();
+
+    post "/v1/dead-letters/tasks/replay" => inspect::tasks::replay, RedrivesStart, "replay",
+        doc("Start a bulk replay on a queue of any kind; a dry run gets 200")
+            .query(&[KIND, QUEUE]).body::<BulkRequest>().created::<BulkTask>();
+    post "/v1/dead-letters/tasks/discard" => inspect::tasks::discard, Purge, "dead_letters",
+        doc("Start a bulk discard on a queue of any kind; a dry run gets 200")
+            .query(&[KIND, QUEUE]).body::<BulkRequest>().created::<BulkTask>();
+    get "/v1/dead-letters/tasks" => inspect::tasks::list, RedrivesList, "dead_letters",
+        doc("List bulk tasks of every kind, newest first").query(&[KIND, QUEUE]).json::<BulkTasks>();
+    get "/v1/dead-letters/tasks/{task}" => inspect::tasks::get, RedrivesList, "dead_letters",
+        doc("Get a bulk task of any kind").query(&[KIND, QUEUE]).json::<BulkTask>();
+    post "/v1/dead-letters/tasks/{task}/cancel" => inspect::tasks::cancel, RedrivesCancel, "dead_letters",
+        doc("Cancel a bulk task of any kind").query(&[KIND, QUEUE]).json::<BulkTask>();
 } } }
 
 pub(super) const OPERATIONS: &[Operation] = inspect_routes!(describe);

@@ -2,16 +2,16 @@
 
 use super::Kind::{Boolean, Number, Text};
 use super::{Operation, Parameter, describe, doc};
+use crate::dead_letters::ReplayOptions;
 use crate::{
     AckBatchRequest, AckRequest, AckResult, Analytics, ChangedRequest, ChangedResponse, ConfigureRequest,
     ConfigureResponse, DeadLetterList, DeleteDeadLettersResponse, DeleteGroupResponse, DeleteQueueResponse,
     Depth, ExtendRequest, ExtendResponse, FetchRequest, FetchResponse, GroupDetail, GroupRow, LaggingRow,
     LaneList, MaintenanceRequest, MaintenanceResponse, MessageDetail, MessageList, NamespaceList, Overview,
     PopResponse, PurgeDeadLettersResponse, PushRequest, PushResult, QueueDetail, QueueList, QueueStatus,
-    QueueStatusList, RefreshResponse, ReplayDestination, ReplayResponse, SeekRequest, SeekResponse,
-    StatusFigures, SubscriptionRequest, SubscriptionResponse, SystemMetrics, TaskList, TraceList,
-    TraceNameList, TraceRequest, TraceResponse, TransactionRequest, TransactionResponse, WithLaneCount,
-    WorkerMetrics,
+    QueueStatusList, RefreshResponse, ReplayResponse, SeekRequest, SeekResponse, StatusFigures,
+    SubscriptionRequest, SubscriptionResponse, SystemMetrics, TaskList, TraceList, TraceNameList,
+    TraceRequest, TraceResponse, TransactionRequest, TransactionResponse, WithLaneCount, WorkerMetrics,
 };
 
 const QUEUE: Parameter = ("queue", Text, "Filter by queue.");
@@ -109,7 +109,7 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
         doc("Delete the dead letters of a message").json::<DeleteDeadLettersResponse<'_>>();
     post "/api/v1/messages/{partition}/{transaction}/retry" => queen::redrive::retry, RedrivesStart, "replay",
         doc("Replay the newest dead letter of a message")
-            .body::<ReplayDestination<'_>>().json::<ReplayResponse<'_>>();
+            .body::<ReplayOptions<'_>>().json::<ReplayResponse<'_>>();
     get "/api/v1/dlq" => queen::redrive::list, Peek, "dead_letters",
         doc("List dead letters, newest first")
             .query(DEAD_LETTERS).json::<DeadLetterList<'_>>();
@@ -117,7 +117,7 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
         doc("Delete the dead letters of a queue (required), optionally of one group")
             .query(&[QUEUE, GROUP]).json::<PurgeDeadLettersResponse<'_>>();
     post "/api/v1/dlq/{row}/replay" => queen::redrive::replay, RedrivesStart, "replay",
-        doc("Replay a dead letter").body::<ReplayDestination<'_>>().json::<ReplayResponse<'_>>();
+        doc("Replay a dead letter").body::<ReplayOptions<'_>>().json::<ReplayResponse<'_>>();
     get "/api/v1/resources/overview" => queen::resources::overview, QueuesList, "queues",
         doc("Get totals over all lane queues").json::<Overview>();
     get "/api/v1/resources/namespaces" => queen::resources::namespaces, QueuesList, "queues",

@@ -2,10 +2,11 @@
 
 use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
+use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
     NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
-    ReceiveResponse, Redrive, RedriveOptions, RedrivePage, SendRequest, SendResponse, SettleResponse,
-    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
+    ReceiveResponse, RedriveOptions, SendRequest, SendResponse, SettleResponse, SubscriptionDetails,
+    SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -46,13 +47,13 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Change visibility timeouts").body::<VisibilityRequest>().json::<SettleResponse>();
 
     post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
-        doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<Redrive>();
+        doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<RedriveDetails>();
     get "/v1/queues/{id}/redrives" => queues::redrive::list, RedrivesList, "redrive",
-        doc("List redrives, newest first").query(&[LIMIT, CURSOR]).json::<RedrivePage>();
+        doc("List redrives, newest first").query(&[LIMIT, CURSOR]).json::<RedriveDetailsPage>();
     get "/v1/queues/{id}/redrives/{redrive}" => queues::redrive::get, RedrivesList, "redrive",
-        doc("Get the progress of a redrive").json::<Redrive>();
+        doc("Get the progress of a redrive").json::<RedriveDetails>();
     post "/v1/queues/{id}/redrives/{redrive}/cancel" => queues::redrive::cancel, RedrivesCancel, "redrive",
-        doc("Cancel a redrive").json::<Redrive>();
+        doc("Cancel a redrive").json::<RedriveDetails>();
 
     post "/v1/queues/{id}/subscriptions" => queues::subscription::create, SubscriptionsManage, "subscriptions",
         doc("Deliver a queue's messages to a URL").body::<SubscriptionSpec>().created::<SubscriptionDetails>();

@@ -58,6 +58,8 @@ const FILES: [&str; 46] = [
     "catalog-registry-entry-1.bin",
     "catalog-registry-rows-1.bin",
     "transfer-1.bin",
+    "entry-replay-v2.bin",
+    "rows-addressee-v1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {

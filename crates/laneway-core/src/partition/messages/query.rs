@@ -194,6 +194,20 @@ impl MessageTables {
         all.filter(|message| message.state() != DeliveryState::Done)
     }
 
+    /// The unsettled messages of all lanes of a queue from a position on, in position order.
+    #[doc(hidden)]
+    pub fn queue_messages_from(
+        &self,
+        queue: QueueId,
+        from: Position,
+    ) -> impl Iterator<Item = MessageView<'_>> {
+        let index = self.index.queues.get(&queue);
+        let lanes = index
+            .into_iter()
+            .flat_map(move |index| index.lanes.range(from.lane..));
+        lanes.flat_map(move |lane| self.messages_from(from.max(Position::start_of(*lane))))
+    }
+
     /// The first visible message of each ready lane, starting with the lane that has waited longest.
     pub fn visible_heads(&self, queue: QueueId) -> impl Iterator<Item = MessageView<'_>> {
         self.index.queues.get(&queue).into_iter().flat_map(move |index| {

@@ -4,7 +4,8 @@ use laneway_core::ids::PartitionId;
 use laneway_core::internal::OnExpired;
 
 use super::*;
-use crate::messages::triage::{Holder, ResolveLetters};
+use crate::dead_letters::Kind;
+use crate::dead_letters::messages::ResolveLetters;
 use crate::routing::AtLeader;
 use crate::triage::{Action, LetterId};
 
@@ -136,17 +137,19 @@ async fn single_replay_restarts_retention() {
         .unwrap();
     let oldest = page.items[0].0.position;
     let replay = ResolveLetters {
-        queue: Holder {
-            id: dlq.queue_id(),
-            is_realm: false,
-        },
+        queue: (Kind::Message, dlq.queue_id()).into(),
         ids: vec![LetterId {
             lane: oldest.lane,
             number: oldest.offset.0,
         }],
         action: Action::Replay,
     };
-    assert_eq!(replay.run(fixture.api(), PartitionId(0)).await, Ok(Ok(1)));
+    assert_eq!(
+        replay
+            .run(fixture.node.dead_letter_service(), PartitionId(0))
+            .await,
+        Ok(Ok(1))
+    );
     fixture.skip(200);
     let received = fixture.receive("q", 10).await;
     assert_eq!(

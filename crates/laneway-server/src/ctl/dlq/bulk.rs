@@ -1,10 +1,11 @@
-//! Starting, following and cancelling bulk tasks on dead letters.
+//! Starting, following and cancelling bulk tasks on the dead letters of any kind of queue.
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
 use laneway_client::Client;
 use laneway_client::wire::Int;
-use laneway_client::wire::controls::{DeadLetterTask, DeadLetterTasks, TaskAction, TaskRequest};
+use laneway_client::wire::controls::TaskAction;
+use laneway_client::wire::dead_letters::{BulkRequest, BulkTask, BulkTasks};
 use laneway_client::wire::queues::RedriveStatus;
 
 use crate::ctl::group::time;
@@ -16,8 +17,11 @@ use crate::ctl::{fail_after_printing, shown};
 #[derive(Debug, Args)]
 #[group(id = "bulk")]
 pub(crate) struct BulkArgs {
-    /// Only this consumer group.
-    #[arg(long)]
+    /// Needed only if queues of several kinds have this name.
+    #[arg(long, ignore_case = true, value_parser = ["lane", "message", "realm"])]
+    kind: Option<String>,
+    /// Only failures of this consumer group, source queue or tyo-mq consumer.
+    #[arg(long, visible_alias = "origin")]
     group: Option<String>,
     /// Only if the error contains this text, in any letter case.
     #[arg(long, alias = "filter", value_name = "TEXT")]
@@ -39,42 +43,47 @@ pub(crate) struct BulkArgs {
     no_wait: bool,
 }
 
+/// What to do, and where.
+pub(super) struct Target<'a> {
+    pub(super) action: TaskAction,
+    pub(super) queue: &'a str,
+    pub(super) lane: Option<&'a str>,
+    pub(super) only_failed_group: bool,
+}
+
 impl BulkArgs {
     pub(super) async fn run(
         &self,
         client: &Client,
-        action: TaskAction,
-        queue: &str,
-        lane: Option<&str>,
+        target: Target<'_>,
         json: bool,
         yes: bool,
     ) -> Result<String> {
-        let mut request = TaskRequest {
-            consumer_group: self.group.clone(),
-            partition: lane.map(str::to_owned),
-            error_contains: self.error.clone(),
-            from: self.since.clone(),
-            to: self.until.clone(),
-            max_messages_per_second: self.rate.map(Int),
-            dry_run: Some(self.dry_run || !yes),
-            ..TaskRequest::default()
-        };
-        let mut task = client.start_task(queue, action, &request).await?;
-        if !self.dry_run && !yes && task.total > 0 {
+        let Target { action, queue, .. } = target;
+        let mut request = BulkRequest::default();
+        request.origin = self.group.clone();
+        request.ordering_key = target.lane.map(str::to_owned);
+        request.error_contains = self.error.clone();
+        (request.from, request.to) = (self.since.clone(), self.until.clone());
+        request.max_messages_per_second = self.rate.map(Int);
+        request.dry_run = Some(self.dry_run || !yes);
+        request.only_failed_group = Some(target.only_failed_group);
+        let kind = self.kind.as_deref();
+        let mut bulk = client.start_bulk_task(queue, kind, action, &request).await?;
+        let (total, newest) = (bulk.task.total, bulk.task.newest_failed_at.clone());
+        if !self.dry_run && !yes && total > 0 {
             confirm(&format!(
-                "This will {} {} dead letter(s) of {queue:?}. Continue?",
-                verb(action),
-                task.total
+                "This will {} {total} dead letter(s) of {queue:?}. Continue?",
+                verb(action)
             ))?;
             // Act only on what was confirmed.
-            (request.to, request.expect_count, request.dry_run) =
-                (task.newest_failed_at, Some(task.total), None);
-            task = client.start_task(queue, action, &request).await?;
+            (request.to, request.expect_count, request.dry_run) = (newest, Some(total), None);
+            bulk = client.start_bulk_task(queue, kind, action, &request).await?;
         }
         if self.no_wait {
-            return shown(json, &task, summary);
+            return shown(json, &bulk, summary);
         }
-        follow(client, task, json).await
+        follow(client, bulk, json).await
     }
 }
 
@@ -89,38 +98,63 @@ pub(crate) struct TaskRef {
 }
 
 impl TaskRef {
-    pub(super) async fn find(&self, client: &Client) -> Result<DeadLetterTask> {
+    pub(super) async fn wait(&self, client: &Client, json: bool) -> Result<String> {
+        follow(client, self.find(client).await?, json).await
+    }
+
+    pub(super) async fn cancel(&self, client: &Client, json: bool) -> Result<String> {
+        let id = self.find(client).await?.task.id.unwrap_or_default();
+        follow(client, client.cancel_bulk_task(&id).await?, json).await
+    }
+
+    async fn find(&self, client: &Client) -> Result<BulkTask> {
         let id = self.id.as_deref().map(|id| id.trim().to_lowercase());
-        let tasks = client.tasks(self.queue.as_deref()).await?.tasks.into_iter();
+        let tasks = client
+            .bulk_tasks(self.queue.as_deref(), None)
+            .await?
+            .tasks
+            .into_iter();
         let task = tasks
-            .filter(|task| id.is_none() || task.id == id)
-            .min_by_key(|task| task.finished_at.is_some());
+            .filter(|bulk| id.is_none() || bulk.task.id == id)
+            .min_by_key(|bulk| bulk.task.finished_at.is_some());
         task.context("there is no such task: see laneway ctl dlq tasks")
     }
 }
 
 /// Shows progress until the task ends.
-pub(super) async fn follow(client: &Client, mut task: DeadLetterTask, json: bool) -> Result<String> {
-    let (id, bar) = (task.id.clone().unwrap_or_default(), progress(Some(task.total)));
-    if task.status == RedriveStatus::Running && !bar.is_hidden() {
+async fn follow(client: &Client, mut bulk: BulkTask, json: bool) -> Result<String> {
+    let (id, bar) = (
+        bulk.task.id.clone().unwrap_or_default(),
+        progress(Some(bulk.task.total)),
+    );
+    if bulk.task.status == RedriveStatus::Running && !bar.is_hidden() {
         note(&format!(
             "Ctrl-C leaves the task running. To stop it: laneway ctl dlq cancel {id}"
         ));
     }
-    while task.finished_at.is_none() {
-        bar.set_position(task.processed);
-        bar.set_message(masked(task.failure.as_deref().unwrap_or_default()));
+    while bulk.task.finished_at.is_none() {
+        bar.set_position(bulk.task.processed);
+        bar.set_message(masked(&trouble(&bulk)));
         tokio::time::sleep(POLL_INTERVAL).await;
-        let polled = retrying(|| client.task(&task.queue, &id)).await;
-        task = polled
+        let polled = retrying(|| client.bulk_task(&id)).await;
+        bulk = polled
             .map_err(|error| anyhow!("cannot follow task {id}, which may still be running: {error}"))?;
     }
     drop(bar);
-    let report = shown(json, &task, summary)?;
-    match &task.failure {
+    let report = shown(json, &bulk, summary)?;
+    match &bulk.task.failure {
         Some(reason) => fail_after_printing(&report, &format!("the task failed: {reason}")),
         None => Ok(report),
     }
+}
+
+/// What a task waits for, or why it failed.
+fn trouble(bulk: &BulkTask) -> String {
+    let waiting = bulk
+        .waiting_for
+        .as_ref()
+        .map(|what| format!("waiting for {what}"));
+    waiting.or_else(|| bulk.task.failure.clone()).unwrap_or_default()
 }
 
 fn verb(action: TaskAction) -> &'static str {
@@ -130,7 +164,7 @@ fn verb(action: TaskAction) -> &'static str {
     }
 }
 
-fn summary(task: &DeadLetterTask) -> String {
+fn summary(BulkTask { task, .. }: &BulkTask) -> String {
     let (verb, total) = (verb(task.action), task.total);
     match &task.id {
         _ if total == 0 => "no dead letters match\n".to_owned(),
@@ -143,25 +177,28 @@ fn summary(task: &DeadLetterTask) -> String {
     }
 }
 
-pub(super) fn table(list: &DeadLetterTasks) -> String {
+pub(super) fn table(list: &BulkTasks) -> String {
     let mut table = Table::new([
         "ID",
         "QUEUE",
+        "KIND",
         "ACTION",
         "STATUS",
         "PROGRESS",
         "STARTED AT",
-        "FAILURE",
+        "PROBLEM",
     ]);
-    for task in &list.tasks {
+    for bulk in &list.tasks {
+        let task = &bulk.task;
         table.row([
             task.id.clone().unwrap_or_default(),
             task.queue.clone(),
+            bulk.kind.clone(),
             verb(task.action).to_owned(),
             task.status.as_str().to_owned(),
             format!("{}/{}", task.processed, task.total),
             task.started_at.clone(),
-            task.failure.clone().unwrap_or_default(),
+            trouble(bulk),
         ]);
     }
     table.to_string()

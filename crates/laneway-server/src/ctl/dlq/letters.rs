@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail, ensure};
 use laneway_client::Client;
+use laneway_client::wire::dead_letters::LetterReplay;
 use laneway_client::wire::inspect::Letter;
 use laneway_client::wire::queues::Queue;
 use serde_json::json;
@@ -150,9 +151,16 @@ impl Found {
         self.holder.row_id(&self.id)
     }
 
-    pub(super) async fn replay(&self, client: &Client, json: bool) -> Result<String> {
+    pub(super) async fn replay(&self, client: &Client, payload: Option<String>, json: bool) -> Result<String> {
         let Holder { kind, name, .. } = &self.holder;
-        let done = client.replay_letter(kind, name, &self.id).await?.done;
+        let done = if payload.is_some() {
+            let mut edit = LetterReplay::default();
+            edit.payload = payload;
+            client.replay_dead_letter(name, Some(kind), &self.id, &edit).await?;
+            1
+        } else {
+            client.replay_letter(kind, name, &self.id).await?.done
+        };
         self.report(done, "replayed", json)
     }
 

@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
+use laneway_client::wire::dead_letters::RedriveDetails;
 use laneway_client::wire::queues::{OnExpired, Redrive, RedriveOptions, RedriveStatus};
 use laneway_client::{Client, ClientError, MessageQueue};
 use laneway_node::messages::REDRIVE_RATE_DEFAULT;
 
 use crate::ctl::retry::{POLL_INTERVAL, retrying};
-use crate::ctl::table::Table;
+use crate::ctl::table::{Table, masked};
 use crate::ctl::terminal::{Exit, note, progress};
 use crate::ctl::{fail_after_printing, shown};
 
@@ -125,7 +126,20 @@ impl RedriveCommand {
         if wait {
             redrive = follow(&client.message_queue(&redrive.queue_id), redrive).await?;
         }
-        let report = shown(json, &redrive, summary)?;
+        let details = match redrive.finished_at {
+            None if matches!(self, Self::Get { .. }) => {
+                client
+                    .message_queue(&redrive.queue_id)
+                    .redrive_details(&redrive.id)
+                    .await?
+            }
+            _ => RedriveDetails::new(redrive, None),
+        };
+        let (redrive, waiting) = (&details.redrive, details.waiting_for.iter());
+        let waiting: String = waiting
+            .map(|what| format!("waiting for {}\n", masked(what)))
+            .collect();
+        let report = shown(json, &details, |_| summary(redrive) + &waiting)?;
         match &redrive.failure {
             Some(reason) => fail_after_printing(&report, &format!("the redrive failed: {reason}")),
             None => Ok(report),
@@ -247,9 +261,15 @@ async fn follow(queue: &MessageQueue, mut redrive: Redrive) -> Result<Redrive> {
         bar.set_position(done);
         tokio::time::sleep(POLL_INTERVAL).await;
         let id = &redrive.id;
-        let polled = retrying(|| queue.redrive(id)).await;
-        redrive = polled
+        let polled = retrying(|| queue.redrive_details(id)).await;
+        let details = polled
             .map_err(|error| anyhow!("cannot follow redrive {id}, which may still be running: {error}"))?;
+        bar.set_message(
+            details
+                .waiting_for
+                .map_or_else(String::new, |what| format!("waiting for {}", masked(&what))),
+        );
+        redrive = details.redrive;
     }
     Ok(redrive)
 }

@@ -38,14 +38,20 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// Lists that span all kinds of queue, and show a key only its own.
-const FILTERED: [&str; 3] = [
+const FILTERED: [&str; 4] = [
     "GET /v1/overview",
     "GET /v1/overview/queues",
     "GET /v1/dead-letters",
+    "GET /v1/dead-letters/tasks",
 ];
 
 /// These need a queue in the query.
-const BY_QUERY: [&str; 4] = [
+const BY_QUERY: [&str; 9] = [
+    "POST /v1/dead-letters/messages/x/replay?queue=$Q",
+    "POST /v1/dead-letters/tasks/replay?queue=$Q",
+    "POST /v1/dead-letters/tasks/discard?queue=$Q",
+    "GET /v1/dead-letters/tasks/x?queue=$Q",
+    "POST /v1/dead-letters/tasks/x/cancel?queue=$Q",
     "GET /v1/overview/groups?queue=$Q",
     "GET /v1/dead-letters/messages?kind=lane&queue=$Q",
     r#"POST /v1/dead-letters/replay?kind=lane&queue=$Q {"ids":[]}"#,

@@ -1,20 +1,21 @@
-//! Listing dead letters, newest first.
+//! Listing the dead letters of lane queues with their whole payloads, newest first.
 
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use laneway_core::ids::{DeadLetterId, LaneId, PartitionId, QueueId};
-use laneway_core::reply::DeadLetter;
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
 use laneway_replica::partition::Running;
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
-use super::dead_letters::{Named, named, read_some};
-use super::page::{Page, Row, candidates_for};
+use super::filter::{Filter, Predicate};
+use super::lanes::matches;
 use crate::api::{DeadLetterFilter, DeadLetterInfo, RequestError};
+use crate::lanes::Lanes;
+use crate::lanes::dead_letters::{Named, named, read_message};
+use crate::lanes::page::{Page, Row, candidates_for};
 use crate::routing::AtLeader;
 
 /// When a dead letter was filed, and where it is. The newest is the greatest.
@@ -55,7 +56,7 @@ impl Lanes {
             row => row.flatten().map(|row| row.id),
         };
         let candidates = candidates_for(filter.limit);
-        let newest = DeadLetters {
+        let newest = Newest {
             queue,
             group: filter.group,
             wanted: filter.skip.saturating_add(candidates),
@@ -63,7 +64,7 @@ impl Lanes {
         let parts = if scope == DeadLetterScope::default() {
             self.router.ask_all(newest).await?
         } else {
-            self.router.ask_all(DeadLettersIn(newest, scope)).await?
+            self.router.ask_all(NewestIn(newest, scope)).await?
         };
         let mut keys: Vec<Key> = parts.into_iter().flat_map(At::noted).collect();
         keys.sort_unstable_by(|one, other| other.cmp(one));
@@ -94,18 +95,18 @@ impl Row for DeadLetterInfo {
 
 /// The newest dead letters of a partition, by queue and group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DeadLetters {
+pub(crate) struct Newest {
     queue: Option<QueueId>,
     group: Option<Arc<str>>,
     wanted: usize,
 }
 
-impl AtLeader for DeadLetters {
+impl AtLeader for Newest {
     const WRITES: bool = false;
     type Answer = At<Vec<Key>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        DeadLettersIn(self, DeadLetterScope::default())
+        NewestIn(self, DeadLetterScope::default())
             .run(replicas, group)
             .await
     }
@@ -113,28 +114,24 @@ impl AtLeader for DeadLetters {
 
 /// The same within a scope.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DeadLettersIn(DeadLetters, DeadLetterScope);
+pub(crate) struct NewestIn(Newest, DeadLetterScope);
 
-impl AtLeader for DeadLettersIn {
+impl AtLeader for NewestIn {
     const WRITES: bool = false;
     type Answer = At<Vec<Key>>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let Self(newest, scope) = self;
+        let predicate = Predicate::new(Filter {
+            group: newest.group.as_deref().map(str::to_owned),
+            lane: scope.lane.as_deref().map(str::to_owned),
+            from: scope.from,
+            to: scope.to,
+            ..Filter::default()
+        });
         let find = move |running: &Running| {
-            let matches = |row: &&DeadLetter| {
-                let is_lane = |name| {
-                    running
-                        .machine
-                        .lane(row.lane)
-                        .is_some_and(|lane| lane.name == name)
-                };
-                newest.group.as_deref().is_none_or(|group| row.group == group)
-                    && scope.from.is_none_or(|from| from <= row.filed)
-                    && scope.to.is_none_or(|to| row.filed <= to)
-                    && scope.lane.as_deref().is_none_or(is_lane)
-            };
-            let rows = running.machine.dead_letters(newest.queue).rev().filter(matches);
+            let rows = running.machine.dead_letters(newest.queue).rev();
+            let rows = rows.filter(|row| matches(&predicate, &running.machine, row));
             rows.take(newest.wanted)
                 .map(|row| (row.filed, row.id, row.lane))
                 .collect()
@@ -145,7 +142,7 @@ impl AtLeader for DeadLettersIn {
 
 /// One dead letter with its message; `None` when it is gone.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadDeadLetter(DeadLetterId);
+pub(crate) struct ReadDeadLetter(pub(super) DeadLetterId);
 
 impl AtLeader for ReadDeadLetter {
     const WRITES: bool = false;
@@ -158,9 +155,7 @@ impl AtLeader for ReadDeadLetter {
         let Some(Named { row, queue, lane }) = partition.look(find).await? else {
             return Ok(None);
         };
-        let message = read_some(partition, row.lane, row.offset, row.offset.plus(1))
-            .await?
-            .pop();
+        let message = read_message(partition, &row).await?;
         Ok(message.map(|message| DeadLetterInfo {
             row,
             queue,

@@ -1,0 +1,36 @@
+//! Every table of the registry. A number is stored, so it is never changed or reused.
+
+use super::Table;
+
+macro_rules! tables {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
+        $($(#[$doc])* pub const $name: Table = Table($number);)*
+
+        #[deny(unreachable_patterns, reason = "two tables must not share a number")]
+        const _: () = match 0_u8 {
+            $($number => {})*
+            _ => {}
+        };
+    };
+}
+
+tables! {
+    /// The cluster's feature level.
+    FEATURE_LEVEL = 0,
+    /// tyo-mq's durable subscriptions.
+    TYO_SUBSCRIPTIONS = 1,
+    /// The nonces of tyo-mq's signed commands.
+    TYO_NONCES = 2,
+    /// Changes to tyo-mq's realms and tokens.
+    TYO_AUTH_CHANGES = 3,
+    /// tyo-mq's enrolment requests.
+    TYO_ENROLMENTS = 4,
+    /// Bulk replays and discards of dead letters.
+    DEAD_LETTER_TASKS = 60,
+    /// The quotas of projects.
+    QUOTAS = 75,
+    /// The members of the cluster, and where replicas are placed.
+    LAYOUT = 200,
+    /// The partition count.
+    GROWTH = 201,
+}

@@ -1,0 +1,227 @@
+//! Bulk tasks on dead letters, and what tasks and redrives do while a partition is down.
+
+use std::num::NonZeroU32;
+
+use laneway_core::command::AckStatus;
+use laneway_node::PopRequest;
+use laneway_node::access::Principal;
+use laneway_node::controls::{Action, Filter, NewTask, Task, TaskStatus};
+use laneway_node::inspect::Scope;
+use laneway_node::internal::TaskOptions;
+
+use super::*;
+use crate::growth::grow;
+use crate::support;
+use crate::three::Cluster;
+
+async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task {
+    let scope = Scope {
+        caller: &Principal::anonymous(),
+        kind: None,
+        name: Some(queue),
+    };
+    let new = NewTask {
+        action,
+        filter: Filter::default(),
+        rate: NonZeroU32::new(rate).unwrap(),
+        dry_run: false,
+        expect_count: None,
+    };
+    let source = node.inspector().dead_letter_source(scope).await.unwrap();
+    let service = node.dead_letter_service();
+    service
+        .start_task(source, new, TaskOptions::default())
+        .await
+        .unwrap()
+}
+
+/// Waits for as long as the task makes progress.
+async fn await_task(node: &Node, task: &Task, reached: impl Fn(&Task) -> bool) -> Task {
+    let mut remaining = u64::MAX;
+    loop {
+        let read = async || node.dead_letter_service().task(task.id, |_| true).await.ok();
+        let now = eventually(async || {
+            read()
+                .await
+                .filter(|now| reached(now) || now.remaining < remaining)
+        })
+        .await;
+        if reached(&now) {
+            return now;
+        }
+        remaining = now.remaining;
+    }
+}
+
+async fn outcome(node: &Node, task: &Task) -> (TaskStatus, u64, u64) {
+    let task = await_task(node, task, |task| task.finished.is_some()).await;
+    (task.status, task.total, task.remaining)
+}
+
+/// Sends messages to a queue with one receive per message, and fails them all.
+async fn fail(q: &Client, messages: impl Iterator<Item = NewMessage>, batch: usize) {
+    let mut messages = messages.peekable();
+    let mut expected = q.counts().await.dead_lettered;
+    while messages.peek().is_some() {
+        expected += q.send(messages.by_ref().take(batch)).await.len() as u64;
+        q.drain(nack).await;
+    }
+    eventually(async || {
+        q.drain(nack).await;
+        (q.counts().await.dead_lettered == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_replays_more_than_a_search_can_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = support::options(dir.path());
+    options.partitions = 1;
+    options.storage.wal_segment_bytes = 32 << 20;
+    let (node, _) = Node::start(options).await.unwrap();
+    let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
+    fail(&q, (0..700).map(|number| padded(number, 250_000)), 20).await;
+    let task = start_task(&node, "dlq", Action::Replay, 100_000).await;
+    assert_eq!(outcome(&node, &task).await, (TaskStatus::Done, 700, 0));
+    assert_eq!(dlq.counts().await.visible, 0);
+    assert_eq!(sorted(&q.drain(ack).await), Vec::from_iter(0..700));
+    node.shutdown().await;
+}
+
+/// Rows examined per hundred discarded dead letters.
+async fn discard_cost(node: &Node, queue: &str, letters: u32) -> u64 {
+    let before = node.dead_letter_service().rows_scanned();
+    let task = start_task(node, queue, Action::Discard, 100_000).await;
+    assert_eq!(outcome(node, &task).await, (TaskStatus::Done, letters.into(), 0));
+    (node.dead_letter_service().rows_scanned() - before) * 100 / u64::from(letters)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_lane_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = support::start(dir.path()).await;
+    for letters in [10_000, 100_000] {
+        for lane in 0..letters / 1_000 {
+            let item = |n| support::item("q", &format!("{letters}-{lane}"), &format!("t{n}"), "1");
+            support::push(&node, (0..1_000).map(item).collect()).await;
+            let request = PopRequest {
+                batch: 1_000,
+                ..support::pop_request("q")
+            };
+            let mut popped = node.pop(request).await.unwrap();
+            popped.delivered();
+            // The unacknowledged messages before it become dead letters too.
+            let last = support::ack_item(
+                popped.lanes[0].lane,
+                "t999",
+                AckStatus::DeadLetter,
+                popped.lease_id,
+            );
+            support::ack(&node, last).await;
+        }
+        // Each row is examined once by the count and once by its step.
+        assert_eq!(discard_cost(&node, "q", letters).await, 200);
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_message_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = support::start(dir.path()).await;
+    let (q, _) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
+    for letters in [10_000, 100_000] {
+        fail(&q, (0..letters).map(numbered), 100).await;
+        assert_eq!(discard_cost(&node, "dlq", letters).await, 200);
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_replays_each_letter_once_and_in_order_through_splits_and_failovers() {
+    let mut cluster = Cluster::start().await;
+    let (q, dlq) = Client::with_dlq(cluster.node(0), "q", QueueType::Fifo, 1).await;
+    fail(&q, (0..300).map(|number| grouped(number, 20)), 100).await;
+    let task = start_task(cluster.node(0), "dlq", Action::Replay, 20).await;
+    await_task(cluster.node(0), &task, |task| task.remaining < 300).await;
+    grow(cluster.node(0), 6).await;
+    // One of them is the coordinator.
+    for at in 0..3 {
+        cluster.node(at).sever();
+        cluster.stop_node(at).await;
+        cluster.start_node(at).await;
+        eventually(async || cluster.node(at).readiness().ready.then_some(())).await;
+    }
+    assert_eq!(outcome(cluster.node(0), &task).await, (TaskStatus::Done, 300, 0));
+    let mut replayed = q.via(cluster.node(0)).drain(ack).await;
+    replayed.sort_by_key(|message| number(message) % 20);
+    let expected: Vec<_> = (0..20).flat_map(|group| (group..300).step_by(20)).collect();
+    assert_eq!(numbers(&replayed), expected);
+    assert_eq!(dlq.via(cluster.node(0)).counts().await.visible, 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_fails_again_is_not_replayed_again() {
+    let (node, _dir) = one_node().await;
+    let (q, _) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
+    fail(&q, (0..20).map(numbered), 20).await;
+    let task = start_task(&node, "dlq", Action::Replay, 10).await;
+    let mut deliveries = Vec::new();
+    eventually(async || {
+        let task = node.dead_letter_service().task(task.id, |_| true).await.unwrap();
+        deliveries.extend(q.drain(nack).await);
+        task.finished
+    })
+    .await;
+    assert_eq!(sorted(&deliveries), Vec::from_iter(0..20));
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_and_redrives_name_a_partition_that_is_down_and_can_be_cancelled() {
+    let mut cluster = Cluster::start().await;
+    cluster.set_replicas(1).await;
+    let node = cluster.node(0).clone();
+    let (q, dlq) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
+    fail(&q, (0..400).map(|number| grouped(number, 40)), 100).await;
+    let groups = cluster.node(2).status().await.groups;
+    let down = groups
+        .iter()
+        .map(|group| group.partition)
+        .min()
+        .unwrap()
+        .to_string();
+    let names_it = |text: &String| {
+        text.split_once(':')
+            .is_some_and(|(which, _)| which.contains(&down))
+    };
+    let slow = NewRedrive {
+        rate: Some(1),
+        ..NewRedrive::default()
+    };
+    let id = dlq.start_redrive(slow).await.id;
+    let cancelled = start_task(&node, "dlq", Action::Discard, 1).await;
+    cluster.node(2).sever();
+    cluster.stop_node(2).await;
+
+    await_task(&node, &cancelled, |task| {
+        task.failure.as_ref().is_some_and(names_it)
+    })
+    .await;
+    eventually(async || node.dead_letter_service().cancel_task(&cancelled).await.ok()).await;
+    assert_eq!(outcome(&node, &cancelled).await.0, TaskStatus::Cancelled);
+
+    let redrive = retry(async || dlq.api.cancel_redrive(&dlq.queue, id).await).await;
+    assert_eq!(
+        (redrive.status, redrive.counts.total),
+        (RedriveStatus::Cancelling, 400)
+    );
+    eventually(async || dlq.api.redrive_waiting_for(&redrive).await.filter(names_it)).await;
+    cluster.start_node(2).await;
+    let redrive = dlq.await_redrive(id, finished).await;
+    assert_eq!(redrive.status, RedriveStatus::Cancelled);
+    assert_eq!(q.drain(ack).await.len() as u64, redrive.counts.moved);
+    cluster.stop().await;
+}
