@@ -4,6 +4,7 @@ use laneway_wire::controls::{
     Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LanePage, PurgeLanesRequest,
     PurgeLanesResponse, TaskAction, TaskRequest,
 };
+use laneway_wire::queues::WithOnExhausted;
 
 use crate::path::{push_query, push_segment};
 use crate::queue::queue_path;
@@ -28,6 +29,20 @@ impl Client {
 
     /// Pauses or resumes a queue, or changes its backoff or lease expiry limit.
     pub async fn set_controls(&self, queue: &str, patch: &ControlsPatch) -> Result<Controls, ClientError> {
+        self.patch(&(queue_path(queue) + "/controls"), patch).await
+    }
+
+    /// Like [`Self::controls`], and tells whether the queue parks.
+    pub async fn control_details(&self, queue: &str) -> Result<WithOnExhausted<Controls>, ClientError> {
+        self.get(&(queue_path(queue) + "/controls")).await
+    }
+
+    /// Like [`Self::set_controls`], and can switch parking on or off.
+    pub async fn set_controls_with(
+        &self,
+        queue: &str,
+        patch: &WithOnExhausted<ControlsPatch>,
+    ) -> Result<WithOnExhausted<Controls>, ClientError> {
         self.patch(&(queue_path(queue) + "/controls"), patch).await
     }
 

@@ -1,6 +1,7 @@
 //! Message queues (`/v1`).
 
 mod messages;
+mod parking;
 mod redrives;
 mod subscriptions;
 

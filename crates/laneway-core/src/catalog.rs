@@ -40,6 +40,7 @@ use crate::command::{DeleteGroup, DeleteQueue, PutQueue};
 use crate::controls::{ControlsPatch, ControlsRow};
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminCommand, AdminError, AdminReply, Queue};
+use crate::parking::ParkingRow;
 use crate::registry::{Write, WriteError};
 use crate::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use crate::time::{Stamps, WallTime};
@@ -130,6 +131,9 @@ pub enum CatalogCommand {
     Registry(Write),
     /// 60: changes a lane queue's controls.
     Controls(QueueId, ControlsPatch),
+    /// 110: sets whether a lane queue parks. Needs feature level 3.
+    #[doc(hidden)]
+    SetParking(QueueId, bool),
     /// 131: after a recovery, makes the partitions agree with the catalog again. Needs feature level 3.
     #[doc(hidden)]
     Repair {
@@ -160,6 +164,7 @@ impl CatalogCommand {
             Self::Access(_) => 35,
             Self::Registry(_) => 45,
             Self::Controls(..) => 60,
+            Self::SetParking(..) => 110,
             Self::Repair { .. } => 131,
         }
     }
@@ -247,6 +252,9 @@ pub enum CatalogChange {
     PutMessageQueue(Arc<Queue>),
     /// A lane queue's controls were changed.
     PutControls(Box<QueueRow>, ControlsRow),
+    /// Parking was switched on or off in a lane queue.
+    #[doc(hidden)]
+    PutParking(Box<QueueRow>, ParkingRow),
 }
 
 impl CatalogChange {
@@ -255,6 +263,7 @@ impl CatalogChange {
         match self {
             Self::PutQueue(put) => put.version,
             Self::PutControls(_, row) => row.version,
+            Self::PutParking(_, row) => row.version,
             Self::PutMessageQueue(queue) => queue.version,
             Self::DeleteQueue(delete) => delete.version,
             Self::RegisterGroup { group, .. } => group.version,
@@ -293,6 +302,7 @@ enum Changed {
     GroupTombstone,
     MessageQueue(QueueId),
     Controls(QueueId),
+    Parking(QueueId),
 }
 
 /// The pure machine of the catalog.
@@ -363,6 +373,7 @@ impl CatalogMachine {
                 deleted,
             } => self.repair(newest, &present, &deleted),
             CatalogCommand::Controls(queue, patch) => self.set_controls(queue, patch),
+            CatalogCommand::SetParking(queue, parks) => self.set_parking(queue, parks),
             CatalogCommand::DeleteGroup { queue, group } => self.delete_group(&queue, &group),
             CatalogCommand::SetGroupStart { queue, group, start } => {
                 self.set_group_start(&queue, &group, start)
@@ -432,6 +443,10 @@ impl CatalogMachine {
             Changed::Controls(id) => CatalogChange::PutControls(
                 Box::new(self.tables.queues[&id].clone()),
                 self.tables.controls[&id],
+            ),
+            Changed::Parking(id) => CatalogChange::PutParking(
+                Box::new(self.tables.queues[&id].clone()),
+                self.tables.parking[&id],
             ),
             Changed::Tombstone(queue) => CatalogChange::DeleteQueue(DeleteQueue { queue, version }),
             Changed::Group(id) => CatalogChange::RegisterGroup {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use crate::parking::{Intervention, Parking, ParkingRow};
 use crate::settings::QueueRow;
 use crate::time::WallTime;
 
@@ -81,6 +82,11 @@ pub enum ControlCommand {
     /// Deletes each lane's messages below an offset, and ends the leases that are left empty.
     Purge(QueueId, Vec<(LaneId, Offset)>),
     DeadLetterExpired(DeadLetterExpired),
+    /// A catalog change, like `Put`. Switching parking off resumes the queue's parked lanes.
+    #[doc(hidden)]
+    PutParking(Box<QueueRow>, ParkingRow),
+    #[doc(hidden)]
+    Intervene(Intervention),
 }
 
 /// Dead-letters a message that exceeded the expiry limit. The leader proposes it, because the transaction id is on disk.
@@ -110,7 +116,7 @@ pub struct LastNack {
     pub at: WallTime,
 }
 
-/// Recorded only in queues with an expiry limit.
+/// Recorded only in queues with an expiry limit, and, with a count of 0, to isolate a message before it parks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Expiries {
     /// The first unsettled message.
@@ -127,6 +133,11 @@ pub struct Expiries {
 pub enum ControlKey {
     Queue(QueueId),
     Failures(LaneId),
+    /// Present while the queue parks.
+    #[doc(hidden)]
+    Parks(QueueId),
+    #[doc(hidden)]
+    Parking(LaneId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -134,4 +145,9 @@ pub enum ControlRow {
     Queue(Controls),
     /// By group name.
     Failures(BTreeMap<String, Failures>),
+    #[doc(hidden)]
+    Parks,
+    /// By group name.
+    #[doc(hidden)]
+    Parking(BTreeMap<String, Parking>),
 }

@@ -25,6 +25,7 @@ pub mod internal;
 pub mod journal;
 pub mod messages;
 pub mod mutant;
+mod parking;
 pub mod partition;
 pub mod registry;
 pub mod reply;

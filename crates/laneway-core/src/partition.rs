@@ -20,10 +20,12 @@ mod expiry;
 mod failures;
 mod holds;
 mod index;
+mod intervene;
 mod kept;
 mod lease;
 mod messages;
 mod ownership;
+mod parking;
 mod push;
 mod query;
 mod reclaim;
@@ -267,6 +269,7 @@ impl PartitionMachine {
     fn refresh(&mut self, lane_id: LaneId, group: GroupNumber, effects: &mut Vec<Effect>) {
         self.skip_foreign(lane_id, group);
         self.prune_failures(lane_id, group);
+        self.prune_parking(lane_id, group);
         let lane = &self.tables.lanes[&lane_id];
         let queue = lane.queue;
         let state = &lane.groups[group.at()];

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::Block;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
 use crate::messages::MessageReply;
+use crate::parking::Intervened;
 use crate::slots::SplitReply;
 use crate::time::WallTime;
 
@@ -79,6 +80,9 @@ pub enum Reply {
     Messages(MessageReply),
     /// Of a split.
     Split(SplitReply),
+    /// Of an action on the head of a lane.
+    #[doc(hidden)]
+    Intervened(Intervened),
 }
 
 /// Why a command changed nothing.

@@ -2,6 +2,7 @@
 
 pub(crate) mod dead_letters;
 pub(crate) mod overview;
+pub(crate) mod stuck;
 pub(crate) mod tasks;
 
 use laneway_node::inspect::{Kind, Scope};

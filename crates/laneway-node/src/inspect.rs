@@ -3,6 +3,7 @@
 mod dead_letters;
 mod nodes;
 mod queues;
+pub(crate) mod stuck;
 mod timeline;
 
 pub use crate::dead_letters::Kind;

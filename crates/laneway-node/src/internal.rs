@@ -6,10 +6,12 @@ pub use crate::dead_letters::DeadLetters;
 pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
 pub use crate::lanes::dead_letters::Audience;
+pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
 pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
+pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;

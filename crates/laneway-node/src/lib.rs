@@ -45,6 +45,7 @@ pub mod registry;
 pub mod relay;
 mod routing;
 mod standing;
+mod stuck;
 pub mod triage;
 mod waiting;
 

@@ -7,6 +7,8 @@ mod attempt;
 pub(crate) mod counts;
 mod dead_letter;
 mod error;
+mod find;
+pub(crate) mod head;
 mod idempotency;
 pub(crate) mod leader;
 pub(crate) mod lease;

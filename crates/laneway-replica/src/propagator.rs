@@ -72,6 +72,9 @@ async fn bring(catalog: &CatalogHandle, partition: &Arc<PartitionHandle>) -> Res
         commands.push(match change {
             CatalogChange::PutQueue(put) => Command::PutQueue(put),
             CatalogChange::PutControls(queue, row) => Command::Controls(ControlCommand::Put(queue, row)),
+            CatalogChange::PutParking(queue, row) => {
+                Command::Controls(ControlCommand::PutParking(queue, row))
+            }
             CatalogChange::PutMessageQueue(queue) => Command::Messages(MessageCommand::PutQueue(queue)),
             CatalogChange::DeleteQueue(delete) => Command::DeleteQueue(delete),
             CatalogChange::RegisterGroup { queue, mut group } => {

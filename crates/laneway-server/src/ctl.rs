@@ -27,6 +27,8 @@ mod failure;
 mod group;
 mod grow;
 mod input;
+mod lane;
+mod message;
 mod pop;
 mod push;
 mod queues;
@@ -98,6 +100,12 @@ enum CtlCommand {
     /// Manage queues, and send and receive messages.
     #[command(subcommand, visible_alias = "queue")]
     Queues(queues::QueueCommand),
+    /// List and free stuck lanes and blocked FIFO groups.
+    #[command(subcommand, alias = "lanes")]
+    Lane(lane::LaneCommand),
+    /// Delete, retry, release or dead-letter one message.
+    #[command(subcommand, alias = "messages")]
+    Message(message::MessageCommand),
     /// Manage dead letters.
     #[command(subcommand)]
     Dlq(dlq::DlqCommand),
@@ -155,6 +163,8 @@ impl CtlCommand {
                 command,
                 group::GroupCommand::Seek { .. } | group::GroupCommand::Delete { .. }
             ),
+            Self::Lane(command) => command.changes(),
+            Self::Message(_) => true,
             Self::Dlq(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
@@ -266,6 +276,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Tail(command) => command.run(&client, json).await,
         CtlCommand::Group(command) => command.run(&client, json).await,
         CtlCommand::Bench(command) => command.run(&client, json).await,
+        CtlCommand::Lane(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Message(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Dlq(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json, args.yes).await,

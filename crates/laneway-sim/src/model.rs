@@ -11,6 +11,7 @@ mod ack;
 mod bundle;
 mod catalog;
 mod claim;
+mod controls;
 mod dead_letter;
 mod kept;
 mod lease;
@@ -23,8 +24,10 @@ mod seek;
 mod trim;
 
 use laneway_core::command::Command;
+use laneway_core::controls::{Controls, Failures};
 use laneway_core::dump::{GroupDump, LaneDump, LeaseDump, QueueDump, StateDump};
 use laneway_core::ids::{CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
+use laneway_core::internal::Parking;
 use laneway_core::reply::{Acked, DeadLetter, Effect, Outcome, Refusal, Reply, StoreChange};
 use laneway_core::settings::{GroupRow, QueueRow};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
@@ -85,6 +88,8 @@ struct Queue {
     row: QueueRow,
     /// By name.
     groups: Vec<GroupRow>,
+    controls: Controls,
+    parks: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -118,6 +123,10 @@ struct Group {
     consumed: u64,
     /// Number drawn when it became claimable.
     ready: Option<u64>,
+    failures: Failures,
+    parking: Option<Parking>,
+    /// From when the controls allow a delivery, as of the last [`Model::update_ready`].
+    allowed_from: Option<WallTime>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -145,6 +154,9 @@ impl Group {
             attempt_at: Offset(0),
             consumed: 0,
             ready: None,
+            failures: Failures::default(),
+            parking: None,
+            allowed_from: Some(WallTime(0)),
         }
     }
 
@@ -251,11 +263,11 @@ impl Model {
                 Reply::Ticked
             }
             Command::Recovery(_) => unreachable!("runs that split are judged without journals"),
-            Command::Controls(_) => unreachable!("this model covers the default controls only"),
+            Command::Controls(command) => self.control(command).unwrap_or_else(Reply::Refused),
             Command::Messages(_) => unreachable!("this model covers lane queues only"),
             Command::Split(_) => unreachable!("runs that split are judged without journals"),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
-            Command::Trim(trim) => self.trim(trim),
+            Command::Trim(trim) => self.trim(trim, true),
             Command::ReclaimLanes(reclaim) => self.reclaim(&reclaim.lanes),
             Command::BundleV2(bundle) => self
                 .bundle(bundle.command, &bundle.contexts)

@@ -48,6 +48,12 @@ impl Breaker {
         }
     }
 
+    /// Ends any wait. An open breaker stays open until its probe succeeds, because the receiver may still be down.
+    pub(crate) fn retry_now(&mut self, now: Instant) {
+        self.held_until = None;
+        self.open = self.open.map(|_| (now, PROBE_INTERVAL_MIN));
+    }
+
     pub(crate) fn start_probe(&mut self) {
         self.is_probing = true;
     }
@@ -137,6 +143,19 @@ mod tests {
         }
         breaker.record(id(1), None, now);
         assert_eq!(breaker.allowance(now), Allowance::All);
+    }
+
+    #[test]
+    fn retry_now_ends_a_requested_pause_and_probes_at_once() {
+        let (mut breaker, now) = (Breaker::default(), Instant::now());
+        breaker.record(id(1), Some(&status(429, Some(900))), now);
+        breaker.retry_now(now);
+        assert_eq!(breaker.allowance(now), Allowance::All);
+        for _ in 0..CONNECT_FAILURES_MAX {
+            breaker.record(id(1), Some(&status(503, Some(900))), now);
+        }
+        breaker.retry_now(now);
+        assert_eq!(breaker.allowance(now), Allowance::Probe);
     }
 
     #[test]

@@ -121,14 +121,14 @@ struct Workers {
     context: Context,
     /// Tells each worker whether to receive. An entry stays until its worker has ended, so that pausing and resuming cannot
     /// exceed the subscription's limit with a second worker.
-    active: BTreeMap<ResourceId, watch::Sender<bool>>,
+    active: BTreeMap<ResourceId, (watch::Sender<bool>, Arc<Worker>)>,
     tasks: JoinSet<()>,
 }
 
 impl Workers {
     fn reconcile(&mut self) {
         while self.tasks.try_join_next().is_some() {}
-        self.active.retain(|_, active| !active.is_closed());
+        self.active.retain(|_, (active, _)| !active.is_closed());
         self.context.shares.expire(Instant::now());
         let messages = self.context.node.message_queues();
         let assigned = messages.assigned_subscriptions();
@@ -141,7 +141,11 @@ impl Workers {
             .filter(|(_, subscription)| !subscription.paused)
             .map(|(queue, subscription)| (subscription.id, (queue, subscription)))
             .collect();
-        for (id, active) in &self.active {
+        let retries = messages.deliveries().take_retry_requests();
+        for (id, (active, worker)) in &self.active {
+            if retries.contains(id) {
+                worker.retry_now();
+            }
             let is_wanted = wanted.remove(id).is_some();
             active.send_if_modified(|active| std::mem::replace(active, is_wanted) != is_wanted);
         }
@@ -152,8 +156,9 @@ impl Workers {
 
     fn spawn(&mut self, queue: Arc<Queue>, subscription: Subscription) {
         let (active, is_active) = watch::channel(true);
-        self.active.insert(subscription.id, active);
-        let worker = Worker::new(self.context.clone(), queue, subscription);
-        self.tasks.spawn(Arc::new(worker).run(is_active));
+        let id = subscription.id;
+        let worker = Arc::new(Worker::new(self.context.clone(), queue, subscription));
+        self.active.insert(id, (active, Arc::clone(&worker)));
+        self.tasks.spawn(worker.run(is_active));
     }
 }

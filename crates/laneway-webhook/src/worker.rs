@@ -11,9 +11,9 @@ use laneway_node::messages::{
     ErrorCode, Queue, QueueRef, QueueType, Receipt, ReceiveRequest, ReceivedMessage, SettleAction,
     SettleError, SettleRequest, Subscription,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use self::attempt::Attempt;
@@ -52,6 +52,8 @@ pub(crate) struct Worker {
     subscription: Subscription,
     account: Account,
     breaker: Mutex<Breaker>,
+    /// An operator has ended the breaker's wait.
+    retry: Notify,
     reporter: Mutex<Reporter>,
 }
 
@@ -63,6 +65,7 @@ impl Worker {
             queue,
             subscription,
             breaker: Mutex::default(),
+            retry: Notify::new(),
             reporter: Mutex::default(),
         }
     }
@@ -104,6 +107,11 @@ impl Worker {
         }
     }
 
+    pub(crate) fn retry_now(&self) {
+        self.breaker().retry_now(Instant::now());
+        self.retry.notify_one();
+    }
+
     fn prepare(&self) -> Result<Credentials, SendError> {
         let config = &self.subscription.config;
         self.context.sender.check_url(&config.url)?;
@@ -127,7 +135,7 @@ impl Worker {
     async fn wait_for_room(&self) -> Amount {
         while let Allowance::Wait(until) = self.allowance() {
             match until {
-                Some(until) => sleep_until(until).await,
+                Some(until) => drop(timeout_at(until, self.retry.notified()).await),
                 None => std::future::pending().await,
             }
         }

@@ -40,6 +40,7 @@ mod resources;
 mod routes;
 mod seek;
 mod status;
+pub mod stuck;
 mod traces;
 mod transaction;
 mod value;

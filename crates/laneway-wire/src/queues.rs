@@ -44,6 +44,7 @@ macro_rules! words {
 }
 
 mod message;
+mod on_exhausted;
 mod queue;
 mod redrive;
 mod settle;
@@ -53,6 +54,7 @@ pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveRequest, ReceiveResponse, ReceivedMessage,
     SendMessage, SendRequest, SendResponse, SendResult,
 };
+pub use on_exhausted::{OnExhausted, QueueDetailsPage, WithOnExhausted};
 pub use queue::{
     Backoff, DedupScope, PurgeResponse, Queue, QueueCounts, QueuePage, QueueRequest, QueueType,
     RedrivePolicy, RetryPolicy,

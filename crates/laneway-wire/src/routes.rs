@@ -17,12 +17,14 @@ mod controls;
 mod inspect;
 mod queen;
 mod queues;
+mod stuck;
 
 const TABLES: &[&[Operation]] = &[
     queen::OPERATIONS,
     controls::OPERATIONS,
     queues::OPERATIONS,
     inspect::OPERATIONS,
+    stuck::OPERATIONS,
     admin::OPERATIONS,
     access::OPERATIONS,
 ];

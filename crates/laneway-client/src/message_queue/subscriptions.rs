@@ -4,6 +4,7 @@ use laneway_wire::queues::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
     SubscriptionRequest, SubscriptionSpec,
 };
+use laneway_wire::stuck::SubscriptionRetry;
 
 use super::MessageQueue;
 use crate::ClientError;
@@ -56,6 +57,12 @@ impl MessageQueue {
         patch: &SubscriptionPatch,
     ) -> Result<SubscriptionDetails, ClientError> {
         self.client.patch(&self.path(&["subscriptions", id]), patch).await
+    }
+
+    /// Ends the pause of a failing subscription, and the backoff of the queue's messages.
+    pub async fn retry_subscription(&self, id: &str) -> Result<SubscriptionRetry, ClientError> {
+        let path = self.path(&["subscriptions", id, "retry"]);
+        self.client.post(&path, &serde_json::Map::new()).await
     }
 
     /// Deletes a subscription. The queue keeps its messages.

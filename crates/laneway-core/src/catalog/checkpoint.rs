@@ -11,6 +11,7 @@ use crate::controls::ControlsRow;
 use crate::digest;
 use crate::ids::{CatalogVersion, QueueId};
 use crate::messages::{AdminKey, AdminRow};
+use crate::parking::ParkingRow;
 use crate::registry::{RegistryKey, RegistryRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::time::Stamps;
@@ -41,6 +42,9 @@ pub enum CatalogRowKey {
     Registry(RegistryKey),
     /// A lane queue's controls.
     Controls(QueueId),
+    /// Whether a lane queue parks.
+    #[doc(hidden)]
+    Parking(QueueId),
 }
 
 /// A row. Variants are numbered by their order and only ever appended.
@@ -68,6 +72,9 @@ pub enum CatalogRow {
     Registry(RegistryRow),
     /// Of [`CatalogRowKey::Controls`].
     Controls(ControlsRow),
+    /// Of [`CatalogRowKey::Parking`].
+    #[doc(hidden)]
+    Parking(ParkingRow),
 }
 
 /// Stamps and version.
@@ -132,6 +139,7 @@ pub(super) struct CatalogTables {
     pub(super) group_tombstones: BTreeMap<CatalogVersion, GroupTombstoneRow>,
     pub(super) conflating: BTreeMap<QueueId, ConflatingRow>,
     pub(super) controls: BTreeMap<QueueId, ControlsRow>,
+    pub(super) parking: BTreeMap<QueueId, ParkingRow>,
     pub(super) messages: MessageCatalog,
     pub(super) group_records: BTreeMap<CatalogVersion, GroupRecord>,
     pub(super) access: super::access::AccessTable,
@@ -144,6 +152,7 @@ impl CatalogTables {
         match key {
             CatalogRowKey::Meta => true,
             CatalogRowKey::Controls(queue) => self.controls.contains_key(&queue),
+            CatalogRowKey::Parking(queue) => self.parking.contains_key(&queue),
             CatalogRowKey::GroupRecord(version) => self.group_records.contains_key(&version),
             CatalogRowKey::Queue(queue) => self.queues.contains_key(&queue),
             CatalogRowKey::Group(queue, version) => self.groups.contains_key(&(queue, version)),
@@ -160,6 +169,7 @@ impl CatalogTables {
         match key {
             CatalogRowKey::Meta => Some(CatalogRow::Meta(self.meta)),
             CatalogRowKey::Controls(queue) => self.controls.get(&queue).copied().map(CatalogRow::Controls),
+            CatalogRowKey::Parking(queue) => self.parking.get(&queue).copied().map(CatalogRow::Parking),
             CatalogRowKey::GroupRecord(version) => self
                 .group_records
                 .get(&version)
@@ -217,6 +227,9 @@ impl CatalogTables {
             (CatalogRowKey::Controls(queue), CatalogRow::Controls(row)) => {
                 self.controls.insert(queue, row);
             }
+            (CatalogRowKey::Parking(queue), CatalogRow::Parking(row)) => {
+                self.parking.insert(queue, row);
+            }
             (CatalogRowKey::Messages(key), CatalogRow::Messages(row)) => return self.messages.put(key, row),
             (CatalogRowKey::Access(key), CatalogRow::Access(row)) if row.fits(key) => {
                 self.access.insert(key, row);
@@ -233,6 +246,7 @@ impl CatalogTables {
         match key {
             CatalogRowKey::Meta => self.has_meta = false,
             CatalogRowKey::Controls(queue) => drop(self.controls.remove(&queue)),
+            CatalogRowKey::Parking(queue) => drop(self.parking.remove(&queue)),
             CatalogRowKey::GroupRecord(version) => drop(self.group_records.remove(&version)),
             CatalogRowKey::Queue(queue) => drop(self.queues.remove(&queue)),
             CatalogRowKey::Group(queue, version) => drop(self.groups.remove(&(queue, version))),
@@ -262,6 +276,7 @@ impl CatalogTables {
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
                 | CatalogRowKey::Controls(_)
+                | CatalogRowKey::Parking(_)
                 | CatalogRowKey::Messages(_)
                 | CatalogRowKey::Access(_)
                 | CatalogRowKey::Registry(_),
@@ -278,6 +293,7 @@ impl CatalogTables {
                 | CatalogRowKey::GroupTombstone(_)
                 | CatalogRowKey::Conflating(_)
                 | CatalogRowKey::Controls(_)
+                | CatalogRowKey::Parking(_)
                 | CatalogRowKey::Messages(_)
                 | CatalogRowKey::Access(_)
                 | CatalogRowKey::Registry(_),
@@ -309,6 +325,7 @@ impl CatalogTables {
             .chain(self.access.keys_after(after))
             .chain(self.registry.keys().copied().map(CatalogRowKey::Registry))
             .chain(self.controls.keys().copied().map(CatalogRowKey::Controls))
+            .chain(self.parking.keys().copied().map(CatalogRowKey::Parking))
             .filter(beyond)
     }
 }
@@ -400,6 +417,10 @@ impl CatalogMachine {
         for (&queue, row) in &self.tables.controls {
             self.queue_by_id(queue).ok_or(CatalogLoadError::Queue { queue })?;
             versions.push((row.version, Changed::Controls(queue), queue));
+        }
+        for (&queue, row) in &self.tables.parking {
+            self.queue_by_id(queue).ok_or(CatalogLoadError::Queue { queue })?;
+            versions.push((row.version, Changed::Parking(queue), queue));
         }
         for row in self.messages().queues() {
             versions.push((row.version, Changed::MessageQueue(row.queue_id()), row.queue_id()));

@@ -3,6 +3,7 @@
 use super::{CatalogMachine, CatalogReply, CatalogRowKey, Changed};
 use crate::controls::{Controls, ControlsPatch, ControlsRow};
 use crate::ids::QueueId;
+use crate::parking::ParkingRow;
 
 impl CatalogMachine {
     pub fn controls(&self, queue: QueueId) -> Controls {
@@ -36,7 +37,29 @@ impl CatalogMachine {
         CatalogReply::Done
     }
 
+    /// Whether a message of this lane queue that spends its retries parks its lane.
+    #[doc(hidden)]
+    pub fn parks(&self, queue: QueueId) -> bool {
+        self.tables.parking.get(&queue).is_some_and(|row| row.parks)
+    }
+
+    pub(super) fn set_parking(&mut self, queue: QueueId, parks: bool) -> CatalogReply {
+        if parks != self.parks(queue) && self.tables.queues.contains_key(&queue) {
+            let version = self.next_version();
+            self.touch(CatalogRowKey::Parking(queue));
+            if let Some(replaced) = self.tables.parking.insert(queue, ParkingRow { parks, version }) {
+                self.changes.remove(&replaced.version);
+            }
+            self.changes.insert(version, Changed::Parking(queue));
+        }
+        CatalogReply::Done
+    }
+
     pub(super) fn remove_controls(&mut self, queue: QueueId) {
+        if let Some(row) = self.tables.parking.get(&queue) {
+            self.changes.remove(&row.version);
+            self.remove_row(CatalogRowKey::Parking(queue));
+        }
         if let Some(row) = self.tables.controls.get(&queue) {
             self.changes.remove(&row.version);
             self.remove_row(CatalogRowKey::Controls(queue));

@@ -21,6 +21,8 @@ impl CatalogMachine {
         } else if let CatalogCommand::Controls(queue, patch) = command {
             let controls = self.controls(*queue);
             (patch.apply(controls) == controls).then_some(CatalogReply::Done)
+        } else if let CatalogCommand::SetParking(queue, parks) = command {
+            (self.parks(*queue) == *parks).then_some(CatalogReply::Done)
         } else if let CatalogCommand::Messages(command) = command
             // An idempotency key is itself something to record.
             && command.idempotency.is_none()

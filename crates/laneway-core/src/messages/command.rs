@@ -10,6 +10,7 @@ use super::{
 };
 use crate::command::Block;
 use crate::ids::{CatalogVersion, LaneId, Offset, PartitionId, QueueId, Slot};
+use crate::parking::MessageAction;
 use crate::time::WallTime;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +54,15 @@ impl MessageCommand {
             Operation::Transfer(transfers) => transfers
                 .iter_mut()
                 .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
+                .collect(),
+            Operation::Intervene(actions) => actions
+                .iter_mut()
+                .filter_map(|(_, action)| {
+                    let MessageAction::DeadLetter { block, .. } = action else {
+                        return None;
+                    };
+                    Some(block)
+                })
                 .collect(),
             Operation::Receive(_)
             | Operation::Settle(_)
@@ -104,6 +114,9 @@ pub enum Operation {
         redrive: ResourceId,
         through: Position,
     },
+    /// An operator's actions on single messages. Needs feature level 3.
+    #[doc(hidden)]
+    Intervene(Vec<(Position, MessageAction)>),
 }
 
 /// Deletes a message, unless it was received again since the receipt was issued.

@@ -16,6 +16,9 @@ const STANDARD_LANES: u64 = 64;
 /// Distance between their slots. It is prime, so they fall evenly on the partitions.
 const STANDARD_SLOT_STRIDE: u64 = 79;
 
+/// The [`Settings::metadata`] entry of a FIFO queue that parks. The stored settings cannot gain a field.
+const PARKS: (&str, &str) = ("laneway.onExhausted", "park");
+
 /// Public id of a message queue, redrive or subscription: a UUIDv7 that ends in the catalog version of its creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResourceId(pub u128);
@@ -144,7 +147,7 @@ pub struct Settings {
     pub retry: Option<RetryPolicy>,
     /// Retention in the dead-letter queue counts from the move instead of the send.
     pub dead_letter_resets_age: bool,
-    /// Tags and policies that protocol adapters store. The engine ignores them.
+    /// Tags and policies that protocol adapters store. The engine reads only the entry that switches parking on.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -203,6 +206,21 @@ pub struct QueuePatch {
     pub metadata: BTreeMap<String, Option<String>>,
 }
 
+impl QueuePatch {
+    /// Switches parking on or off. Switching it on needs feature level 3.
+    #[doc(hidden)]
+    pub fn set_parks(&mut self, parks: bool) {
+        self.metadata
+            .insert(PARKS.0.to_owned(), parks.then(|| PARKS.1.to_owned()));
+    }
+
+    /// `None` if the patch leaves parking as it is.
+    #[doc(hidden)]
+    pub fn parks(&self) -> Option<bool> {
+        Some(self.metadata.get(PARKS.0)?.as_deref() == Some(PARKS.1))
+    }
+}
+
 /// A message queue, as the catalog and every partition store it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Queue {
@@ -228,6 +246,17 @@ impl Queue {
 
     pub fn is_fifo(&self) -> bool {
         self.queue_type == QueueType::Fifo
+    }
+
+    /// Whether an exhausted message stays at the head of its group, instead of moving to the dead-letter queue.
+    #[doc(hidden)]
+    pub fn parks(&self) -> bool {
+        self.is_fifo()
+            && self
+                .settings
+                .metadata
+                .get(PARKS.0)
+                .is_some_and(|value| value == PARKS.1)
     }
 
     pub fn home_slot(&self) -> Slot {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError};
+use crate::parking::Intervened;
 use crate::time::WallTime;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -22,6 +23,9 @@ pub enum MessageReply {
     },
     Purged(u64),
     Imported(Imported),
+    /// One per action.
+    #[doc(hidden)]
+    Intervened(Vec<Intervened>),
 }
 
 /// Why a command changed nothing.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
+use crate::parking::Parking;
 use crate::time::{LeaseTime, WallTime};
 
 /// Consecutive offsets whose [`Delivery`] records share one row, and one entry in each index.
@@ -72,6 +73,8 @@ pub enum MessageKey {
     Acks(u128),
     /// The reply to an idempotency key.
     Reply(u128),
+    #[doc(hidden)]
+    Parking(LaneId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -84,6 +87,8 @@ pub enum MessageRow {
     /// Expiry, and one bit per acknowledged message.
     Acks(LeaseTime, u128),
     Reply(LeaseTime, MessageReply),
+    #[doc(hidden)]
+    Parking(Box<Parking>),
 }
 
 /// A queue in one partition.
@@ -195,7 +200,7 @@ pub enum DeliveryState {
     InFlight(LeaseTime),
     /// Until this time.
     Delayed(LeaseTime),
-    /// Waits for its move to the dead-letter queue.
+    /// Waits for its move to the dead-letter queue or, in a queue that parks, for an operator.
     Exhausted,
     /// Part of a redrive batch.
     Held,

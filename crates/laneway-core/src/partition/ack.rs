@@ -76,6 +76,8 @@ struct Verdict {
     files: Option<Signal>,
     /// The failure that is charged to the retry budget.
     charged: Option<Signal>,
+    /// The failure that exceeds the retry budget in a queue that parks.
+    parks: Option<Signal>,
     /// Messages that the cursor passes only because a later one failed.
     unacked: Range<Offset>,
 }
@@ -198,9 +200,11 @@ impl PartitionMachine {
         if !matches!(found[signal.item], Found::Deleted(_)) {
             return false;
         }
-        let settings = &self.tables.queues[&self.tables.lanes[&ack.lane].queue].settings;
+        let queue = self.tables.lanes[&ack.lane].queue;
+        let settings = &self.tables.queues[&queue].settings;
         match signal.status {
             AckStatus::Completed | AckStatus::Retry => false,
+            AckStatus::Failed if self.parks(queue) => false,
             AckStatus::Failed => retries_used >= settings.retry_limit && settings.keeps_dead_letters(),
             AckStatus::DeadLetter => true,
         }
@@ -236,6 +240,7 @@ impl PartitionMachine {
             retries: Retries::Reset,
             files: Some(signal),
             charged: None,
+            parks: None,
             unacked: before.cursor.max(self.tables.lanes[&ack.lane].head)..signal.offset,
         };
         match signal.status {
@@ -248,6 +253,11 @@ impl PartitionMachine {
                 ends_lease: true,
                 retries: Retries::Charge,
                 charged: Some(signal),
+                ..before
+            },
+            AckStatus::Failed if self.parks(self.tables.lanes[&ack.lane].queue) => Verdict {
+                ends_lease: true,
+                parks: Some(signal),
                 ..before
             },
             AckStatus::Failed if settings.keeps_dead_letters() => past,
@@ -300,6 +310,18 @@ impl PartitionMachine {
         }
         if verdict.ends_lease {
             self.end_lease(ack.lane, group);
+        }
+        if let Some(signal) = verdict.parks {
+            let error = error_of(ack, context, signal);
+            self.record_nack(ack.lane, group, signal.offset, error);
+            let conflated = context.is_some_and(|context| context.conflated);
+            self.park_failed(
+                ack.lane,
+                group,
+                signal.offset,
+                error.unwrap_or(REASON_DEFAULT),
+                conflated,
+            );
         }
         self.refresh(ack.lane, group, &mut effects);
         (changes, effects)
@@ -363,6 +385,7 @@ fn prefix(items: &[AckItem], found: &[Found], cursor: Offset, end: Option<Offset
         retries: Retries::Same,
         files: None,
         charged: None,
+        parks: None,
         unacked: done_to..done_to,
     }
 }

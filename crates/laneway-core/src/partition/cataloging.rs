@@ -71,6 +71,7 @@ impl PartitionMachine {
             self.remove_row(RowKey::Queue(id));
             self.remove_offset_floors(id);
             self.remove_control_row(ControlKey::Queue(id));
+            self.remove_control_row(ControlKey::Parks(id));
             for number in index.order.iter() {
                 self.remove_row(RowKey::Group(id, number.0));
             }
@@ -162,6 +163,7 @@ impl PartitionMachine {
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         for &lane in &lanes {
             self.clear_failures(lane, gone);
+            self.set_parking(lane, gone, None);
             for number in gone.0..=last {
                 self.unindex_group(queue, lane, GroupNumber(number));
             }

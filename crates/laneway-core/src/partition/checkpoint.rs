@@ -131,6 +131,7 @@ impl PartitionMachine {
         self.index_dead_letters()?;
         self.check_addressees()?;
         self.index_kept()?;
+        self.check_parking()?;
         self.tables.messages.finish_load()?;
         for row in self.tables.bundles.values() {
             self.index.add_bundle(row);

@@ -10,6 +10,7 @@ use crate::controls::{
     ControlCommand, ControlKey, ControlRow, Controls, ControlsRow, DeadLetterExpired, REASON_EXPIRED,
 };
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
+use crate::parking::Parking;
 use crate::reply::{Outcome, Reply};
 use crate::rows::RowKey;
 use crate::settings::QueueRow;
@@ -19,6 +20,8 @@ pub(super) struct ControlTable {
     rows: BTreeMap<ControlKey, ControlRow>,
     /// Derived: lanes on which a group has exceeded the expiry limit.
     pub(super) exhausted: BTreeSet<LaneId>,
+    /// Derived: the weight of all corrected payloads.
+    pub(super) correction_bytes: u64,
 }
 
 impl ControlTable {
@@ -29,7 +32,9 @@ impl ControlTable {
     /// Returns false if the row does not fit its key.
     pub(super) fn put(&mut self, key: ControlKey, row: ControlRow) -> bool {
         match (key, &row) {
-            (ControlKey::Queue(_), ControlRow::Queue(_)) => {}
+            (ControlKey::Queue(_), ControlRow::Queue(_))
+            | (ControlKey::Parks(_), ControlRow::Parks)
+            | (ControlKey::Parking(_), ControlRow::Parking(_)) => {}
             (ControlKey::Failures(lane), ControlRow::Failures(groups)) => {
                 if groups
                     .values()
@@ -43,7 +48,9 @@ impl ControlTable {
             }
             (_, _) => return false,
         }
-        self.rows.insert(key, row);
+        self.correction_bytes += correction_weight(&row);
+        let replaced = self.rows.insert(key, row);
+        self.correction_bytes -= replaced.as_ref().map_or(0, correction_weight);
         true
     }
 
@@ -51,7 +58,24 @@ impl ControlTable {
         if let ControlKey::Failures(lane) = key {
             self.exhausted.remove(&lane);
         }
-        self.rows.remove(&key)
+        let removed = self.rows.remove(&key)?;
+        self.correction_bytes -= correction_weight(&removed);
+        Some(removed)
+    }
+
+    /// The parking rows from a lane on, by lane and group name.
+    pub(super) fn parking_from(&self, first: LaneId) -> impl Iterator<Item = (LaneId, &str, &Parking)> {
+        let rows = self.rows.range(ControlKey::Parking(first)..).map_while(|row| {
+            let (ControlKey::Parking(lane), ControlRow::Parking(groups)) = row else {
+                return None;
+            };
+            Some((*lane, groups))
+        });
+        rows.flat_map(|(lane, groups)| {
+            groups
+                .iter()
+                .map(move |(group, parking)| (lane, group.as_str(), parking))
+        })
     }
 
     pub(super) fn keys_after(&self, after: Option<RowKey>) -> impl Iterator<Item = RowKey> + '_ {
@@ -62,11 +86,20 @@ impl ControlTable {
     }
 }
 
+fn correction_weight(row: &ControlRow) -> u64 {
+    let ControlRow::Parking(groups) = row else {
+        return 0;
+    };
+    groups.values().map(Parking::correction_weight).sum()
+}
+
 impl PartitionMachine {
     pub fn controls(&self, queue: QueueId) -> Controls {
         match self.tables.controls.get(ControlKey::Queue(queue)) {
             Some(ControlRow::Queue(controls)) => *controls,
-            Some(ControlRow::Failures(_)) | None => Controls::default(),
+            Some(ControlRow::Failures(_) | ControlRow::Parks | ControlRow::Parking(_)) | None => {
+                Controls::default()
+            }
         }
     }
 
@@ -75,6 +108,8 @@ impl PartitionMachine {
             ControlCommand::Put(queue, row) => self.put_controls(&queue, row),
             ControlCommand::Purge(queue, lanes) => self.purge(queue, lanes),
             ControlCommand::DeadLetterExpired(expired) => self.dead_letter_expired(expired),
+            ControlCommand::PutParking(queue, row) => self.put_parking(&queue, row),
+            ControlCommand::Intervene(intervention) => self.intervene(intervention),
         }
     }
 
@@ -106,7 +141,7 @@ impl PartitionMachine {
             completed_only: false,
             lanes,
         };
-        let mut outcome = self.trim(&trim);
+        let mut outcome = self.delete_prefixes(&trim);
         for (id, _) in trim.lanes {
             let Some(head) = self
                 .live_lane(id)
@@ -158,14 +193,12 @@ impl PartitionMachine {
             reason,
             retries_used,
         }));
-        let settled = offset.0 + 1 - expiries.offset.0;
-        self.meta_mut().settled += settled;
-        let state = &mut self.lane_mut(lane).groups[number.at()];
-        state.cursor = offset.plus(1);
-        state.consumed += settled;
-        state.retries_used = 0;
-        state.attempt = 0;
-        self.refresh(lane, number, &mut outcome.effects);
+        self.pass_over(
+            lane,
+            number,
+            expiries.offset..offset.plus(1),
+            &mut outcome.effects,
+        );
         outcome
     }
 }

@@ -1,16 +1,21 @@
 //! Records nacks and lease expiries, and decides how long they block a lane.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::PartitionMachine;
 use super::index::GroupNumber;
-use crate::controls::{ControlKey, ControlRow, Expiries, Failures, LastNack};
+use crate::controls::{ControlKey, ControlRow, Expiries, Failures, LastNack, REASON_EXPIRED};
 use crate::ids::{LaneId, Offset};
 use crate::rows::{LaneRow, RowKey, Standing};
 use crate::time::WallTime;
 
 /// Every failing lane keeps its error in memory, so it is truncated.
 const ERROR_BYTES_MAX: usize = 512;
+
+pub(super) fn truncate_error(error: &str) -> String {
+    error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
+}
 
 impl PartitionMachine {
     pub fn failures(&self, lane: LaneId, group: &str) -> Option<&Failures> {
@@ -43,24 +48,47 @@ impl PartitionMachine {
         }
     }
 
-    /// From when the controls allow a delivery. `None` if the queue is paused or the lane exhausted.
+    /// From when the controls allow a delivery. `None` if the queue is paused, or the lane exhausted or parked.
     pub(super) fn allowed_from(&self, id: LaneId, lane: &LaneRow, group: GroupNumber) -> Option<WallTime> {
-        let (controls, failures) = (self.controls(lane.queue), self.failures_of(id, group));
-        if controls.paused
-            || failures
-                .and_then(|failures| failures.expiries)
-                .is_some_and(|expiries| expiries.exhausted)
-        {
-            return None;
+        let expiries = self.failures_of(id, group).and_then(|failures| failures.expiries);
+        let is_stopped = self.controls(lane.queue).paused
+            || expiries.is_some_and(|expiries| expiries.exhausted)
+            || self.is_parked(id, group);
+        (!is_stopped).then(|| self.backoff_end(id, lane, group))
+    }
+
+    fn backoff_end(&self, id: LaneId, lane: &LaneRow, group: GroupNumber) -> WallTime {
+        let nack = self
+            .failures_of(id, group)
+            .and_then(|failures| failures.nack.as_ref());
+        nack.map_or(WallTime(0), |nack| {
+            let delay_ms = self
+                .controls(lane.queue)
+                .delay_ms(lane.groups[group.at()].retries_used);
+            WallTime(nack.at.0.saturating_add(delay_ms.saturating_mul(1000)))
+        })
+    }
+
+    /// Forgets the failure that the lane is waiting out. Returns false if it is not in backoff.
+    pub(super) fn end_backoff(&mut self, id: LaneId, group: GroupNumber) -> bool {
+        let is_waiting = self.backoff_end(id, &self.tables.lanes[&id], group) > self.wall();
+        if is_waiting {
+            self.edit_failures(id, group, |failures| failures.nack = None);
         }
-        Some(
-            failures
-                .and_then(|failures| failures.nack.as_ref())
-                .map_or(WallTime(0), |nack| {
-                    let delay_ms = controls.delay_ms(lane.groups[group.at()].retries_used);
-                    WallTime(nack.at.0.saturating_add(delay_ms.saturating_mul(1000)))
-                }),
-        )
+        is_waiting
+    }
+
+    /// Has these messages delivered one at a time. The first must be the group's first unsettled one.
+    pub(super) fn isolate(&mut self, lane: LaneId, group: GroupNumber, messages: Range<Offset>) {
+        self.edit_failures(lane, group, |failures| {
+            let expiries = failures.expiries.get_or_insert(Expiries {
+                offset: messages.start,
+                count: 0,
+                batch_end: messages.end,
+                exhausted: false,
+            });
+            expiries.batch_end = expiries.batch_end.max(messages.end);
+        });
     }
 
     /// Whether the next message was part of an expired batch, and must be delivered alone.
@@ -76,7 +104,7 @@ impl PartitionMachine {
         offset: Offset,
         error: Option<&str>,
     ) {
-        let error = error.map(|error| error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
+        let error = error.map(truncate_error);
         let at = self.wall();
         self.edit_failures(lane, group, |failures| {
             failures.nack = Some(LastNack { offset, error, at })
@@ -95,18 +123,19 @@ impl PartitionMachine {
         if limit == 0 || batch_end <= offset {
             return;
         }
-        self.edit_failures(id, group, |failures| {
-            let count = failures.expiries.map_or(1, |old| old.count.saturating_add(1));
-            let batch_end = failures
-                .expiries
-                .map_or(batch_end, |old| old.batch_end.max(batch_end));
-            failures.expiries = Some(Expiries {
-                offset,
-                count,
-                batch_end,
-                exhausted: count > limit,
-            });
-        });
+        let old = self.failures_of(id, group).and_then(|failures| failures.expiries);
+        let count = old.map_or(1, |old| old.count.saturating_add(1));
+        let parks = self.parks(lane.queue);
+        let expiries = Expiries {
+            offset,
+            count,
+            batch_end: old.map_or(batch_end, |old| old.batch_end.max(batch_end)),
+            exhausted: count > limit && !parks,
+        };
+        self.edit_failures(id, group, |failures| failures.expiries = Some(expiries));
+        if count > limit && parks {
+            self.park(id, group, offset, REASON_EXPIRED, count);
+        }
     }
 
     /// Forgets the failures of messages that have been settled or deleted.
@@ -140,7 +169,7 @@ impl PartitionMachine {
     fn lane_failures(&self, lane: LaneId) -> Option<&BTreeMap<String, Failures>> {
         match self.tables.controls.get(ControlKey::Failures(lane))? {
             ControlRow::Failures(groups) => Some(groups),
-            ControlRow::Queue(_) => None,
+            ControlRow::Queue(_) | ControlRow::Parks | ControlRow::Parking(_) => None,
         }
     }
 
@@ -148,7 +177,7 @@ impl PartitionMachine {
         self.lane_failures(lane)?.get(self.name_of_group(lane, group))
     }
 
-    fn name_of_group(&self, lane: LaneId, group: GroupNumber) -> &str {
+    pub(super) fn name_of_group(&self, lane: LaneId, group: GroupNumber) -> &str {
         &self.index.queues[&self.tables.lanes[&lane].queue].groups[group.at()].name
     }
 
@@ -160,7 +189,7 @@ impl PartitionMachine {
         self.touch(RowKey::Controls(key));
         let mut groups = match self.tables.controls.remove(key) {
             Some(ControlRow::Failures(groups)) => groups,
-            Some(ControlRow::Queue(_)) | None => BTreeMap::new(),
+            Some(ControlRow::Queue(_) | ControlRow::Parks | ControlRow::Parking(_)) | None => BTreeMap::new(),
         };
         edit(groups.entry(name).or_default());
         groups.retain(|_, failures| *failures != Failures::default());

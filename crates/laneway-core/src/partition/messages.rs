@@ -11,6 +11,8 @@ mod dead_letter;
 mod edit;
 mod expiring;
 mod index;
+mod intervene;
+mod parking;
 mod query;
 mod queues;
 mod receive;
@@ -35,6 +37,7 @@ use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
     Position, QueueState, Rejection,
 };
+use crate::parking::Parking;
 use crate::reply::{Effect, Outcome, Reply, StoreChange};
 use crate::rows::{Row, RowKey};
 use crate::time::{LeaseTime, Stamps};
@@ -52,6 +55,9 @@ pub struct MessageTables {
     pages: BTreeMap<Position, Vec<Delivery>>,
     acks: Expiring<u128>,
     replies: Expiring<MessageReply>,
+    parking: BTreeMap<LaneId, Parking>,
+    /// Derived: the weight of all corrected payloads.
+    correction_bytes: u64,
     index: Index,
 }
 
@@ -63,6 +69,8 @@ struct Engine<'a> {
     now: Stamps,
     changes: Vec<StoreChange>,
     effects: Vec<Effect>,
+    /// Changed lanes that [`Self::update_parking`] has yet to look at.
+    may_park: Vec<LaneId>,
 }
 
 impl PartitionMachine {
@@ -79,6 +87,7 @@ impl PartitionMachine {
         }
         let mut engine = self.message_engine();
         let mut reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        engine.update_parking();
         let Engine { changes, effects, .. } = engine;
         // A reply that was recorded before a split names the messages of both halves.
         if let (MessageReply::Received(received), Some(table)) = (&mut reply, &self.index.slot_table) {
@@ -97,6 +106,7 @@ impl PartitionMachine {
     pub(super) fn pass_message_deadlines(&mut self, effects: &mut Vec<Effect>) {
         let mut engine = self.message_engine();
         engine.pass_deadlines();
+        engine.update_parking();
         engine.forget_old_replies();
         debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
         effects.append(&mut engine.effects);
@@ -114,6 +124,7 @@ impl PartitionMachine {
             limits: &self.limits,
             changes: Vec::new(),
             effects: Vec::new(),
+            may_park: Vec::new(),
         }
     }
 }
@@ -151,6 +162,9 @@ impl Engine<'_> {
                 return self.import(queue, import, true).map(MessageReply::Imported);
             }
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
+            Operation::Intervene(actions) => {
+                return self.intervene(queue, actions).map(MessageReply::Intervened);
+            }
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through, HoldKind::Counted)?,

@@ -2,6 +2,7 @@
 
 use super::PartitionMachine;
 use crate::command::{Bundle, Command, Nack, Push, WithNacks};
+use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
 use crate::messages::{MessageCommand, Operation};
 
@@ -27,6 +28,7 @@ impl PartitionMachine {
             Command::PrepareBundle(prepare)
             | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => owns_bundle(&prepare.bundle),
             Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
+            Command::Controls(ControlCommand::Intervene(intervention)) => owns(intervention.lane.slot()),
             // These act only on the rows that are here.
             Command::Messages(MessageCommand::PutQueue(_) | MessageCommand::Trim)
             | Command::Claim(_)
@@ -76,6 +78,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         Operation::Transfer(transfers) => transfers
             .iter()
             .all(|moved| owns(moved.receipt.position.lane.slot())),
+        Operation::Intervene(actions) => actions.iter().all(|(position, _)| owns(position.lane.slot())),
         Operation::Receive(_)
         | Operation::Purge
         | Operation::Expire(_)

@@ -44,6 +44,7 @@ impl PartitionMachine {
         for id in &lanes {
             self.end_lease(*id, group);
             self.clear_failures(*id, group);
+            self.unpark_for_seek(*id, group);
             let lane = self.lane_mut(*id);
             let cursor = match &offsets {
                 None => lane.tail,

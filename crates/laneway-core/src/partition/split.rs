@@ -114,15 +114,15 @@ impl PartitionMachine {
             RowKey::Lane(lane)
             | RowKey::LaneStart(lane)
             | RowKey::Addressee(lane, _)
-            | RowKey::Controls(ControlKey::Failures(lane))
-            | RowKey::Messages(MessageKey::Lane(lane)) => Some(lane.slot()),
+            | RowKey::Controls(ControlKey::Failures(lane) | ControlKey::Parking(lane))
+            | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),
             RowKey::Messages(MessageKey::Page(page)) => Some(page.lane.slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
             RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
             RowKey::Meta
             | RowKey::Split
             | RowKey::Queue(_)
-            | RowKey::Controls(ControlKey::Queue(_))
+            | RowKey::Controls(ControlKey::Queue(_) | ControlKey::Parks(_))
             | RowKey::Group(..)
             | RowKey::Tombstone(_)
             | RowKey::Request(_)

@@ -14,6 +14,7 @@ mod holds;
 mod kept;
 mod lease;
 mod nack;
+mod parking;
 mod push;
 mod query;
 mod reclaim;

@@ -7,7 +7,14 @@ use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::Lease;
 
 impl PartitionMachine {
+    /// Spares what a parked lane needs. The lane may have parked since the leader proposed this.
     pub(super) fn trim(&mut self, trim: &Trim) -> Outcome {
+        let spare = |&(id, to): &(LaneId, Offset)| (id, self.kept_from(id).map_or(to, |kept| kept.min(to)));
+        let lanes = trim.lanes.iter().map(spare).collect();
+        self.delete_prefixes(&Trim { lanes, ..*trim })
+    }
+
+    pub(super) fn delete_prefixes(&mut self, trim: &Trim) -> Outcome {
         let mut outcome = Outcome::reply(Reply::Trimmed);
         for &(id, to) in &trim.lanes {
             let Some(head) = self.trim_to(trim, id, to) else {

@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::controls::{Controls, ControlsPatch};
+use laneway_wire::queues::{OnExhausted, WithOnExhausted};
 use laneway_wire::{Int, controls as wire};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -26,19 +27,25 @@ pub(super) struct NoFields {}
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let queue = queue_of(&request)?;
     let controls = gateway.node.lane_controls().get(&queue).await?;
-    Ok(respond(queue, controls))
+    Ok(respond(&gateway, queue, controls))
 }
 
 pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (queue, body): (_, wire::ControlsPatch) = read(&gateway, request).await?;
+    let (queue, body): (_, WithOnExhausted<wire::ControlsPatch>) = read(&gateway, request).await?;
+    let (body, on_exhausted) = (body.settings, body.on_exhausted);
     let patch = ControlsPatch {
         paused: body.paused,
         backoff_ms: within("retryBackoffMs", body.retry_backoff_ms, BACKOFF_MS)?,
         backoff_ms_max: within("retryBackoffMaxMs", body.retry_backoff_max_ms, BACKOFF_MS)?,
         lease_expiry_limit: within("leaseExpiryLimit", body.lease_expiry_limit, 0..=1_000)?,
     };
+    // This comes first, because it is the part that the feature level may reject.
+    if let Some(option) = on_exhausted {
+        let parks = option == OnExhausted::Park;
+        gateway.node.lane_controls().set_parks(&queue, parks).await?;
+    }
     let controls = gateway.node.lane_controls().set(&queue, patch).await?;
-    Ok(respond(queue, controls))
+    Ok(respond(&gateway, queue, controls))
 }
 
 pub(crate) async fn pause(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -73,10 +80,15 @@ async fn set_paused(gateway: Gateway, request: Request, paused: bool) -> Result<
         ..ControlsPatch::default()
     };
     let controls = gateway.node.lane_controls().set(&queue, patch).await?;
-    Ok(respond(queue, controls))
+    Ok(respond(&gateway, queue, controls))
 }
 
-fn respond(queue: String, controls: Controls) -> Response {
+fn respond(gateway: &Gateway, queue: String, controls: Controls) -> Response {
+    let on_exhausted = if gateway.node.lane_controls().parks(&queue) {
+        OnExhausted::Park
+    } else {
+        OnExhausted::DeadLetter
+    };
     let controls = wire::Controls {
         queue,
         paused: controls.paused,
@@ -84,7 +96,10 @@ fn respond(queue: String, controls: Controls) -> Response {
         retry_backoff_max_ms: controls.backoff_ms_max,
         lease_expiry_limit: controls.lease_expiry_limit,
     };
-    json::response(StatusCode::OK, &controls)
+    json::response(
+        StatusCode::OK,
+        &WithOnExhausted::new(controls, Some(on_exhausted)),
+    )
 }
 
 pub(super) fn queue_of(request: &Request) -> Result<String, ApiError> {

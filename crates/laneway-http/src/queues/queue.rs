@@ -9,7 +9,7 @@ use laneway_node::messages::{
     Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
 };
 use laneway_wire::Given;
-use laneway_wire::queues as wire;
+use laneway_wire::queues::{self as wire, OnExhausted, WithOnExhausted};
 
 use super::call::{Call, NoFields, PAGING};
 use crate::error::ApiError;
@@ -18,8 +18,9 @@ use crate::{json, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: wire::QueueRequest = call.body()?;
+    let mut body: WithOnExhausted<wire::QueueRequest> = call.body()?;
     let name = body
+        .settings
         .name
         .take()
         .ok_or_else(|| ApiError::bad_request("name is required"))?;
@@ -28,10 +29,11 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     let new = NewQueue {
         project: call.caller().project().to_owned(),
         name,
-        queue_type: body.kind.map(queue_type).unwrap_or_default(),
+        queue_type: body.settings.kind.map(queue_type).unwrap_or_default(),
         settings: patch(&call, body).await?,
         ..NewQueue::default()
     };
+    check_parking(&call, &new.settings, new.queue_type, false).await?;
     let (queue, created) = call.messages().create_queue(new, call.idempotency_key()?).await?;
     let status = if created {
         StatusCode::CREATED
@@ -49,11 +51,10 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         .messages()
         .list_queues(caller.project(), &call.page()?, allowed)
         .await?;
-    let page = wire::QueuePage {
-        queues: with_counts(&call, &page.items).await,
-        next_cursor: page.next_cursor,
-    };
-    Ok(json::response(StatusCode::OK, &page))
+    let mut body = wire::QueueDetailsPage::default();
+    body.queues = with_counts(&call, &page.items).await;
+    body.next_cursor = page.next_cursor;
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -65,19 +66,32 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::QueueRequest = call.body()?;
+    let body: WithOnExhausted<wire::QueueRequest> = call.body()?;
     let queue = call.queue().await?;
     let current = call.messages().queue(&queue).await?;
-    if body.name.as_ref().is_some_and(|name| *name != current.name) {
+    if body
+        .settings
+        .name
+        .as_ref()
+        .is_some_and(|name| *name != current.name)
+    {
         return Err(ApiError::bad_request("name cannot be changed"));
     }
     if body
+        .settings
         .kind
         .is_some_and(|kind| queue_type(kind) != current.queue_type)
     {
         return Err(ApiError::bad_request("type cannot be changed"));
     }
     let patch = patch(&call, body).await?;
+    check_parking(
+        &call,
+        &patch,
+        current.queue_type,
+        current.settings.dead_letter.is_some(),
+    )
+    .await?;
     let updated = call.messages().update_queue(&queue, patch).await?;
     Ok(respond(&call, StatusCode::OK, updated).await)
 }
@@ -98,7 +112,31 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
     Ok(json::response(StatusCode::OK, &wire::PurgeResponse { purged }))
 }
 
-async fn patch(call: &Call, body: wire::QueueRequest) -> Result<QueuePatch, ApiError> {
+/// Rejects switching parking on where it would have no effect.
+async fn check_parking(
+    call: &Call,
+    patch: &QueuePatch,
+    queue_type: QueueType,
+    has_redrive: bool,
+) -> Result<(), ApiError> {
+    if patch.parks() != Some(true) {
+        return Ok(());
+    }
+    if queue_type != QueueType::Fifo {
+        return Err(ApiError::bad_request(
+            "onExhausted can be park only in a fifo queue",
+        ));
+    }
+    if !patch.dead_letter.as_ref().map_or(has_redrive, Option::is_some) {
+        return Err(ApiError::bad_request(
+            "onExhausted park needs redrive, whose maxReceiveCount says when a group parks",
+        ));
+    }
+    Ok(call.messages().require_parking().await?)
+}
+
+async fn patch(call: &Call, body: WithOnExhausted<wire::QueueRequest>) -> Result<QueuePatch, ApiError> {
+    let (body, on_exhausted) = (body.settings, body.on_exhausted);
     let dead_letter = match body.redrive {
         Given::Absent => None,
         Given::Null => Some(None),
@@ -109,7 +147,7 @@ async fn patch(call: &Call, body: wire::QueueRequest) -> Result<QueuePatch, ApiE
             Some(Some((target.key, policy.max_receive_count)))
         }
     };
-    Ok(QueuePatch {
+    let mut patch = QueuePatch {
         visibility_seconds: body.visibility_timeout,
         retention_seconds: body.retention,
         delay_seconds: body.delay,
@@ -123,7 +161,11 @@ async fn patch(call: &Call, body: wire::QueueRequest) -> Result<QueuePatch, ApiE
         dead_letter,
         retry: (!body.retry.is_absent()).then(|| body.retry.value().map(retry_policy)),
         ..QueuePatch::default()
-    })
+    };
+    if let Some(option) = on_exhausted {
+        patch.set_parks(option == OnExhausted::Park);
+    }
+    Ok(patch)
 }
 
 fn queue_type(kind: wire::QueueType) -> QueueType {
@@ -153,14 +195,24 @@ async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response
 }
 
 /// Counts that cannot be read are null: a change that is committed must not look like a failure.
-async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::Queue> {
+async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<WithOnExhausted<wire::Queue>> {
     let mut counts = call
         .messages()
         .counts(queues)
         .await
         .unwrap_or_default()
         .into_iter();
-    queues.iter().map(|queue| to_wire(queue, counts.next())).collect()
+    let describe =
+        |queue: &Arc<Queue>| WithOnExhausted::new(to_wire(queue, counts.next()), on_exhausted(queue));
+    queues.iter().map(describe).collect()
+}
+
+fn on_exhausted(queue: &Queue) -> Option<OnExhausted> {
+    if queue.parks() {
+        Some(OnExhausted::Park)
+    } else {
+        queue.is_fifo().then_some(OnExhausted::DeadLetter)
+    }
 }
 
 fn to_wire(queue: &Queue, counts: Option<QueueCounts>) -> wire::Queue {

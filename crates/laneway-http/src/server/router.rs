@@ -52,6 +52,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes.extend(laneway_wire::controls_routes!(bind));
     routes.extend(laneway_wire::queues_routes!(bind));
     routes.extend(laneway_wire::inspect_routes!(bind));
+    routes.extend(laneway_wire::stuck_routes!(bind));
     routes.extend(laneway_wire::admin_routes!(bind));
     routes.extend(laneway_wire::access_routes!(bind));
     routes

@@ -42,6 +42,8 @@ impl Target {
     pub(super) fn of(route: &Route, uri: &Uri) -> Result<Option<Self>, ApiError> {
         if FILTERED_BY_QUERY.contains(&route.operation.path)
             || route.operation.path.starts_with("/v1/dead-letters")
+            || route.operation.path.starts_with("/v1/lanes/")
+            || route.operation.path.starts_with("/v1/messages/")
         {
             let query = Query::parse(uri.query().unwrap_or_default())?;
             return Ok(query.text("queue").map(|queue| Self::Queue(queue.to_owned())));

@@ -1,7 +1,10 @@
 //! What operators do with lane queues: pause, tune retries, diagnose and purge.
 
+pub(super) mod corrections;
+pub(crate) mod delete;
 pub(crate) mod diagnose;
 mod expired;
+pub(crate) mod head;
 pub(crate) mod purge;
 
 use std::time::Duration;
@@ -10,6 +13,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::CatalogCommand;
 pub use laneway_core::controls::{Controls, ControlsPatch};
 use laneway_core::ids::QueueId;
+use laneway_raft::FeatureLevel;
 use tokio::task::JoinHandle;
 
 use super::Lanes;
@@ -44,6 +48,29 @@ impl LaneControls {
             router.taken_everywhere(version).await?;
             Ok(self.local(queue))
         })
+    }
+
+    /// Switches parking on or off, and returns once every partition has applied the change.
+    #[doc(hidden)]
+    pub fn set_parks<'a>(&'a self, queue: &'a str, parks: bool) -> Response<'a, ()> {
+        Box::pin(async move {
+            let (router, queue) = (&self.lanes.router, self.resolve(queue).await?);
+            if parks {
+                router.require_level(FeatureLevel::RELEASE_0_3, "parking").await?;
+            } else if router.feature_level() < FeatureLevel::RELEASE_0_3 {
+                return Ok(());
+            }
+            let command = CatalogCommand::SetParking(queue, parks);
+            let (_, version) = router.propose_to_catalog(command).await?.noted();
+            router.taken_everywhere(version).await
+        })
+    }
+
+    /// Reads this node's replica of the catalog, which may lag.
+    #[doc(hidden)]
+    pub fn parks(&self, queue: &str) -> bool {
+        let row = self.lanes.known_queue(queue);
+        row.is_some_and(|row| self.lanes.replicas.catalog.machine().parks(row.id))
     }
 
     /// Reads this node's replica of the catalog, which may lag.

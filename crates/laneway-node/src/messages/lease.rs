@@ -81,7 +81,7 @@ impl Lease {
             .iter()
             .map(|leased| leased.receipt.position)
             .collect();
-        let (mut stored, error) = match leader.read(positions, self.bytes_max).await {
+        let (mut stored, error) = match leader.read_corrected(positions, self.bytes_max).await {
             Ok(stored) => (stored.into_iter(), None),
             Err(error) => (Vec::new().into_iter(), Some(error)),
         };

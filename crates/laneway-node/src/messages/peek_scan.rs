@@ -87,10 +87,10 @@ impl AtLeader for Scan {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
         leader.sync().await?;
         let times = leader.query(move |tables, now| {
-            Some((
-                tables.queue(self.queue)?.settings.retention_cutoff(now.wall),
-                now.wall,
-            ))
+            let queue = tables.queue(self.queue)?;
+            // Parked messages outlive the retention period.
+            let cutoff = (!queue.parks()).then(|| queue.settings.retention_cutoff(now.wall));
+            Some((cutoff.unwrap_or_default(), now.wall))
         });
         let Some((cutoff, now)) = times.await? else {
             return Ok(Scanned::default());

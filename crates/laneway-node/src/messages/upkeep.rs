@@ -92,7 +92,7 @@ impl Leader<'_> {
     async fn expire(&self, queue: QueueId, cutoff: WallTime) -> Result<(), RequestError> {
         let lanes = self.query(move |tables, _| {
             let old = tables
-                .lanes_by_age(queue, None)
+                .expiring_lanes(queue)
                 .take_while(|(_, lane)| lane.oldest < cutoff);
             let spans = old.take(EXPIRY_LANES_MAX).map(|(id, lane)| {
                 let first = tables.messages_from(Position::start_of(id)).next();

@@ -116,6 +116,18 @@ verbs! {
         210: dead_letters::listing::NewestIn => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
+        222: crate::inspect::stuck::list::ListHeads => replicas,
+        223: crate::inspect::stuck::parked::GroupParked => replicas,
+        224: crate::inspect::stuck::parked::ResumeParked => replicas,
+        225: lanes::controls::head::FindHead => replicas,
+        226: lanes::controls::head::ReadHead => replicas,
+        227: lanes::controls::head::ActOnHead => replicas,
+        228: lanes::controls::delete::DeleteThrough => replicas,
+        229: messages::head::FindHead => replicas,
+        230: messages::head::ReadHead => replicas,
+        231: messages::head::ActOnHead => replicas,
+        232: messages::subscriptions::retry::EndBackoff => replicas,
+        233: messages::subscriptions::retry::EndPause => messages,
         235: dead_letters::step::Count => dead_letters,
         236: dead_letters::step::Step => dead_letters,
         237: dead_letters::messages::ReplayLetter => dead_letters,
@@ -170,6 +182,7 @@ impl GroupVerb for routing::catalog::AwaitCatalog {}
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive_coordinator::WaitingFor {}
+impl GroupVerb for messages::subscriptions::retry::EndPause {}
 impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 
 // These act on whichever rows the partition has. A caller that must cover every slot sends them by route.

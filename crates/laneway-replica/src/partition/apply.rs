@@ -164,6 +164,9 @@ impl Running {
             self.store(&change, stamps, place);
         }
         self.record_effects(effects);
+        self.handle
+            .has_corrections
+            .store(self.machine.has_corrections(), Ordering::Release);
         reply
     }
 

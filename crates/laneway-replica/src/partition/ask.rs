@@ -130,6 +130,9 @@ pub struct PartitionHandle {
     pub leadership: watch::Sender<Leadership>,
     /// This replica leads and has applied its term's first entry, so it accepts requests.
     pub serving: AtomicBool,
+    /// Some message has a corrected payload, so deliveries must look for corrections.
+    #[doc(hidden)]
+    pub has_corrections: AtomicBool,
     pub applied_index: AtomicU64,
     /// Transactions over several partitions that are not finished here.
     pub open_bundles: watch::Sender<usize>,
@@ -159,6 +162,7 @@ impl PartitionHandle {
             catalog_version: watch::Sender::new(0),
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),
+            has_corrections: AtomicBool::new(false),
             applied_index: AtomicU64::new(0),
             open_bundles: watch::Sender::new(0),
             stored: watch::Sender::new(0),

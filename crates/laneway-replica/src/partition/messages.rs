@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
+use laneway_core::internal::MessageAction;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
     Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
@@ -66,6 +67,16 @@ impl Running {
                 }
             }
             other => {
+                if let MessageCommand::Queue {
+                    operation: Operation::Intervene(actions),
+                    ..
+                } = other
+                {
+                    draft.bytes += actions
+                        .iter()
+                        .map(|(_, action)| action_bytes(action))
+                        .sum::<usize>();
+                }
                 for block in other.blocks_mut() {
                     *block = draft.put_block(&slice(blob, *block));
                     draft.bytes += ITEM_BYTES;
@@ -156,6 +167,13 @@ impl Running {
         key.map_or(Ok(None), |key| {
             self.row(DedupKey(key), window_start(now, window_seconds))
         })
+    }
+}
+
+fn action_bytes(action: &MessageAction) -> usize {
+    match action {
+        MessageAction::Resume(Some(body)) => ITEM_BYTES + body.len(),
+        _ => ITEM_BYTES,
     }
 }
 

@@ -4,7 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use laneway_core::command::{Block, Claim, Command, Push, PushItem, RequestKey};
+use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{LaneId, LeaseId, Offset};
+use laneway_core::internal::{Intervention, LaneAction};
 use laneway_core::reply::{Claimed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
@@ -63,6 +65,10 @@ impl Running {
                 return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending)));
             }
             Command::FinishBundle(finish) => self.plan_finish(finish, draft),
+            Command::Controls(ControlCommand::Intervene(Intervention {
+                action: LaneAction::Resume(Some(payload)),
+                ..
+            })) => draft.bytes += payload.len(),
             _ => {}
         }
         Plan::Propose(command)

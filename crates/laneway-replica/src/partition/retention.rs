@@ -85,7 +85,13 @@ impl Running {
     /// The lane's new head, and whether it applies to completed messages only.
     fn due_trim(&self, lane: LaneId, view: LaneView<'_>) -> Option<(Offset, bool)> {
         let settings = &self.machine.queue(view.queue)?.settings;
-        let expired = |seconds| self.older_than(lane, seconds).filter(|head| *head > view.head);
+        // The machine spares what a parked lane needs. Proposing more would repeat the same trim in every pass.
+        let kept = self.machine.kept_from(lane).unwrap_or(view.tail);
+        if kept <= view.head {
+            return None;
+        }
+        let expired =
+            |seconds| Some(self.older_than(lane, seconds)?.min(kept)).filter(|head| *head > view.head);
         if let Some(head) = expired(settings.retention_seconds) {
             return Some((head, false));
         }

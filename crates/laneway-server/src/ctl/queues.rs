@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
 use laneway_client::wire::controls::PurgeLanesRequest;
-use laneway_client::wire::queues::{QueueRequest, QueueType};
+use laneway_client::wire::queues::{QueueRequest, QueueType, WithOnExhausted};
 
 use self::lookup::{AnyQueue, Kind, reject_lane_queue};
 pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue};
@@ -145,7 +145,9 @@ impl QueueCommand {
             Self::List { all_projects: false } => lookup::list(client, json).await,
             Self::List { all_projects: true } => lookup::list_projects(client, json).await,
             Self::Get(which) => match which.message_queue(client).await? {
-                Some(queue) => settings::show(client, &queue, json).await,
+                Some(queue) => {
+                    settings::show(client, &client.message_queue(&queue.id).details().await?, json).await
+                }
                 None => lanes::get(client, &which.name, json).await,
             },
             Self::Delete(which) => match which.message_queue(client).await? {
@@ -170,7 +172,8 @@ impl QueueCommand {
                     kind: *queue_type,
                     ..settings.request(None)?
                 };
-                let queue = client.create_message_queue(&request).await?;
+                let request = WithOnExhausted::new(request, settings.on_exhausted);
+                let queue = client.create_message_queue_with(&request).await?;
                 if kind.is_none() && queue_type.is_none() {
                     note(&format!(
                         "{} is a message queue, for queue send and queue receive; push and pop need one created with --kind lane",
@@ -203,10 +206,8 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
         client.controls(&which.name).await?;
         return lanes::configure(client, &which.name, settings, json).await;
     };
-    let updated = client
-        .message_queue(&queue.id)
-        .update(&settings.request(Some(&queue))?)
-        .await?;
+    let request = WithOnExhausted::new(settings.request(Some(&queue))?, settings.on_exhausted);
+    let updated = client.message_queue(&queue.id).update_with(&request).await?;
     settings::show(client, &updated, json).await
 }
 

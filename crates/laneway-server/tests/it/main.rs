@@ -31,6 +31,7 @@ mod refusals;
 mod restart;
 mod rolling;
 mod security;
+mod stuck_lanes;
 mod tls;
 mod tyo;
 mod upgrade;

@@ -6,6 +6,8 @@ use laneway_core::reply::{Acked, AckedItem, DeadLetter, StoreChange};
 
 use super::{Lease, Model};
 
+pub(super) const REASON_DEFAULT: &str = "Retries exhausted";
+
 /// Where an item points.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
@@ -134,8 +136,9 @@ impl Model {
         };
         let on_lowest = signals.iter().filter(|(at, _)| *at == lowest);
         let strongest = on_lowest.map(|(_, status)| *status).max();
-        let settings = &self.queue(lane.queue).expect("a live lane").row.settings;
-        let spent = group.retries_used >= settings.retry_limit;
+        let queue = self.queue(lane.queue).expect("a live lane");
+        let settings = &queue.row.settings;
+        let spent = group.retries_used >= settings.retry_limit && !queue.parks;
         let files = strongest == Some(AckStatus::DeadLetter)
             || strongest == Some(AckStatus::Failed) && spent && settings.keeps_dead_letters();
         lowest < lane.head && files
@@ -173,14 +176,9 @@ impl Model {
         if self.lanes[lane_at].head >= end && ack.items.iter().any(names_last) {
             completed = Some(end);
         }
-        let settings = self
-            .queue(self.lanes[lane_at].queue)
-            .expect("a live lane")
-            .row
-            .settings
-            .clone();
-        let retries_used = self.lanes[lane_at].groups[group_at].retries_used;
-        let spent = retries_used >= settings.retry_limit;
+        let queue = self.queue(self.lanes[lane_at].queue).expect("a live lane");
+        let (settings, parks) = (queue.row.settings.clone(), queue.parks);
+        let spent = self.lanes[lane_at].groups[group_at].retries_used >= settings.retry_limit;
         let mut files = false;
         let mut released = true;
         match head {
@@ -197,7 +195,8 @@ impl Model {
                 }
             }
             Some(head)
-                if head.status == AckStatus::DeadLetter || head.status == AckStatus::Failed && spent =>
+                if head.status == AckStatus::DeadLetter
+                    || head.status == AckStatus::Failed && spent && !parks =>
             {
                 files = head.status == AckStatus::DeadLetter || settings.keeps_dead_letters();
                 self.file_unacked(lane_at, group_at, completed, head.offset, context);
@@ -214,14 +213,22 @@ impl Model {
                 if let Some(cursor) = completed {
                     self.move_cursor(lane_at, group_at, cursor);
                 }
-                let charge = u32::from(head.status == AckStatus::Failed);
-                self.lanes[lane_at].groups[group_at].retries_used += charge;
+                if head.status == AckStatus::Failed {
+                    self.fail(
+                        lane_at,
+                        group_at,
+                        head.offset,
+                        error_of(&head, ack, context),
+                        context,
+                        spent,
+                    );
+                }
             }
         }
         if released {
             self.lanes[lane_at].groups[group_at].lease = None;
-            self.update_ready(lane_at, group_at);
         }
+        self.update_ready(lane_at, group_at);
         Acked {
             items: answers(&ack.items, found, files),
             lease_released: released,
@@ -229,7 +236,7 @@ impl Model {
     }
 
     /// Retires everything below `cursor`.
-    fn move_cursor(&mut self, lane_at: usize, group_at: usize, cursor: Offset) {
+    pub(super) fn move_cursor(&mut self, lane_at: usize, group_at: usize, cursor: Offset) {
         let group = &mut self.lanes[lane_at].groups[group_at];
         group.consumed += cursor.0 - group.cursor.0;
         group.cursor = cursor;
@@ -266,13 +273,7 @@ impl Model {
         context: Option<&NackContext>,
     ) {
         let item = &ack.items[head.item];
-        let any_error = ack.items.iter().find_map(|item| item.error.clone());
-        let reason = item
-            .error
-            .clone()
-            .or(any_error)
-            .or_else(|| context?.request_error.clone())
-            .unwrap_or_else(|| "Retries exhausted".to_owned());
+        let reason = error_of(head, ack, context).unwrap_or_else(|| REASON_DEFAULT.to_owned());
         self.file(
             lane_at,
             group_at,
@@ -282,7 +283,7 @@ impl Model {
         );
     }
 
-    fn file(
+    pub(super) fn file(
         &mut self,
         lane_at: usize,
         group_at: usize,
@@ -308,6 +309,12 @@ impl Model {
             filed: self.stamps.wall,
         });
     }
+}
+
+fn error_of(head: &HeadSignal, ack: &Ack, context: Option<&NackContext>) -> Option<String> {
+    let any_error = ack.items.iter().find_map(|item| item.error.clone());
+    let own = ack.items[head.item].error.clone();
+    own.or(any_error).or_else(|| context?.request_error.clone())
 }
 
 fn resolve(item: &AckItem, start: Offset, end: Offset) -> Found {

@@ -264,12 +264,15 @@ impl Model {
     fn hold(&mut self, id: BundleId, lane: LaneId, group: String) -> Held {
         let now = self.stamps.lease;
         let lane_at = self.lane_at(lane).expect("it was checked");
-        let row = &mut self.lanes[lane_at];
+        let row = &self.lanes[lane_at];
         let tail = row.tail();
         let named = |at: &super::Group| at.name == group;
         let group_at = row.groups.iter().position(named).expect("it was checked");
-        let state = &mut row.groups[group_at];
-        let lease = state.live_lease(now);
+        let lease = row.groups[group_at].live_lease(now);
+        if lease.is_none() {
+            self.lapse(lane_at, group_at);
+        }
+        let state = &mut self.lanes[lane_at].groups[group_at];
         state.lease = Some(Lease {
             id: lease.map_or(LeaseId(id.0), |lease| lease.id),
             batch_end: lease.map_or(tail, |lease| lease.batch_end),

@@ -1,6 +1,7 @@
 //! Changes that the catalog brings: queue rows, deletions, groups; and the sweep of what is dead.
 
 use laneway_core::command::{DeleteGroup, DeleteQueue, PutQueue, RegisterGroup};
+use laneway_core::controls::Controls;
 use laneway_core::ids::{CatalogVersion, Offset, QueueId};
 use laneway_core::reply::{Effect, Reply, StoreChange};
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow};
@@ -18,6 +19,8 @@ impl Model {
             self.queues.push(Queue {
                 row,
                 groups: Vec::new(),
+                controls: Controls::default(),
+                parks: false,
             });
             return;
         };

@@ -18,7 +18,20 @@ impl Model {
             if lanes.len() == usize::from(claim.lanes_max) || messages_left == 0 {
                 break;
             }
-            let claimed = self.claim_lane(&claim, lane_at, group_at, messages_left);
+            // A lapsed lease counts before the next one begins, and may be the one too many.
+            self.lapse(lane_at, group_at);
+            self.update_controls(lane_at, group_at);
+            let group = &self.lanes[lane_at].groups[group_at];
+            if group.allowed_from.is_none() {
+                continue;
+            }
+            let is_isolated = group.failures.expiries.is_some() && claim.messages_max < u32::MAX;
+            let claimed = self.claim_lane(
+                &claim,
+                lane_at,
+                group_at,
+                if is_isolated { 1 } else { messages_left },
+            );
             messages_left -= claimed.batch_end.0 - claimed.offset_first.0;
             lanes.push(claimed);
         }

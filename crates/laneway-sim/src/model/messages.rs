@@ -7,11 +7,12 @@
 mod delivery;
 mod lockstep;
 mod moves;
+mod parking;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use laneway_core::ids::{CatalogVersion, QueueId};
+use laneway_core::ids::{CatalogVersion, LaneId, QueueId};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
     Receipt, Rejection, SendBatch, Sent,
@@ -20,6 +21,7 @@ use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 pub use self::lockstep::Lockstep;
 use self::moves::Redrive;
+use self::parking::Stop;
 
 /// How long keyed replies and successful acks are remembered.
 const REMEMBER_SECONDS: u32 = 600;
@@ -32,6 +34,8 @@ struct MessageModel {
     /// Unsettled messages of all queues, in order of arrival.
     messages: Vec<Message>,
     redrives: BTreeMap<QueueId, Redrive>,
+    /// FIFO groups that are parked, or that have not caught up since.
+    stops: BTreeMap<LaneId, Stop>,
     /// Successful acks, until they are forgotten.
     acks: Vec<(QueueId, Receipt, LeaseTime)>,
     replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
@@ -114,6 +118,9 @@ impl MessageModel {
                 return self.import(queue, import, true).map(MessageReply::Imported);
             }
             Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
+            Operation::Intervene(actions) => {
+                return self.intervene(queue, actions).map(MessageReply::Intervened);
+            }
             Operation::Expire(prefixes) => self.expire(queue, &prefixes),
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false, 0)?,
@@ -133,6 +140,9 @@ impl MessageModel {
             return;
         }
         self.version = queue.version;
+        if !queue.parks() {
+            self.resume_all(&queue);
+        }
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
                 && message.state == DeliveryState::Exhausted
@@ -151,6 +161,7 @@ impl MessageModel {
             self.queues.remove(&id);
             self.redrives.remove(&id);
             self.remove(id, |_| true);
+            self.update_parking();
         }
     }
 
@@ -182,12 +193,14 @@ impl MessageModel {
 
     fn expire(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
         let cutoff = self.retention_cutoff(queue);
+        let kept: Vec<LaneId> = self.stops.keys().copied().collect();
         self.remove(queue.queue_id(), |message| {
             let Position { lane, offset } = message.position;
             let covers = |prefix: &ExpiredPrefix| {
                 prefix.lane == lane && offset < prefix.end && prefix.cutoff <= cutoff
             };
-            prefixes.iter().any(covers) || message.age.is_some_and(|age| age.since < cutoff)
+            let is_old = prefixes.iter().any(covers) || message.age.is_some_and(|age| age.since < cutoff);
+            is_old && !kept.contains(&lane)
         });
     }
 

@@ -17,7 +17,8 @@ impl Lane {
     ) -> (Offset, Offset) {
         let start = group.cursor.max(self.head);
         let nothing = (start, start);
-        if self.quiet_at(settings).is_some_and(|at| now < at) {
+        if self.quiet_at(settings).is_some_and(|at| now < at) || group.allowed_from.is_none_or(|at| now < at)
+        {
             return nothing;
         }
         // Stamps grow, and only the newest messages can be held by a delay: the ripe ones come first.
@@ -54,7 +55,10 @@ impl Lane {
         if start >= self.tail() {
             return None;
         }
-        let ripe = self.ripe_at(start, settings).unwrap_or_default();
+        let ripe = self
+            .ripe_at(start, settings)
+            .unwrap_or_default()
+            .max(group.allowed_from?);
         Some(ripe.max(self.quiet_at(settings).unwrap_or_default()))
     }
 }
@@ -63,6 +67,7 @@ impl Model {
     /// Puts a (lane, group) among the ready ones, or takes it out, as its state now demands.
     pub(super) fn update_ready(&mut self, lane_at: usize, group_at: usize) {
         self.lanes[lane_at].skip_foreign(group_at);
+        self.update_controls(lane_at, group_at);
         let lane = &self.lanes[lane_at];
         let group = &lane.groups[group_at];
         let queue = self
@@ -128,7 +133,7 @@ impl Model {
         let next = leased.get(lapsed).map(|(deadline, ..)| *deadline);
         self.look_for_lapsed = next.unwrap_or(LeaseTime(u64::MAX));
         for (_, lane_at, group_at) in leased.drain(..lapsed) {
-            self.lanes[lane_at].groups[group_at].lease = None;
+            self.lapse(lane_at, group_at);
             self.update_ready(lane_at, group_at);
         }
     }

@@ -1,10 +1,12 @@
 //! Seeks: what a group has settled, its lease and its budget, all forgotten on purpose.
 
 use laneway_core::command::{Seek, SeekTo};
+use laneway_core::controls::Failures;
 use laneway_core::ids::Offset;
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::settings::GroupStart;
 
+use super::controls::unpark;
 use super::{Answer, Lane, Model};
 
 impl Model {
@@ -33,7 +35,13 @@ impl Model {
             let cursor = target(lane, &seek.to);
             let named = |group: &super::Group| group.name == seek.group;
             let group_at = lane.groups.iter().position(named).expect("it is registered");
+            let tail = lane.tail();
             let group = &mut lane.groups[group_at];
+            group.failures = Failures::default();
+            if let Some(parking) = &mut group.parking {
+                unpark(parking, tail);
+                parking.correction = None;
+            }
             group.cursor = cursor;
             group.lease = None;
             (group.retries_used, group.attempt) = (0, 0);

@@ -7,7 +7,7 @@ use super::Model;
 use super::bundle::HELD;
 
 impl Model {
-    pub(super) fn trim(&mut self, trim: Trim) -> Reply {
+    pub(super) fn trim(&mut self, trim: Trim, spares_parked: bool) -> Reply {
         for (id, wanted) in trim.lanes {
             let Some(lane_at) = self.lane_at(id).filter(|&at| self.lanes[at].queue == trim.queue) else {
                 continue;
@@ -21,7 +21,9 @@ impl Model {
                 head = head.min(lowest);
             }
             for group in &lane.groups {
-                if group.lease.is_some_and(|lease| lease.deadline == HELD) {
+                if group.lease.is_some_and(|lease| lease.deadline == HELD)
+                    || spares_parked && group.parking.is_some()
+                {
                     head = head.min(group.cursor);
                 }
             }

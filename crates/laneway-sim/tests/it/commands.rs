@@ -1,6 +1,8 @@
 //! Random plans: what to do next, in terms of whatever the machine holds by then, so that they shrink well.
 
 use laneway_core::command::AckStatus;
+use laneway_core::controls::Controls;
+use laneway_core::internal::LaneAction;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -146,6 +148,27 @@ pub(crate) enum Act {
         pushes: Vec<Self>,
         lease: Option<Pick>,
     },
+    /// A change of a queue's controls.
+    Control {
+        queue: Pick,
+        controls: Controls,
+    },
+    /// Switches parking on or off.
+    Park {
+        queue: Pick,
+        parks: bool,
+    },
+    Purge {
+        queue: Pick,
+        lanes: Vec<(Pick, u8)>,
+    },
+    /// An operator's action on a lane that has had a delivery. `first` and `offset` are relative to its head.
+    Intervene {
+        at: Pick,
+        first: u8,
+        offset: u8,
+        action: LaneAction,
+    },
     /// Retention takes so many messages from the head of a leased batch.
     TrimLeased {
         at: Pick,
@@ -284,6 +307,8 @@ fn act() -> impl Strategy<Value = Act> {
         3 => seek(),
         9 => transact(),
         5 => catalog(),
+        3 => controls(),
+        4 => intervene(),
         1 => Just(Act::Tick),
         2 => Just(Act::Reclaim),
         1 => (0..4_u8).prop_map(|rows| Act::Sweep { rows }),
@@ -291,6 +316,44 @@ fn act() -> impl Strategy<Value = Act> {
             .prop_map(|(queue, completed_only, lanes)| Act::Trim { queue, completed_only, lanes }),
         2 => (any::<Pick>(), 1..4_u8).prop_map(|(at, count)| Act::TrimLeased { at, count }),
     ]
+}
+
+fn controls() -> impl Strategy<Value = Act> {
+    let backoff_ms = prop::sample::select(vec![0, 300, 5000]);
+    let controls = (prop::bool::weighted(0.05), backoff_ms, 0..3_u32).prop_map(
+        |(paused, backoff_ms, lease_expiry_limit)| Controls {
+            paused,
+            backoff_ms,
+            backoff_ms_max: 8000,
+            lease_expiry_limit,
+        },
+    );
+    prop_oneof![
+        2 => (any::<Pick>(), controls).prop_map(|(queue, controls)| Act::Control { queue, controls }),
+        3 => (any::<Pick>(), prop::bool::weighted(0.75)).prop_map(|(queue, parks)| Act::Park { queue, parks }),
+        1 => (any::<Pick>(), vec((any::<Pick>(), 0..12_u8), 1..3)).prop_map(|(queue, lanes)| Act::Purge { queue, lanes }),
+    ]
+}
+
+fn intervene() -> impl Strategy<Value = Act> {
+    let dead_letter = LaneAction::DeadLetter {
+        transaction_id: "t".to_owned(),
+        reason: "by hand".to_owned(),
+    };
+    let action = prop_oneof![
+        3 => Just(LaneAction::Retry),
+        1 => Just(LaneAction::Skip),
+        1 => Just(dead_letter),
+        2 => Just(LaneAction::Resume(None)),
+        3 => Just(LaneAction::Resume(Some("fixed".into()))),
+    ];
+    let ahead = || prop_oneof![9 => Just(0_u8), 1 => 1..3_u8];
+    (any::<Pick>(), ahead(), ahead(), action).prop_map(|(at, first, offset, action)| Act::Intervene {
+        at,
+        first,
+        offset,
+        action,
+    })
 }
 
 fn push() -> impl Strategy<Value = Act> {

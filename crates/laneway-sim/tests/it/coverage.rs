@@ -1,8 +1,9 @@
 //! The random plans are worth something: they reach every answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_core::command::{Command, REASON_UNACKED};
+use laneway_core::controls::REASON_EXPIRED;
 use laneway_core::dump::StateDump;
 use laneway_core::ids::PartitionId;
 use laneway_core::reply::{AckedItem, BundleEnd, Refusal, Reply};
@@ -60,6 +61,22 @@ fn leases(dump: &StateDump) -> usize {
     groups.filter(|group| group.lease.is_some()).count()
 }
 
+/// The states of parking that some lane is in.
+fn parking_words(model: &Model, dump: &StateDump) -> BTreeSet<&'static str> {
+    let groups = dump
+        .lanes
+        .iter()
+        .flat_map(|lane| lane.groups.iter().map(|group| (lane.id, &group.name)));
+    let rows = groups.filter_map(|(lane, group)| model.parking(lane, group));
+    rows.map(|row| match &row.parked {
+        Some(parked) if parked.error == REASON_EXPIRED => "parked by expiries",
+        Some(_) => "parked by failures",
+        None if row.correction.is_some() => "corrected",
+        None => "catching up",
+    })
+    .collect()
+}
+
 fn count(plan: &Plan, seen: &mut BTreeMap<String, u32>) {
     let mut model = Model::new(PartitionId(1), model_limits(plan.bounds));
     let mut world = World::default();
@@ -96,10 +113,26 @@ fn count(plan: &Plan, seen: &mut BTreeMap<String, u32>) {
             for word in words(&reply) {
                 *seen.entry(word).or_default() += 1;
             }
-            world.saw(&reply, &model.dump());
+            let dump = model.dump();
+            for word in parking_words(&model, &dump) {
+                *seen.entry(word.to_owned()).or_default() += 1;
+            }
+            world.saw(&reply, &dump);
         }
     }
 }
+
+const OF_PARKING: [&str; 9] = [
+    "parked by failures",
+    "parked by expiries",
+    "corrected",
+    "catching up",
+    "Intervened(Done)",
+    "Intervened(Unneeded)",
+    "Intervened(HeadMoved)",
+    "Intervened(Parked)",
+    "Intervened(Leased)",
+];
 
 #[test]
 fn random_plans_reach_every_answer() {
@@ -166,7 +199,7 @@ fn random_plans_reach_every_answer() {
         "Ticked",
         "Trimmed",
     ];
-    for word in wanted {
+    for word in wanted.into_iter().chain(OF_PARKING) {
         assert!(
             seen.get(word).copied().unwrap_or_default() >= 3,
             "hardly any {word}: {seen:#?}"

@@ -124,6 +124,10 @@ impl Run {
             if lane.is_none() && self.bounds.expire_max < EXPIRE_ALL {
                 continue;
             }
+            // Whether a lapsed lease is the one too many is known only once it is counted.
+            if self.machine.controls(*queue).lease_expiry_limit > 0 {
+                continue;
+            }
             let finds = self.model.would_find(*queue, group, *lane);
             prop_assert_eq!(
                 foretold,
@@ -190,6 +194,12 @@ impl Run {
         );
         prop_assert_eq!(self.machine.next_ripening(), self.model.next_ripening());
         for lane in &self.dump.lanes {
+            for group in lane.groups.iter().map(|group| &group.name) {
+                prop_assert_eq!(
+                    self.machine.parking(lane.id, group),
+                    self.model.parking(lane.id, group)
+                );
+            }
             prop_assert_eq!(
                 counts(&self.machine, lane.id),
                 self.model.counts(lane.id),

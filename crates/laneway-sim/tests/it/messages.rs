@@ -56,6 +56,11 @@ fn message_queues_match_the_model() {
         "redrive moved",
         "redrive expired",
         "redrive rejected",
+        "action Done",
+        "action Unneeded",
+        "action HeadMoved",
+        "action Parked",
+        "action Leased",
     ];
     for kind in wanted {
         assert!(seen.contains(kind), "no command led to {kind}: {seen:?}");
@@ -87,6 +92,10 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
             .messages
             .iter()
             .map(|leased| format!("receive {}", leased.receive_count))
+            .collect(),
+        MessageReply::Intervened(results) => results
+            .iter()
+            .map(|result| format!("action {result:?}"))
             .collect(),
         MessageReply::Purged(1..) => vec!["purged".into()],
         MessageReply::Imported(result) if !result.rejected.is_empty() => vec!["redrive rejected".into()],

@@ -7,11 +7,12 @@ use laneway_core::command::{
     FinishBundle, ForgetBundle, Nack, NackContext, PrepareBundle, Push, PushItem, PutQueue, ReclaimLanes,
     RegisterGroup, ReleaseClaim, ReplayDeadLetter, RequestKey, Seek, SeekTo, Sweep, Trim, WithNacks,
 };
+use laneway_core::controls::{ControlCommand, ControlsRow};
 use laneway_core::dump::{LaneDump, StateDump};
 use laneway_core::ids::{
     BundleId, CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId,
 };
-use laneway_core::internal::FinishRedirect;
+use laneway_core::internal::{FinishRedirect, Intervention, ParkingRow};
 use laneway_core::reply::Reply;
 use laneway_core::settings::{GroupRow, GroupStart, QueueRow, QueueSettings};
 use laneway_core::time::{Stamps, WallTime};
@@ -165,6 +166,9 @@ impl World {
                 }))
             }
             Act::Tick => Some(Command::Tick),
+            Act::Control { .. } | Act::Park { .. } | Act::Purge { .. } | Act::Intervene { .. } => {
+                self.control(act, dump)
+            }
             act => self.catalog_command(act, dump),
         }
     }
@@ -225,6 +229,52 @@ impl World {
             }
             _ => None,
         }
+    }
+
+    fn control(&mut self, act: &Act, dump: &StateDump) -> Option<Command> {
+        if matches!(act, Act::Control { .. } | Act::Park { .. })
+            && let Some(late) = self.withheld.take()
+        {
+            return Some(late);
+        }
+        let version = CatalogVersion(self.version + 1);
+        let row = |queue: Pick| Some(Box::new(self.rows.get(&usize::from(queue > 200))?.clone()));
+        let change = match act.clone() {
+            Act::Control { queue, controls } => {
+                ControlCommand::Put(row(queue)?, ControlsRow { controls, version })
+            }
+            Act::Park { queue, parks } => {
+                ControlCommand::PutParking(row(queue)?, ParkingRow { parks, version })
+            }
+            Act::Purge { queue, lanes } => {
+                let purge = ControlCommand::Purge(self.queue_id(queue)?, self.lanes_at(&lanes));
+                return Some(Command::Controls(purge));
+            }
+            Act::Intervene {
+                at,
+                first,
+                offset,
+                action,
+            } => {
+                let groups = dump
+                    .lanes
+                    .iter()
+                    .flat_map(|lane| lane.groups.iter().map(move |group| (lane, group)));
+                let delivered: Vec<_> = groups.filter(|(_, group)| group.attempt > 0).collect();
+                let (lane, group) = pick(&delivered, at)?;
+                let first = group.cursor.max(lane.head).plus(first.into());
+                return Some(Command::Controls(ControlCommand::Intervene(Intervention {
+                    lane: lane.id,
+                    group: group.name.clone(),
+                    first,
+                    offset: first.plus(offset.into()),
+                    action,
+                })));
+            }
+            _ => return None,
+        };
+        self.version += 1;
+        Some(self.change(Command::Controls(change)))
     }
 
     /// Learns what a command gave.

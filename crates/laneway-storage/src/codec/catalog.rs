@@ -54,6 +54,7 @@ fn encode_command(out: &mut Vec<u8>, command: &CatalogCommand) {
             deleted,
         } => encode_into(out, &(newest, present, deleted)),
         CatalogCommand::Controls(queue, patch) => encode_into(out, &(queue, patch)),
+        CatalogCommand::SetParking(queue, parks) => encode_into(out, &(queue, parks)),
         CatalogCommand::Groups(command) => encode_into(out, command),
         CatalogCommand::Access(command) => encode_into(out, command),
         CatalogCommand::Registry(write) => encode_into(out, write),
@@ -107,6 +108,10 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<CatalogCommand, DecodeError> 
         60 => {
             let (queue, patch) = decode_from(bytes)?;
             CatalogCommand::Controls(queue, patch)
+        }
+        110 => {
+            let (queue, parks) = decode_from(bytes)?;
+            CatalogCommand::SetParking(queue, parks)
         }
         131 => {
             let (newest, present, deleted) = decode_from(bytes)?;

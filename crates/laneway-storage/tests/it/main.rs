@@ -9,6 +9,7 @@ mod golden_access;
 mod golden_controls;
 mod golden_groups;
 mod golden_messages;
+mod golden_parking;
 mod golden_recovery;
 mod golden_registry;
 mod golden_replay;

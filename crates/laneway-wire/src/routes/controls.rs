@@ -6,6 +6,7 @@ use crate::controls::{
     Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LanePage, PurgeLanesRequest,
     PurgeLanesResponse, TaskRequest,
 };
+use crate::queues::WithOnExhausted;
 
 const LANES: &[Parameter] = &[
     ("search", Text, "Part of the lane's name, in any letter case."),
@@ -19,13 +20,13 @@ const LANES: &[Parameter] = &[
 #[macro_export]
 macro_rules! controls_routes { ($expand:ident) => { $expand! {
     get "/api/v1/resources/queues/{queue}/controls" => queen::controls::get, QueuesList, "queues",
-        doc("Get a lane queue's controls").json::<Controls>();
+        doc("Get a lane queue's controls").json::<WithOnExhausted<Controls>>();
     patch "/api/v1/resources/queues/{queue}/controls" => queen::controls::patch, QueuesUpdate, "configure",
-        doc("Change a lane queue's controls").body::<ControlsPatch>().json::<Controls>();
+        doc("Change a lane queue's controls").body::<WithOnExhausted<ControlsPatch>>().json::<WithOnExhausted<Controls>>();
     post "/api/v1/resources/queues/{queue}/pause" => queen::controls::pause, QueuesUpdate, "configure",
-        doc("Pause deliveries").json::<Controls>();
+        doc("Pause deliveries").json::<WithOnExhausted<Controls>>();
     post "/api/v1/resources/queues/{queue}/resume" => queen::controls::resume, QueuesUpdate, "configure",
-        doc("Resume deliveries").json::<Controls>();
+        doc("Resume deliveries").json::<WithOnExhausted<Controls>>();
     post "/api/v1/resources/queues/{queue}/purge" => queen::controls::purge, Purge, "queues",
         doc("Delete the messages of a queue or lane").body::<PurgeLanesRequest>().json::<PurgeLanesResponse>();
     get "/api/v1/resources/queues/{queue}/lanes" => queen::diagnose::lanes, QueuesList, "queues",

@@ -4,9 +4,10 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
-    NackRequest, PeekPage, PurgeResponse, Queue, QueuePage, QueueRequest, ReceiptsRequest, ReceiveRequest,
-    ReceiveResponse, RedriveOptions, SendRequest, SendResponse, SettleResponse, SubscriptionDetails,
-    SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
+    NackRequest, PeekPage, PurgeResponse, Queue, QueueDetailsPage, QueueRequest, ReceiptsRequest,
+    ReceiveRequest, ReceiveResponse, RedriveOptions, SendRequest, SendResponse,
+    SettleResponse, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    VisibilityRequest, WithOnExhausted,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -18,13 +19,13 @@ const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or 
 macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues" => queues::queue::create, QueuesCreate, "message_queues",
         doc("Create a message queue; 200 if it exists with the same settings")
-            .body::<QueueRequest>().created_or_existing::<Queue>();
+            .body::<WithOnExhausted<QueueRequest>>().created_or_existing::<WithOnExhausted<Queue>>();
     get "/v1/queues" => queues::queue::list, QueuesList, "message_queues",
-        doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueuePage>();
+        doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueueDetailsPage>();
     get "/v1/queues/{id}" => queues::queue::get, QueuesList, "message_queues",
-        doc("Get a queue by id or by name:<name>").json::<Queue>();
+        doc("Get a queue by id or by name:<name>").json::<WithOnExhausted<Queue>>();
     patch "/v1/queues/{id}" => queues::queue::update, QueuesUpdate, "message_queues",
-        doc("Update the given settings of a queue").body::<QueueRequest>().json::<Queue>();
+        doc("Update the given settings of a queue").body::<WithOnExhausted<QueueRequest>>().json::<WithOnExhausted<Queue>>();
     delete "/v1/queues/{id}" => queues::queue::delete, QueuesDelete, "message_queues",
         doc("Delete a queue and its messages");
     post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",

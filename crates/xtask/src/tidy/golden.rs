@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 46] = [
+const FILES: [&str; 50] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -24,6 +24,10 @@ const FILES: [&str; 46] = [
     "controls-rows-1.bin",
     "recovery-entry-1.bin",
     "catalog-repair-entry-1.bin",
+    "catalog-parking-entry-1.bin",
+    "catalog-parking-rows-1.bin",
+    "parking-entry-1.bin",
+    "parking-rows-1.bin",
     "split-entry-1.bin",
     "split-rows-1.bin",
     "catalog-access-entry-2.bin",

@@ -18,6 +18,7 @@ impl MessageTables {
             MessageKey::Page(page) => self.pages.contains_key(&page),
             MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
             MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
+            MessageKey::Parking(id) => self.parking.contains_key(&id),
         }
     }
 
@@ -35,6 +36,7 @@ impl MessageTables {
                 let (expires, reply) = self.replies.rows()[&key].clone();
                 MessageRow::Reply(expires, reply)
             }
+            MessageKey::Parking(id) => MessageRow::Parking(Box::new(self.parking[&id].clone())),
         })
     }
 
@@ -70,6 +72,7 @@ impl MessageTables {
             (MessageKey::Reply(key), MessageRow::Reply(expires, reply)) => {
                 self.replies.insert(key, expires, reply)
             }
+            (MessageKey::Parking(id), MessageRow::Parking(parking)) => self.put_parking(id, Some(*parking)),
             (_, _) => return false,
         }
         true
@@ -83,6 +86,7 @@ impl MessageTables {
             MessageKey::Page(page) => drop(self.pages.remove(&page)),
             MessageKey::Acks(key) => self.acks.remove(key),
             MessageKey::Reply(key) => self.replies.remove(key),
+            MessageKey::Parking(id) => self.put_parking(id, None),
         }
     }
 
@@ -112,6 +116,7 @@ impl MessageTables {
             .chain(keys!(&self.pages, MessageKey::Page))
             .chain(keys!(self.acks.rows(), MessageKey::Acks))
             .chain(keys!(self.replies.rows(), MessageKey::Reply))
+            .chain(keys!(&self.parking, MessageKey::Parking))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
@@ -153,7 +158,7 @@ impl MessageTables {
                 return Err(LoadError::Lane { lane: id });
             }
         }
-        Ok(())
+        self.index_parking()
     }
 
     fn is_consistent(&self, id: LaneId, lane: &MessageLane) -> bool {

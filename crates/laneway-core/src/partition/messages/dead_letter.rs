@@ -16,7 +16,9 @@ impl MessageTables {
     }
 
     pub fn has_dead_letters_due(&self, queue: QueueId) -> bool {
-        self.dead_letter_target(queue).is_some() && !self.index.queues[&queue].movable.is_empty()
+        self.dead_letter_target(queue).is_some()
+            && !self.index.queues[&queue].movable.is_empty()
+            && !self.queues[&queue].queue.parks()
     }
 
     /// Exhausted messages that can move now. In a FIFO group only the leading ones can, which keeps their order.
@@ -47,7 +49,7 @@ impl Engine<'_> {
         target: QueueId,
         copies: &[DeadLetterCopy],
     ) -> Result<(), Rejection> {
-        if self.tables.dead_letter_target(queue) != Some(target) {
+        if self.tables.dead_letter_target(queue) != Some(target) || self.tables.queues[&queue].queue.parks() {
             return Err(Rejection::Outdated);
         }
         let is_fifo = self.tables.queues[&queue].queue.is_fifo();
@@ -61,14 +63,18 @@ impl Engine<'_> {
             if overtakes || self.tables.state_at(queue, copy.from) != Some(DeliveryState::Exhausted) {
                 continue;
             }
-            let name = LaneName {
-                source: Some(queue),
-                ..self.tables.lanes[&copy.from.lane].name.clone()
-            };
-            self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
-            self.append_moved(target, name, copy.age, copy.block);
-            self.queue_mut(queue).dead_lettered += 1;
+            self.move_to_dead_letters(queue, target, *copy);
         }
         Ok(())
+    }
+
+    pub(super) fn move_to_dead_letters(&mut self, queue: QueueId, target: QueueId, copy: DeadLetterCopy) {
+        let name = LaneName {
+            source: Some(queue),
+            ..self.tables.lanes[&copy.from.lane].name.clone()
+        };
+        self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
+        self.append_moved(target, name, copy.age, copy.block);
+        self.queue_mut(queue).dead_lettered += 1;
     }
 }

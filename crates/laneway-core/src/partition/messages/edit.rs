@@ -118,7 +118,11 @@ impl Engine<'_> {
         if ready != self.tables.lanes[&id].turn.is_some() {
             self.set_ready(id, ready);
         }
-        self.notify(self.tables.lanes[&id].queue);
+        let queue = self.tables.lanes[&id].queue;
+        if self.tables.queues[&queue].queue.parks() || self.tables.parking.contains_key(&id) {
+            self.may_park.push(id);
+        }
+        self.notify(queue);
     }
 
     /// Tells long polls to look at the queue again.

@@ -23,13 +23,19 @@ pub(super) struct QueueIndex {
     pub(super) lanes_by_age: BTreeSet<(WallTime, LaneId)>,
     /// Lanes with a message to deliver, by turn.
     pub(super) ready: BTreeSet<(u64, LaneId)>,
-    /// Lanes with a message to dead-letter.
+    /// Lanes with a message to dead-letter. In a queue that parks, the parked lanes.
     pub(super) movable: BTreeSet<LaneId>,
     pub(super) trimmable: BTreeSet<LaneId>,
     /// Pages by their earliest deadline.
     pub(super) deadlines: BTreeSet<(LeaseTime, Position)>,
     /// Pages by their oldest moved message.
     pub(super) moved_pages: BTreeSet<(Age, Position)>,
+    /// Lanes with a parking row, which retention spares.
+    pub(super) kept: BTreeSet<LaneId>,
+    /// `lanes_by_age` without the kept lanes, so that retention never looks at them.
+    pub(super) expiring_lanes: BTreeSet<(WallTime, LaneId)>,
+    /// `moved_pages` without those of kept lanes.
+    pub(super) expiring_pages: BTreeSet<(Age, Position)>,
     pub(super) visible_pages: BTreeSet<Position>,
     pub(super) exhausted_pages: BTreeSet<Position>,
     pub(super) counts: MessageCounts,
@@ -113,6 +119,7 @@ impl Index {
         index.lanes.insert(id);
         index.names.insert(lane.name.clone(), id);
         index.lanes_by_age.insert((lane.oldest, id));
+        index.expiring_lanes.insert((lane.oldest, id));
         rekey(&mut index.ready, id, None, lane.turn);
         index.recount(lane, MessageCounts::default(), MessageCounts::unread(lane.unread));
     }
@@ -129,6 +136,9 @@ impl Index {
         index.recount(lane, old.counts, new.counts);
         rekey(&mut index.deadlines, page, old.deadline, new.deadline);
         rekey(&mut index.moved_pages, page, old.age, new.age);
+        if !index.kept.contains(&page.lane) {
+            rekey(&mut index.expiring_pages, page, old.age, new.age);
+        }
         set_member(&mut index.visible_pages, page, new.counts.visible > 0);
         set_member(&mut index.exhausted_pages, page, new.exhausted);
         let new_deadline = index.next_deadline();
@@ -154,6 +164,19 @@ impl QueueIndex {
 }
 
 impl MessageTables {
+    /// Takes a live lane out of retention's indexes, or puts it back.
+    pub(super) fn set_kept(&mut self, id: LaneId, kept: bool) {
+        let lane = &self.lanes[&id];
+        let index = self.index.queue_mut(lane.queue);
+        set_member(&mut index.kept, id, kept);
+        set_member(&mut index.expiring_lanes, (lane.oldest, id), !kept);
+        for (page, records) in self.pages.range(Position::start_of(id)..=Position::end_of(id)) {
+            if let Some(age) = PageSummary::of(records).age {
+                set_member(&mut index.expiring_pages, (age, *page), !kept);
+            }
+        }
+    }
+
     /// Updates which background work a live lane needs, and returns whether it has a message to deliver.
     pub(super) fn classify(&mut self, id: LaneId) -> bool {
         let lane = &self.lanes[&id];

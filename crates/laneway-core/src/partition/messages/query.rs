@@ -208,6 +208,13 @@ impl MessageTables {
         lanes.flat_map(move |lane| self.messages_from(from.max(Position::start_of(*lane))))
     }
 
+    /// The messages of one lane that have a record, from a position on. Some may be settled.
+    #[doc(hidden)]
+    pub fn tracked_from(&self, from: Position) -> impl Iterator<Item = MessageView<'_>> {
+        self.records_from(from)
+            .map(move |record| MessageView::of(from.lane, record))
+    }
+
     /// The first visible message of each ready lane, starting with the lane that has waited longest.
     pub fn visible_heads(&self, queue: QueueId) -> impl Iterator<Item = MessageView<'_>> {
         self.index.queues.get(&queue).into_iter().flat_map(move |index| {
@@ -240,10 +247,7 @@ impl MessageTables {
         if filter.is_none_or(|state| state == MessageState::Visible) {
             return self.messages_from(from).filter(wanted).take(limit).collect();
         }
-        let tracked = self
-            .records_from(from)
-            .map(|record| MessageView::of(from.lane, record));
-        tracked.filter(wanted).take(limit).collect()
+        self.tracked_from(from).filter(wanted).take(limit).collect()
     }
 
     /// The oldest `limit` messages after a sort key that have an [`Age`] and pass the filter.

@@ -34,6 +34,9 @@ impl Engine<'_> {
                 imports: BTreeMap::new(),
             });
         }
+        if old.parks() != queue.parks() {
+            self.switch_parking(&queue);
+        }
         if old.settings.dead_letter != queue.settings.dead_letter {
             self.revive_exhausted(&queue);
         }

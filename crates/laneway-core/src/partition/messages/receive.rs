@@ -9,6 +9,7 @@ use crate::messages::{
     BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
     Rejection, TRACKED_MESSAGES_MAX,
 };
+use crate::time::WallTime;
 
 /// Bounds a receive that keeps meeting exhausted messages.
 const LANE_VISITS_MAX: usize = 256;
@@ -64,11 +65,18 @@ impl Engine<'_> {
         if !found_any && wanted > 0 && self.tables.is_receivable(id) {
             return Err(Rejection::TrackedFull);
         }
+        // The reader must not drop the backlog of a group that was parked.
+        let is_kept = |leased: &Leased| self.tables.parking.contains_key(&leased.receipt.position.lane);
+        let retention_cutoff = if messages.iter().any(is_kept) {
+            WallTime(0)
+        } else {
+            settings.retention_cutoff(now.wall)
+        };
         Ok(Received {
             messages,
             at: now.wall,
             visible_at: now.wall.plus_seconds(u64::from(seconds)),
-            retention_cutoff: settings.retention_cutoff(now.wall),
+            retention_cutoff,
             dead_letters_due: self.tables.has_dead_letters_due(id),
         })
     }

@@ -1,5 +1,6 @@
 mod delivery;
 mod moves;
+mod parking;
 mod random;
 mod transfer;
 

@@ -28,14 +28,22 @@ impl MessageTables {
     pub fn needs_expiry(&self, queue: QueueId, cutoff: WallTime) -> bool {
         self.index.queues.get(&queue).is_some_and(|index| {
             index
-                .lanes_by_age
+                .expiring_lanes
                 .first()
                 .is_some_and(|(oldest, _)| *oldest < cutoff)
                 || index
-                    .moved_pages
+                    .expiring_pages
                     .first()
                     .is_some_and(|(age, _)| age.since < cutoff)
         })
+    }
+
+    /// The lanes that retention applies to, oldest first.
+    #[doc(hidden)]
+    pub fn expiring_lanes(&self, queue: QueueId) -> impl Iterator<Item = (LaneId, &MessageLane)> {
+        let index = self.index.queues.get(&queue).into_iter();
+        let keys = index.flat_map(|index| &index.expiring_lanes);
+        keys.map(|(_, id)| (*id, &self.lanes[id]))
     }
 
     pub(super) fn can_advance_head(&self, id: LaneId, lane: &MessageLane) -> bool {
@@ -106,11 +114,15 @@ impl Engine<'_> {
         index.lanes.remove(&id);
         index.names.remove(&lane.name);
         index.lanes_by_age.remove(&(lane.oldest, id));
+        index.expiring_lanes.remove(&(lane.oldest, id));
         index.trimmable.remove(&id);
         self.drop_lane(id);
     }
 
     fn drop_lane(&mut self, lane: LaneId) {
+        if self.tables.parking.contains_key(&lane) {
+            self.remove_row(MessageKey::Parking(lane));
+        }
         self.remove_row(MessageKey::Lane(lane));
         self.changes.push(StoreChange::LaneDropped { lane });
     }
@@ -149,14 +161,15 @@ impl Engine<'_> {
             .retention_cutoff(self.now.wall);
         let mut steps = STEPS_MAX;
         for prefix in prefixes {
-            // Retention may have been raised since the leader chose the prefix.
-            if self.tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff {
+            // Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
+            let is_kept = self.tables.parking.contains_key(&prefix.lane);
+            if self.tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff && !is_kept {
                 self.expire_prefix(queue, prefix, &mut steps);
                 self.refresh(prefix.lane);
             }
         }
         for _ in 0..steps {
-            let oldest = self.tables.index.queues[&queue].moved_pages.first();
+            let oldest = self.tables.index.queues[&queue].expiring_pages.first();
             let Some(&(_, page)) = oldest.filter(|(age, _)| age.since < cutoff) else {
                 break;
             };
@@ -201,12 +214,11 @@ impl Engine<'_> {
                 );
             } else {
                 let old = std::mem::replace(&mut self.lane_mut(id).oldest, prefix.oldest);
-                return rekey(
-                    &mut self.tables.index.queue_mut(queue).lanes_by_age,
-                    id,
-                    Some(old),
-                    Some(prefix.oldest),
-                );
+                let index = self.tables.index.queue_mut(queue);
+                for lanes in [&mut index.lanes_by_age, &mut index.expiring_lanes] {
+                    rekey(lanes, id, Some(old), Some(prefix.oldest));
+                }
+                return;
             }
         }
     }

@@ -2,7 +2,7 @@ use super::*;
 use crate::controls::*;
 use AckStatus::{Completed, Failed};
 
-fn set(driver: &mut Driver, change: impl FnOnce(&mut Controls)) {
+pub(super) fn set(driver: &mut Driver, change: impl FnOnce(&mut Controls)) {
     let mut controls = driver.machine.controls(QUEUE);
     change(&mut controls);
     let queue = Box::new(driver.machine.queue(QUEUE).unwrap().clone());
@@ -25,13 +25,13 @@ fn fail(driver: &mut Driver, lease: u128, lane: LaneId) {
     }));
 }
 
-fn pass(driver: &mut Driver, ms: u64) {
+pub(super) fn pass(driver: &mut Driver, ms: u64) {
     driver.wait_ms(ms);
     driver.apply(Command::Tick);
 }
 
 /// Replaces the machine by one loaded from its checkpoint.
-fn reload(driver: &mut Driver) {
+pub(super) fn reload(driver: &mut Driver) {
     driver.machine.begin_checkpoint(true);
     let mut loaded = PartitionMachine::new(PARTITION, driver.machine.limits);
     for (key, row) in driver.machine.checkpoint_step(1000).rows {

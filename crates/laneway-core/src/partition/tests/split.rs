@@ -1,7 +1,7 @@
 use super::*;
 use crate::slots::{Split, SplitReply};
 
-const SPLIT: Split = Split {
+pub(super) const SPLIT: Split = Split {
     initial: 4,
     child: PartitionId(7),
 };
@@ -23,7 +23,7 @@ pub(crate) fn fork(parent: &mut PartitionMachine, split: Split) -> PartitionMach
     child
 }
 
-fn child_of(parent: &mut Driver) -> Driver {
+pub(super) fn child_of(parent: &mut Driver) -> Driver {
     Driver {
         machine: fork(&mut parent.machine, SPLIT),
         effects: Vec::new(),
@@ -32,7 +32,7 @@ fn child_of(parent: &mut Driver) -> Driver {
     }
 }
 
-fn name_in(partition: PartitionId) -> String {
+pub(super) fn name_in(partition: PartitionId) -> String {
     let table = SPLIT.table();
     (0..1000)
         .map(|number| format!("lane-{number}"))

@@ -49,7 +49,7 @@ pub enum LaneState {
     /// By `delayedProcessing` or `windowBuffer`.
     Delayed,
     Paused,
-    /// Over the expiry limit, and about to be dead-lettered.
+    /// Parked, or over the expiry limit and about to be dead-lettered.
     Exhausted,
 }
 
@@ -227,7 +227,7 @@ impl LaneVisitor for Worst {
     }
 }
 
-fn report(
+pub(super) fn report(
     running: &Running,
     lane: LaneId,
     view: LaneView<'_>,
@@ -239,6 +239,7 @@ fn report(
     let failures = name.and_then(|name| machine.failures(lane, name));
     let nack = failures.and_then(|failures| failures.nack.as_ref());
     let expiries = failures.and_then(|failures| failures.expiries);
+    let parked = name.and_then(|name| machine.parking(lane, name)?.parked.as_ref());
     let available = name.and_then(|name| machine.held_until(lane, name));
     let leased = u32::from(group.lease.is_some());
     // The counters outlive messages that were deleted or partly settled.
@@ -255,7 +256,7 @@ fn report(
     let state = match available {
         _ if group.lease.is_some() => LaneState::Leased,
         _ if first >= view.tail => LaneState::Idle,
-        _ if expiries.is_some_and(|expiries| expiries.exhausted) => LaneState::Exhausted,
+        _ if parked.is_some() || expiries.is_some_and(|expiries| expiries.exhausted) => LaneState::Exhausted,
         _ if controls.paused => LaneState::Paused,
         Some(_) if controls.delay_ms(retries_used) > 0 => LaneState::Backoff,
         Some(_) => LaneState::Delayed,
@@ -266,7 +267,7 @@ fn report(
         name: view.name.to_owned(),
         group: name.map(str::to_owned),
         state,
-        stuck: nack.is_some() || deliveries > leased,
+        stuck: parked.is_some() || nack.is_some() || deliveries > leased,
         lag: view.tail.0.saturating_sub(first.0),
         retries_used,
         retry_limit: machine
@@ -282,13 +283,15 @@ fn report(
         }),
         offset: nack.map_or(first, |nack| nack.offset),
         header: None,
-        error: nack.and_then(|nack| nack.error.clone()),
-        failed: nack.map(|nack| nack.at),
+        error: parked.map_or_else(|| nack?.error.clone(), |parked| Some(parked.error.clone())),
+        failed: parked
+            .map(|parked| parked.at)
+            .or_else(|| nack.map(|nack| nack.at)),
     }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadHeader(LaneId, Offset);
+pub(crate) struct ReadHeader(pub(super) LaneId, pub(super) Offset);
 
 impl AtLeader for ReadHeader {
     const WRITES: bool = false;

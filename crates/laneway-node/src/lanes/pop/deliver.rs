@@ -19,6 +19,7 @@ use super::super::payloads;
 use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::budget;
 use crate::lanes::claim_guard::ClaimGuard;
+use crate::lanes::controls::corrections::Corrections;
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
 
@@ -246,12 +247,13 @@ impl Claim {
             guard.disarm();
             return Err(budget::message_over_grant());
         }
+        let corrections = Corrections::of(partition, &self.ask.group, &claimed.lanes).await?;
         let mut lanes = Vec::with_capacity(claimed.lanes.len());
         let mut read_error = None;
         for lane in claimed.lanes {
             let from = self.first_delivered(&lane);
             let stored = match read_lane(&stores, &lane, from).await {
-                Ok(stored) => stored,
+                Ok(stored) => corrections.apply(lane.lane, stored),
                 // One damaged lane must not keep the others of its claim from being read.
                 Err(error) => {
                     read_error = Some(error);

@@ -1,6 +1,6 @@
 //! How webhook deliveries are going. The delivering node keeps this in memory, and other nodes ask it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -43,6 +43,7 @@ pub struct Deliveries {
     pub not_sent: AtomicU64,
     pub in_flight: AtomicU64,
     statuses: Mutex<BTreeMap<ResourceId, DeliveryStatus>>,
+    pub(super) retry_requests: Mutex<BTreeSet<ResourceId>>,
 }
 
 impl Deliveries {

@@ -8,7 +8,8 @@ use clap::builder::BoolishValueParser;
 use laneway_client::Client;
 use laneway_client::wire::controls::ControlsPatch;
 use laneway_client::wire::queues::{
-    Backoff, DedupScope, Queue, QueueRequest, QueueType, RedrivePolicy, RetryPolicy,
+    Backoff, DedupScope, OnExhausted, Queue, QueueRequest, QueueType, RedrivePolicy, RetryPolicy,
+    WithOnExhausted,
 };
 use laneway_client::wire::{Given, Int, QueueOptionsPatch};
 
@@ -74,6 +75,9 @@ pub(crate) struct Settings {
     /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=1000))]
     lease_expiry_limit: Option<u32>,
+    /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its retries.
+    #[arg(long, value_name = "ACTION")]
+    pub(super) on_exhausted: Option<OnExhausted>,
     #[command(flatten)]
     pub(super) lane_options: LaneOptions,
 }
@@ -185,7 +189,8 @@ impl Settings {
     }
 }
 
-pub(super) async fn show(client: &Client, queue: &Queue, json: bool) -> Result<String> {
+pub(super) async fn show(client: &Client, details: &WithOnExhausted<Queue>, json: bool) -> Result<String> {
+    let queue = &details.settings;
     let dlq = match &queue.redrive {
         Some(policy) if !json => {
             // The caller may not be allowed to read the dead-letter queue.
@@ -195,10 +200,12 @@ pub(super) async fn show(client: &Client, queue: &Queue, json: bool) -> Result<S
         }
         _ => "none".to_owned(),
     };
-    shown(json, queue, |queue| describe(queue, &dlq))
+    shown(json, details, |details| {
+        describe(queue, &dlq, details.on_exhausted)
+    })
 }
 
-fn describe(queue: &Queue, dlq: &str) -> String {
+fn describe(queue: &Queue, dlq: &str, on_exhausted: Option<OnExhausted>) -> String {
     let duration = |seconds: u32| humantime::format_duration(Duration::from_secs(seconds.into())).to_string();
     let mut table = Table::new(["id", &queue.id]);
     let mut row = |name: &str, value: String| table.whole_row([name.to_owned(), value]);
@@ -222,6 +229,9 @@ fn describe(queue: &Queue, dlq: &str) -> String {
                 duration(max)
             ),
         );
+    }
+    if let Some(option) = on_exhausted {
+        row("on exhausted", option.as_str().to_owned());
     }
     if queue.kind == QueueType::Fifo {
         row("content dedup", queue.content_based_deduplication.to_string());

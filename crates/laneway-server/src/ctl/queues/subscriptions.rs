@@ -48,6 +48,8 @@ pub(crate) enum SubscriptionCommand {
     Pause(SubscriptionRef),
     /// Resume deliveries.
     Resume(SubscriptionRef),
+    /// End a failing subscription's pause and the backoff of its messages.
+    Retry(SubscriptionRef),
     /// Delete a subscription. The queue keeps its messages.
     Delete(SubscriptionRef),
 }
@@ -104,6 +106,15 @@ impl SubscriptionCommand {
                     .message_queue(&which.queue)
                     .update_subscription(&which.id, &SubscriptionPatch { paused })
                     .await?
+            }
+            Self::Retry(SubscriptionRef { queue, id }) => {
+                let retried = client.message_queue(queue).retry_subscription(id).await?;
+                return shown(json, &retried, |retried| {
+                    format!(
+                        "retrying now; ended the backoff of {} message(s)\n",
+                        retried.messages
+                    )
+                });
             }
             Self::Delete(SubscriptionRef { queue, id }) => {
                 client.message_queue(queue).unsubscribe(id).await?;

@@ -5,7 +5,7 @@ use laneway_core::messages::{
     Backoff, Leased, MessageReply, Queue, Receipt, ReceiptError, Receive, Received, Rejection, Settle,
     SettleAction,
 };
-use laneway_core::time::{LeaseTime, Stamps};
+use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{Message, MessageModel, REMEMBER_SECONDS, after, hidden_for};
 
@@ -50,6 +50,7 @@ impl MessageModel {
                 message.state = Visible;
             }
         }
+        self.update_parking();
     }
 
     pub(super) fn is_receivable(&self, queue: &Queue) -> bool {
@@ -106,10 +107,17 @@ impl MessageModel {
             self.objections
                 .push(format!("a receive for {wanted} messages took {count}"));
         }
+        let is_kept = messages
+            .iter()
+            .any(|leased| self.stops.contains_key(&leased.receipt.position.lane));
         Ok(Received {
             messages,
             visible_at: self.now.wall.plus_seconds(seconds.into()),
-            retention_cutoff: self.retention_cutoff(queue),
+            retention_cutoff: if is_kept {
+                WallTime(0)
+            } else {
+                self.retention_cutoff(queue)
+            },
             dead_letters_due: self.has_dead_letters_due(queue),
             at: self.now.wall,
         })

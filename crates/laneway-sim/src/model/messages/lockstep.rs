@@ -42,6 +42,7 @@ impl Lockstep {
         let outcome = self.machine.apply(Command::Messages(command.clone()));
         self.model.choices = self.choices(command, &outcome);
         let reply = self.model.apply(command.clone());
+        self.model.update_parking();
         if let Some(objection) = self.model.objections.drain(..).next() {
             return Err(objection);
         }
@@ -147,6 +148,17 @@ impl Lockstep {
                 .redrive(id, redrive.task.id)
                 .map(|(_, progress)| progress.counts);
             same("redrive", counts, Some(redrive.counts))?;
+        }
+        for (lane, _) in tables.lanes_by_age(id, None) {
+            let row = tables.parking(lane).map(|row| (&row.parked, &row.correction));
+            same(
+                "parking",
+                row,
+                model
+                    .stops
+                    .get(&lane)
+                    .map(|stop| (&stop.parked, &stop.correction)),
+            )?;
         }
         same("receivable", tables.is_receivable(id), model.is_receivable(queue))?;
         same(

@@ -46,13 +46,13 @@ fn running<'a>(
 }
 
 impl MessageModel {
-    fn dead_letter_queue(&self, queue: &Queue) -> Option<QueueId> {
+    pub(super) fn dead_letter_queue(&self, queue: &Queue) -> Option<QueueId> {
         let id = queue.settings.dead_letter.as_ref()?.queue.queue_id();
         self.queues.contains_key(&id).then_some(id)
     }
 
     pub(super) fn has_dead_letters_due(&self, queue: &Queue) -> bool {
-        self.dead_letter_queue(queue).is_some() && self.has_unblocked(queue, Exhausted)
+        self.dead_letter_queue(queue).is_some() && !queue.parks() && self.has_unblocked(queue, Exhausted)
     }
 
     pub(super) fn dead_letter(
@@ -61,7 +61,7 @@ impl MessageModel {
         target: QueueId,
         copies: &[DeadLetterCopy],
     ) -> Result<(), Rejection> {
-        if self.dead_letter_queue(queue) != Some(target) {
+        if self.dead_letter_queue(queue) != Some(target) || queue.parks() {
             return Err(Rejection::Outdated);
         }
         for copy in copies {

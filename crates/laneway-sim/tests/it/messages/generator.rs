@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use laneway_core::command::{Block, DeleteQueue};
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
+use laneway_core::internal::MessageAction;
 use laneway_core::messages::*;
 use laneway_core::time::WallTime;
 use laneway_sim::model::messages::Lockstep;
@@ -114,7 +115,7 @@ impl Generator {
         let Some(row) = self.pair.machine.messages().queue(queue).cloned() else {
             return Some(self.create(index));
         };
-        let operation = match self.rng.random_range(0..200) {
+        let operation = match self.rng.random_range(0..215) {
             0 => {
                 self.pair.delete_queue(DeleteQueue {
                     queue,
@@ -130,6 +131,7 @@ impl Generator {
             26..55 => self.send(&row),
             55..110 => self.receive(),
             110..140 => self.dead_letter(queue)?,
+            200.. => self.intervene(queue)?,
             _ => {
                 queue = self
                     .receipts
@@ -188,6 +190,10 @@ impl Generator {
             retry: self.pick(&[None, Some(retry)]),
             ..Settings::default()
         };
+        let mut patch = QueuePatch::default();
+        patch.set_parks(self.rng.random_ratio(1, 3));
+        let entries = patch.metadata.into_iter();
+        queue.settings.metadata = entries.filter_map(|(key, value)| Some((key, value?))).collect();
         self.put(queue)
     }
 
@@ -295,6 +301,31 @@ impl Generator {
             target: tables.dead_letter_target(queue)?,
             messages: copies.collect(),
         })
+    }
+
+    /// Mostly on the head of a lane.
+    fn intervene(&mut self, queue: QueueId) -> Option<Operation> {
+        let dead_letter = MessageAction::DeadLetter {
+            target: self.queues[DLQ],
+            block: Block::default(),
+        };
+        let mut actions = Vec::new();
+        for _ in 0..self.pick(&[1, 1, 3]) {
+            let behind = self.pick(&[0, 0, 0, 1]);
+            let action = self.pick(&[
+                MessageAction::Retry,
+                MessageAction::Retry,
+                MessageAction::Delete,
+                dead_letter.clone(),
+                MessageAction::Resume(None),
+                MessageAction::Resume(Some("fixed".into())),
+            ]);
+            let tables = self.pair.machine.messages();
+            let lanes: Vec<_> = tables.lanes_by_age(queue, None).map(|(lane, _)| lane).collect();
+            let start = Position::start_of(*lanes.choose(&mut self.rng)?);
+            actions.push((tables.messages_from(start).nth(behind)?.position, action));
+        }
+        Some(Operation::Intervene(actions))
     }
 
     /// The next step of the queue's redrive.

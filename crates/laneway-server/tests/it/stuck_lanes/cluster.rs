@@ -1,0 +1,126 @@
+//! Parked lanes on three nodes.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use laneway_rig::write_cluster;
+use serde_json::{Value, json};
+
+use super::{ack, column, create_parking_queue, push};
+use crate::broker::{Broker, WAIT_MAX};
+use crate::http::Http;
+
+const POP: &str = "GET /api/v1/pop/queue/q?batch=200&partitions=64&leaseSeconds=10&wait=true&timeout=500";
+const PARKED: &str = "GET /v1/lanes/parked";
+
+/// Pops from many lanes, and settles each message with the status and error that `judge` gives.
+async fn work(http: &Http, mut judge: impl FnMut(&str, &Value) -> (&'static str, &'static str)) {
+    let (_, popped) = http.send(POP).await;
+    let messages = popped["messages"].as_array().into_iter().flatten();
+    let acks = messages.map(|message| {
+        let (status, error) = judge(message["partition"].as_str().unwrap(), &message["data"]);
+        ack(message, status, error)
+    });
+    let body = json!({"acknowledgments": acks.collect::<Vec<_>>()});
+    // An ack that an election loses only causes a redelivery.
+    http.send(&format!("POST /api/v1/ack/batch {body}")).await;
+}
+
+/// Completes messages until `count` different ones were seen, and records their order in each lane.
+async fn drain(http: &Http, seen: &mut BTreeMap<String, Vec<Value>>, count: usize) {
+    let deadline = Instant::now() + WAIT_MAX;
+    while seen.values().map(Vec::len).sum::<usize>() < count {
+        assert!(Instant::now() < deadline, "only {} lanes delivered", seen.len());
+        work(http, |lane, data| {
+            let order = seen.entry(lane.to_owned()).or_default();
+            if !order.contains(data) {
+                order.push(data.clone());
+            }
+            ("completed", "")
+        })
+        .await;
+    }
+}
+
+async fn leader_of_partition_1(http: &Http) -> u16 {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        let status = http.expect(200, "GET /admin/v1/status").await;
+        let groups = status["groups"].as_array().unwrap();
+        let group = groups.iter().find(|group| group["partition"] == "1");
+        if let Some(leader) = group.and_then(|group| group["leader"].as_u64()) {
+            return leader.try_into().unwrap();
+        }
+        assert!(Instant::now() < deadline, "no leader: {status}");
+    }
+}
+
+#[tokio::test]
+async fn thousand_parked_lanes_resume_in_order_through_a_leader_kill_and_a_split() {
+    let dir = tempfile::tempdir().unwrap();
+    write_cluster(
+        dir.path(),
+        &[1, 2, 3],
+        "partitions = 2\n",
+        "listen = '127.0.0.1:0'",
+    )
+    .unwrap();
+    let mut brokers: BTreeMap<_, _> = (1..=3)
+        .map(|node| (node, Broker::node(dir.path(), node)))
+        .collect();
+    let http = Http::new(&brokers[&1].url, "");
+    http.until(200, "", "GET /readyz").await;
+    create_parking_queue(&http).await;
+    let lanes: Vec<_> = (0..1_000)
+        .map(|n| format!("{}-{n}", ["slow", "bad"][n % 2]))
+        .collect();
+    push(&http, &lanes, 0..1).await;
+    let deadline = Instant::now() + WAIT_MAX;
+    while http.send(PARKED).await.1["parkedLanes"] != 1_000 {
+        assert!(Instant::now() < deadline, "the lanes do not park");
+        let error = |lane: &str| {
+            if lane.starts_with("slow") {
+                "Timeout"
+            } else {
+                "Invalid total"
+            }
+        };
+        work(&http, |lane, _| ("failed", error(lane))).await;
+    }
+    push(&http, &lanes, 1..3).await;
+    http.until(204, "", POP).await;
+
+    let leader = leader_of_partition_1(&http).await;
+    brokers.remove(&leader).unwrap().kill();
+    let http = Http::new(&brokers.values().next().unwrap().url, "");
+    let parked = http.until(200, r#""parkedLanes":1000"#, PARKED).await;
+    assert_eq!(column(&parked["groups"], "count"), json!([500, 500]));
+    let correct = r#"POST /v1/lanes/resume-corrected?queue=q&lane=bad-1&offset=0 {"payload":"12"}"#;
+    http.until(200, "", correct).await;
+    brokers.insert(leader, Broker::node(dir.path(), leader));
+
+    // One error group resumes while the partitions split, and the other stays parked until afterwards.
+    let mut groups = parked["groups"].as_array().unwrap().iter();
+    let slow = groups.find(|group| group["error"] == "Timeout").unwrap()["id"].as_str();
+    http.until(200, "", r#"POST /admin/v1/cluster/growth {"partitions":4}"#)
+        .await;
+    let resume = format!("POST /v1/lanes/parked/resume?group={}", slow.unwrap());
+    http.until(200, "", &resume).await;
+    let growth = http
+        .until(200, r#""running":false"#, "GET /api/v1/cluster/growth")
+        .await;
+    assert_eq!(growth["partitions"], 4);
+    let mut seen = BTreeMap::new();
+    drain(&http, &mut seen, 501 * 3).await;
+    assert_eq!(seen.len(), 501);
+    let parked = http.until(200, r#""parkedLanes":499"#, PARKED).await;
+    assert_eq!(column(&parked["groups"], "error"), json!(["Invalid total"]));
+
+    http.until(200, "", "POST /v1/lanes/parked/resume?queue=q").await;
+    drain(&http, &mut seen, 1_000 * 3).await;
+    for lane in &lanes {
+        let first = if lane == "bad-1" { 12 } else { 0 };
+        assert_eq!(seen[lane], [first, 1, 2], "{lane}");
+    }
+    assert_eq!(http.until(200, "", "GET /api/v1/dlq").await["total"], 0);
+}
