@@ -3,6 +3,8 @@ tests:
   - name: an election is quiet, and lasting faults fire
     interval: 1m
     input_series:
+      - series: up{job="laneway-queues"}
+        values: 1x25
       - series: laneway_quorum{instance="a"}
         values: 1 0 1 1 1 0x20
       - series: laneway_queue_dead_letters{queue="steady"}
@@ -27,3 +29,86 @@ tests:
           - { labels: '{alertname="LanewayCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="LanewayWebhookFailing"}', value: 1 }
           - { labels: '{alertname="LanewayDeadLettersGrowing", queue="failing"}', value: 1 }
+
+  - name: stuck lanes fire, also through an outage, but retries and dead-letter queues do not
+    interval: 1m
+    input_series:
+      - series: laneway_quorum
+        values: 1x25
+      - series: up{job="laneway-queues"}
+        values: 1x25
+      # Partitions go down in the 18th minute.
+      - series: laneway_group_stuck_lanes{queue="backoff", group="g"}
+        values: 3x17 stale
+      - series: laneway_group_oldest_unsettled_seconds{queue="backoff", group="g"}
+        values: 0+60x17 stale
+      - series: laneway_group_stuck_lanes{queue="backoff", group="g", partial="true"}
+        values: _x18 2x7
+      - series: laneway_group_oldest_unsettled_seconds{queue="backoff", group="g", partial="true"}
+        values: _x18 1080+60x7
+      - series: laneway_group_stuck_lanes{queue="retrying", group="g"}
+        values: 2x25
+      - series: laneway_group_oldest_unsettled_seconds{queue="retrying", group="g"}
+        values: 20x25
+      - series: laneway_group_stuck_lanes{queue="leased", group="g"}
+        values: 0x25
+      - series: laneway_group_oldest_unsettled_seconds{queue="leased", group="g"}
+        values: 3000+60x25
+      - series: laneway_message_queue_stuck_lanes{queue="fifo"}
+        values: 1x25
+      - series: laneway_message_queue_oldest_unsettled_seconds{queue="fifo"}
+        values: 3000+60x25
+      - series: laneway_message_queue_is_dead_letter_queue{queue="fifo"}
+        values: 0x25
+      - series: laneway_message_queue_oldest_visible_seconds{queue="unread"}
+        values: 900+60x25
+      - series: laneway_message_queue_is_dead_letter_queue{queue="unread"}
+        values: 0x25
+      - series: laneway_message_queue_stuck_lanes{queue="dead"}
+        values: 1x25
+      - series: laneway_message_queue_oldest_visible_seconds{queue="dead"}
+        values: 90000+60x25
+      - series: laneway_message_queue_oldest_unsettled_seconds{queue="dead"}
+        values: 90000+60x25
+      - series: laneway_message_queue_is_dead_letter_queue{queue="dead"}
+        values: 1x25
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="LanewayLanesStuck", queue="backoff"}', value: 1 }
+          - { labels: '{alertname="LanewayLanesStuck", queue="fifo"}', value: 1 }
+          - { labels: '{alertname="LanewayMessageUnsettled", queue="leased"}', value: 1 }
+          - { labels: '{alertname="LanewayMessageUnsettled", queue="fifo"}', value: 1 }
+          - { labels: '{alertname="LanewayConsumersBehind", queue="unread"}', value: 1 }
+
+  - name: a scrape job that is down fires, and so does a full quota
+    interval: 1m
+    input_series:
+      - series: laneway_quorum
+        values: 1x25
+      - series: up{job="laneway-queues", instance="a"}
+        values: 0x25
+      - series: up{job="laneway-queues", instance="b"}
+        values: 1x10 0x15
+      - series: laneway_quota_used{project="shop", quota="lanes"}
+        values: 95x25
+      - series: laneway_quota_limit{project="shop", quota="lanes"}
+        values: 100x25
+      - series: laneway_quota_used{project="shop", quota="queues"}
+        values: 5x25
+      - series: laneway_quota_limit{project="shop", quota="queues"}
+        values: 100x25
+    promql_expr_test:
+      - expr: count by (alertname, quota) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="LanewayQuotaNearlyFull", quota="lanes"}', value: 1 }
+    alert_rule_test:
+      - alertname: LanewayQueueMetricsDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "/metrics/detailed is not scraped, so no alert on a queue can fire."
+              runbook_url: docs/operations.md#lanewayqueuemetricsdown

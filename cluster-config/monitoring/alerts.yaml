@@ -1,3 +1,4 @@
+# Each runbook_url is a path in Laneway's source tree. See docs/deployment.md for how to point them at your copy.
 groups:
   - name: laneway
     rules:
@@ -7,94 +8,156 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
+          runbook_url: docs/operations.md#lanewaynodedown
       - alert: LanewayClusterDown
         expr: absent(laneway_quorum)
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "No Laneway node reports metrics."
+          runbook_url: docs/operations.md#lanewayclusterdown
+      - alert: LanewayQueueMetricsDown
+        # The alerts on queues are silent without this job, so one that was never set up fires too.
+        expr: absent(up{job="laneway-queues"} == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "/metrics/detailed is not scraped, so no alert on a queue can fire."
+          runbook_url: docs/operations.md#lanewayqueuemetricsdown
       - alert: LanewayNoQuorum
         expr: laneway_quorum == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot serve every partition. Its /readyz says why."
+          runbook_url: docs/operations.md#lanewaynoquorum
       - alert: LanewayPeerUnreachable
         expr: laneway_peer_up == 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
+          runbook_url: docs/operations.md#lanewaypeerunreachable
       - alert: LanewayPartitionStopped
         expr: laneway_partition_stopped > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Partition {{ $labels.partition }} has stopped on {{ $labels.instance }}."
+          runbook_url: docs/operations.md#lanewaypartitionstopped
       - alert: LanewayFrequentElections
         expr: max by (job, partition) (changes(laneway_partition_term[15m])) > 10
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Partition {{ $labels.partition }} keeps changing its leader."
+          runbook_url: docs/operations.md#lanewayfrequentelections
       - alert: LanewayCorruptFiles
         expr: laneway_damaged_files > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has corrupt files. Its /readyz names them."
+          runbook_url: docs/operations.md#lanewaycorruptfiles
       - alert: LanewayDiskLow
         expr: laneway_disk_low > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} rejects pushes because its disk is low."
+          runbook_url: docs/operations.md#lanewaydisklow
       - alert: LanewayDiskFilling
         expr: predict_linear(laneway_disk_free_bytes[1h], 6 * 3600) < 0
         for: 30m
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within six hours."
+          runbook_url: docs/operations.md#lanewaydiskfilling
       - alert: LanewayDiskSlow
         expr: histogram_quantile(0.99, rate(laneway_wal_sync_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "WAL syncs on {{ $labels.instance }} take over 100 ms at p99."
+          runbook_url: docs/operations.md#lanewaydiskslow
       - alert: LanewayClockJump
         expr: laneway_clock_jump_seconds > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Correct the clock of {{ $labels.instance }}, or run laneway ctl cluster confirm-clock."
+          runbook_url: docs/operations.md#lanewayclockjump
       - alert: LanewayCertificateExpiring
         expr: laneway_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: docs/operations.md#lanewaycertificateexpiring
       - alert: LanewayCertificateReloadFailed
         expr: laneway_tls_reload_failed > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot load its new certificate files."
+          runbook_url: docs/operations.md#lanewaycertificatereloadfailed
+      # Series gain the label "partial" while partitions are down. Dropping it keeps an alert firing through an outage.
       - alert: LanewayConsumersBehind
-        expr: laneway_group_oldest_ready_seconds > 900 or laneway_message_queue_oldest_visible_seconds > 900
+        expr: |
+          max without (partial) (
+            laneway_group_oldest_ready_seconds > 900
+            or (laneway_message_queue_oldest_visible_seconds > 900 unless laneway_message_queue_is_dead_letter_queue == 1)
+          )
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A message in {{ $labels.queue }} has waited over 15 minutes."
+          runbook_url: docs/operations.md#lanewayconsumersbehind
+      - alert: LanewayLanesStuck
+        # A busy queue always has some message that is being retried, so the age must be high as well.
+        expr: |
+          max without (partial) (
+            (laneway_group_stuck_lanes > 0 and laneway_group_oldest_unsettled_seconds > 300)
+            or (
+              laneway_message_queue_stuck_lanes > 0 and laneway_message_queue_oldest_unsettled_seconds > 300
+              unless laneway_message_queue_is_dead_letter_queue == 1
+            )
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.queue }} has {{ $value }} stuck lane(s)."
+          runbook_url: docs/operations.md#lanewaylanesstuck
+      - alert: LanewayMessageUnsettled
+        expr: |
+          max without (partial) (
+            laneway_group_oldest_unsettled_seconds > 3600
+            or (laneway_message_queue_oldest_unsettled_seconds > 3600 unless laneway_message_queue_is_dead_letter_queue == 1)
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A message in {{ $labels.queue }} has been unsettled for over an hour."
+          runbook_url: docs/operations.md#lanewaymessageunsettled
       - alert: LanewayWebhookFailing
         # A subscription can move to another node.
         expr: sum by (job) (laneway_webhooks_failing) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Webhook deliveries fail. The node's log names the subscription."
+          summary: "Webhook deliveries fail. laneway ctl overview names the queue."
+          runbook_url: docs/operations.md#lanewaywebhookfailing
       - alert: LanewayDeadLettersGrowing
         expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.queue }} has new dead letters."
+          runbook_url: docs/operations.md#lanewaydeadlettersgrowing
+      - alert: LanewayQuotaNearlyFull
+        expr: max without (partial) (laneway_quota_used / (laneway_quota_limit > 0)) > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Project {{ $labels.project }} uses over 90% of its {{ $labels.quota }} quota."
+          runbook_url: docs/operations.md#lanewayquotanearlyfull

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER};
+use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER};
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{ClientError, Refusal};
+use crate::partial::MissingPartitions;
 use crate::path::dot_segment;
 
 /// Longest wait for an answer, beyond a pop's own wait.
@@ -32,6 +33,8 @@ pub struct Client {
     token: Option<Arc<str>>,
     project: Option<Arc<str>>,
     answer_wait: Duration,
+    /// Set if listings may be partial.
+    pub(crate) missing: Option<MissingPartitions>,
 }
 
 impl Client {
@@ -58,6 +61,7 @@ impl Client {
             token: None,
             project: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
+            missing: None,
         })
     }
 
@@ -189,7 +193,11 @@ impl Client {
         if let Some(name) = dot_segment(path) {
             return Err(ClientError::DotName { name });
         }
+        let requires_complete = method == Method::GET && self.missing.is_none();
         let mut request = self.with_credentials(self.http.request(method, format!("{}{path}", self.base)));
+        if requires_complete {
+            request = request.header(REQUIRE_COMPLETE_HEADER, "1");
+        }
         request = request.timeout(self.answer_wait + extra);
         if let Some(id) = &self.request_id {
             let name = if path.starts_with("/v1/") {
@@ -204,6 +212,9 @@ impl Client {
         }
         let failed = |error: &reqwest::Error| self.failed(error);
         let response = request.send().await.map_err(|error| failed(&error))?;
+        if let Some(missing) = &self.missing {
+            missing.record(response.headers());
+        }
         let status = response.status();
         let retry_after = retry_after(&response);
         let body = response.bytes().await.map_err(|error| failed(&error))?.to_vec();

@@ -65,6 +65,13 @@ impl Page {
             self.add(name, help, labels, Value::Int(*value));
         }
     }
+
+    /// Adds a label to every sample so far.
+    pub(crate) fn label_all(&mut self, key: &'static str, text: &str) {
+        for (labels, _) in self.0.iter_mut().flat_map(|family| &mut family.samples) {
+            labels.push((key, text.to_owned()));
+        }
+    }
 }
 
 impl Collector for Page {

@@ -1,11 +1,15 @@
 //! Handlers of the routes that span lane queues, message queues and tyo-mq realms.
 
 pub(crate) mod dead_letters;
+pub(crate) mod history;
 pub(crate) mod overview;
+pub(crate) mod realms;
 pub(crate) mod stuck;
 pub(crate) mod tasks;
 
-use laneway_node::inspect::{Kind, Scope};
+use laneway_node::inspect::{Depth, Kind, Scope};
+use laneway_node::internal::Unsettled;
+use laneway_wire::inspect as wire;
 
 use crate::error::ApiError;
 use crate::queues::call::Call;
@@ -43,4 +47,20 @@ fn scope(call: &Call) -> Result<Scope<'_>, ApiError> {
 fn page<T>(call: &Call, rows: Vec<T>) -> Result<impl Iterator<Item = T>, ApiError> {
     let offset = call.query.size("offset", 0..=u32::MAX as usize)?.unwrap_or(0);
     Ok(rows.into_iter().skip(offset).take(call.page()?.limit as usize))
+}
+
+fn load(depth: Depth) -> wire::Load {
+    wire::Load {
+        backlog: depth.backlog,
+        in_flight: depth.in_flight,
+        dead_letters: depth.dead_letters,
+        oldest_age_ms: depth.oldest_age_ms,
+    }
+}
+
+fn unsettled(figures: Option<Unsettled>) -> wire::Unsettled {
+    let mut body = wire::Unsettled::default();
+    body.oldest_unsettled_age_ms = figures.map(|figures| figures.oldest_age_ms);
+    body.stuck_lanes = figures.map(|figures| figures.stuck_lanes);
+    body
 }

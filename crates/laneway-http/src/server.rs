@@ -7,5 +7,6 @@ mod dispatch;
 pub(crate) mod guard;
 pub(crate) mod listener;
 pub(crate) mod overflow;
+mod partial;
 mod router;
 mod scope;

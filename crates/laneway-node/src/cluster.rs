@@ -14,6 +14,7 @@ mod probe;
 mod pulse;
 pub(crate) mod recovery;
 pub(crate) mod regrow;
+pub(crate) mod replica_views;
 pub(crate) mod requests;
 mod tend;
 pub(crate) mod totals;
@@ -131,7 +132,8 @@ impl Cluster {
     /// The cluster as this node and the leaders that it reaches see it. Answers without a quorum, too.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
         let described = self.router.group_ids().map(|group| self.describe(group));
-        let groups = join_all(described).await;
+        let mut groups = join_all(described).await;
+        self.add_running_replicas(&mut groups).await;
         let identity = self.router.standing.identity();
         let mut nodes: BTreeMap<u16, ClusterNode> = BTreeMap::new();
         for member in groups.iter().flat_map(|group| &group.members) {

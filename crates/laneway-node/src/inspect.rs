@@ -1,8 +1,10 @@
 //! The operator's view across lane queues, message queues and tyo-mq realms, limited to what the caller may see.
 
 mod dead_letters;
+pub(crate) mod history;
 mod nodes;
-mod queues;
+pub(crate) mod queues;
+mod realms;
 pub(crate) mod stuck;
 mod timeline;
 
@@ -20,7 +22,7 @@ use laneway_core::ids::QueueId;
 use crate::access::Principal;
 use crate::dead_letters::DeadLetters;
 use crate::lanes::Lanes;
-use crate::messages::{Error, Messages, Queue};
+use crate::messages::{DEFAULT_PROJECT, Error, Messages, Queue};
 use crate::routing::Router;
 
 /// Selects among the queues that a caller may see.
@@ -32,10 +34,15 @@ pub struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    fn includes(&self, kind: Kind, name: &str) -> bool {
-        self.kind.is_none_or(|wanted| wanted == kind)
+    fn includes(&self, kind: Kind, project: &str, name: &str) -> bool {
+        let caller = self.caller;
+        // Queue patterns cannot name a realm, so a key that is limited by them sees none.
+        let is_visible = project == caller.project()
+            && caller.can_access(name)
+            && !(kind == Kind::Realm && caller.has_patterns());
+        is_visible
+            && self.kind.is_none_or(|wanted| wanted == kind)
             && self.name.is_none_or(|wanted| wanted == name)
-            && self.caller.can_access(name)
     }
 }
 
@@ -47,6 +54,7 @@ pub struct Inspector {
     messages: Arc<Messages>,
     pub(crate) dead_letters: Arc<DeadLetters>,
     timeline: Mutex<timeline::Timeline>,
+    history: Mutex<history::History>,
 }
 
 /// A stored queue in a scope. A realm has several, all under the realm's name.
@@ -69,15 +77,21 @@ impl Inspector {
             messages,
             dead_letters: Arc::new(dead_letters),
             timeline: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 
     async fn members(&self, scope: Scope<'_>) -> Result<Vec<Member>, Error> {
         self.router.catalog_up_to_date().await?;
-        let (catalog, caller) = (self.router.replicas.catalog.machine(), scope.caller);
+        Ok(self.local_members(|kind, project, name| scope.includes(kind, project, name)))
+    }
+
+    /// Selects by kind, project and name from this node's replica of the catalog. Realms are in the default project.
+    fn local_members(&self, includes: impl Fn(Kind, &str, &str) -> bool) -> Vec<Member> {
+        let catalog = self.router.replicas.catalog.machine();
         let mut members = Vec::new();
         for row in catalog.queues() {
-            if caller.in_default_project() && row.is_shown() && scope.includes(Kind::Lane, &row.name) {
+            if row.is_shown() && includes(Kind::Lane, DEFAULT_PROJECT, &row.name) {
                 members.push(Member {
                     kind: Kind::Lane,
                     name: row.name.clone(),
@@ -88,27 +102,29 @@ impl Inspector {
                 });
             }
         }
-        // Projects and queue patterns cannot name a realm, so a key that is limited by either sees none.
-        let format = self
-            .messages
-            .realm_format
-            .get()
-            .filter(|_| caller.in_default_project() && !caller.has_patterns());
+        let format = self.messages.realm_format.get();
         let policies = catalog
             .messages()
             .queues()
             .filter_map(|row| row.settings.dead_letter.as_ref());
         let targets: BTreeSet<_> = policies.map(|policy| policy.queue).collect();
         for row in catalog.messages().queues() {
-            let (kind, name, is_dead_letter_queue) =
+            let (kind, project, name, is_dead_letter_queue) =
                 match format.and_then(|format| Some((format, format.realm(row)?))) {
-                    Some((format, realm)) => (Kind::Realm, realm, format.holds_dead_letters(row)),
-                    None if row.project == caller.project() => {
-                        (Kind::Message, row.name.as_str(), targets.contains(&row.id))
-                    }
-                    None => continue,
+                    Some((format, realm)) => (
+                        Kind::Realm,
+                        DEFAULT_PROJECT,
+                        realm,
+                        format.holds_dead_letters(row),
+                    ),
+                    None => (
+                        Kind::Message,
+                        &*row.project,
+                        &*row.name,
+                        targets.contains(&row.id),
+                    ),
                 };
-            if scope.includes(kind, name) {
+            if includes(kind, project, name) {
                 members.push(Member {
                     kind,
                     name: name.to_owned(),
@@ -119,6 +135,6 @@ impl Inspector {
                 });
             }
         }
-        Ok(members)
+        members
     }
 }

@@ -5,13 +5,19 @@ pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySourc
 pub use crate::dead_letters::DeadLetters;
 pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
-pub use crate::lanes::dead_letters::Audience;
+pub use crate::inspect::history::QueuePoint;
+pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
+pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
+pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
+pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
+pub use crate::unsettled::Unsettled;
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;

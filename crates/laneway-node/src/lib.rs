@@ -47,6 +47,7 @@ mod routing;
 mod standing;
 mod stuck;
 pub mod triage;
+mod unsettled;
 mod waiting;
 
 pub use api::*;

@@ -4,6 +4,7 @@ mod clock;
 mod facade;
 mod features;
 mod history;
+mod monitoring;
 mod operations;
 mod pages;
 mod start;
@@ -166,6 +167,7 @@ impl Node {
         tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));
         tasks.push(tokio::spawn(Arc::clone(&inner.router).follow_level()));
         tasks.push(tokio::spawn(keep_history(self.clone())));
+        tasks.push(tokio::spawn(self.clone().keep_queue_history()));
     }
 
     /// Stops: no request is taken any more, what is in the log is on disk. Idempotent.

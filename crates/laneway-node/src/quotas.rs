@@ -6,6 +6,7 @@
 mod admit;
 mod ledger;
 pub(crate) mod measure;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -98,6 +99,7 @@ struct Row {
 pub(crate) struct Quotas {
     router: Arc<Router>,
     ledgers: Mutex<BTreeMap<String, Arc<Ledger>>>,
+    last_usage: Mutex<Option<usage::Measured>>,
 }
 
 impl Quotas {
@@ -105,6 +107,7 @@ impl Quotas {
         Self {
             router,
             ledgers: Mutex::default(),
+            last_usage: Mutex::default(),
         }
     }
 

@@ -86,8 +86,9 @@ impl Registry {
 
     /// Waits until reads on this node reflect every write that was committed before the call.
     pub async fn sync(&self, table: Table) -> Result<(), RequestError> {
-        let revision = Box::pin(self.router.at_group(PartitionId::CATALOG, Revision(table))).await?;
-        self.catch_up(table, revision).await
+        let read = Box::pin(self.router.at_group(PartitionId::CATALOG, Revision(table)));
+        let revision = self.router.unless_down(PartitionId::CATALOG, read).await?;
+        self.catch_up(table, revision.unwrap_or(0)).await
     }
 
     /// Commits a write, and waits until reads on this node reflect it.

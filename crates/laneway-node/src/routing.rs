@@ -8,6 +8,8 @@
 //! | all slots | [`Router::ask_all`], [`Router::on_each_partition`] | it covers each slot once |
 //! | some slots | [`Router::at_route`] inside [`Router::routed`] | the closure runs again with the new table |
 //! | a Raft group as such | [`Router::at_group`] | it acts on whichever slots the group has |
+//!
+//! A read inside [`partial::with_partial_reads`] leaves out the groups that are down.
 
 mod call;
 pub(crate) mod catalog;
@@ -18,6 +20,7 @@ pub(crate) mod layout;
 mod leader;
 pub(crate) mod liveness;
 pub(crate) mod membership;
+pub(crate) mod partial;
 mod retry;
 mod route;
 pub(crate) mod slots;

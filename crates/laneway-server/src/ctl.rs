@@ -29,6 +29,8 @@ mod grow;
 mod input;
 mod lane;
 mod message;
+mod overview;
+mod partial;
 mod pop;
 mod push;
 mod queues;
@@ -86,6 +88,8 @@ enum CtlCommand {
         #[arg(long)]
         node: bool,
     },
+    /// Show totals and the queues that need attention, a queue's last hour, or a realm's subscriptions.
+    Overview(overview::OverviewArgs),
     /// Push messages to a lane queue.
     Push(push::PushArgs),
     /// Lease messages of a lane queue. Exits 3 if there are none.
@@ -168,7 +172,7 @@ impl CtlCommand {
             Self::Dlq(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
-            Self::Audit(_) | Self::Backup(_) => false,
+            Self::Audit(_) | Self::Backup(_) | Self::Overview(_) => false,
             Self::Tyo(command) => command.changes(),
             Self::Cluster(command) => command.changes(),
         }
@@ -251,7 +255,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
     }
     let connection = args.connection.resolve(args.context.as_deref())?;
     let (ca_file, timeout) = (connection.ca_file.as_deref(), Duration::from_secs(args.timeout));
-    let mut client = connection.client()?.with_answer_wait(timeout);
+    let client = connection.client()?.with_answer_wait(timeout);
+    let (mut client, missing) = partial::allow(client, !args.command.changes());
     // For a new key, the project is one of its fields.
     if let Some(project) = &args.project
         && !matches!(args.command, CtlCommand::Keys(access::KeysCommand::Create { .. }))
@@ -266,9 +271,10 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         terminal::confirm(&question)?;
     }
     let json = args.json;
-    match &args.command {
+    let output = match &args.command {
         CtlCommand::Status => status::run(&client, json).await,
         CtlCommand::Ready { node } => status::ready(&client, *node, json).await,
+        CtlCommand::Overview(command) => command.run(&client, json).await,
         CtlCommand::Queues(command) => command.run(&client, json).await,
         CtlCommand::Push(command) => command.run(&client, json).await,
         CtlCommand::Pop(command) => command.run(&client, json).await,
@@ -287,7 +293,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
         CtlCommand::Tyo(command) => command.run(ca_file, timeout, json).await,
         CtlCommand::Debug(command) => debug::answer(&client, command, json).await,
-    }
+    };
+    partial::check(output?, &missing)
 }
 
 /// The answer as JSON, or as `text` makes it.

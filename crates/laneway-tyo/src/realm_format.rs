@@ -1,14 +1,18 @@
-//! Lets the HTTP API list, edit, replay and discard the dead letters of realms.
+//! Lets the HTTP API list the subscriptions of realms, and list, edit, replay and discard their dead letters.
 
 use bytes::Bytes;
 use laneway_node::Node;
+use laneway_node::internal::RealmSubscription;
 use laneway_node::messages::{Queue, RealmFormat};
+use laneway_node::registry::Registry;
 use serde::Deserialize;
 
 use crate::dead_letters::DeadLetter;
 use crate::fields::{Fields, Json, to_json};
 use crate::session::produce::MESSAGE_BYTES_MAX;
-use crate::store::{PROJECT, Record, TTL_MS_DEFAULT, decode, encode, holds_dead_letters, realm_of};
+use crate::store::{
+    PROJECT, Record, TTL_MS_DEFAULT, decode, encode, holds_dead_letters, realm_of, subscription_of,
+};
 
 /// Call it on every node, whether or not that node serves the protocol: any node may lead a realm's partition.
 pub fn register_realms(node: &Node) {
@@ -30,6 +34,19 @@ impl RealmFormat for Format {
 
     fn holds_dead_letters(&self, queue: &Queue) -> bool {
         holds_dead_letters(queue)
+    }
+
+    fn subscription(&self, registry: &Registry, queue: &Queue) -> Option<RealmSubscription> {
+        let stored = subscription_of(registry, queue)?;
+        Some(RealmSubscription {
+            consumer: stored.consumer,
+            consumer_id: stored.consumer_id,
+            producer: stored.producer,
+            event: stored.event,
+            is_topic: stored.topic,
+            group: stored.group,
+            attempts_max: stored.ack.map(|policy| policy.attempts_max),
+        })
     }
 
     fn open(&self, body: &[u8]) -> Option<(String, Bytes)> {

@@ -68,6 +68,12 @@ fn queue_name(subscription: u128) -> String {
     format!("sub-{subscription:032x}")
 }
 
+/// The subscription that a queue belongs to.
+pub(crate) fn subscription_of(registry: &Registry, queue: &Queue) -> Option<Subscription> {
+    let id = u128::from_str_radix(queue.name.strip_prefix("sub-")?, 16).ok()?;
+    decode(&registry.get(SUBSCRIPTIONS, id)?.value).ok()
+}
+
 pub(crate) fn realm_of(queue: &Queue) -> &str {
     queue.settings.metadata.get("realm").map_or("", String::as_str)
 }

@@ -1,7 +1,14 @@
 //! Bodies of the routes that span lane queues, message queues and tyo-mq realms. Times are RFC 3339.
 
+mod reports;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub use reports::{
+    AttentionReason, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory, QueueReport,
+    QueueReports, RealmSubscription, RealmSubscriptions, Unsettled,
+};
 
 /// Dead letters that one request replays or discards.
 pub const RESOLVE_MAX: usize = 1_000;
@@ -15,12 +22,12 @@ pub struct Caller {
     pub project: String,
     /// False if the node requires no credentials.
     pub authenticated: bool,
-    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives and monitor.
+    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions, manageSubscriptions and monitor.
     pub permissions: Vec<String>,
 }
 
 /// Message counts of one queue or of several.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Load {
     /// Messages that wait for a consumer, including delayed ones.
@@ -32,7 +39,7 @@ pub struct Load {
 }
 
 /// A queue or realm.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QueueSummary {
     /// `lane`, `message` or `realm`.
@@ -62,11 +69,11 @@ pub struct ClusterOverview {
     pub queues: usize,
     #[serde(flatten)]
     pub load: Load,
-    /// Queues that have dead letters, are paused or have a message older than a minute. Lists the worst ten.
+    /// The worst ten of the queues that need attention.
     pub attention: QueueSummaries,
     /// The five largest backlogs.
     pub busiest: Vec<QueueSummary>,
-    /// The totals at each call of the last ten minutes, oldest first. Needs the monitor permission.
+    /// The totals of the last hour, oldest first. Needs the monitor permission.
     pub timeline: Vec<TimelinePoint>,
 }
 
@@ -92,7 +99,7 @@ pub struct GroupLags {
 }
 
 /// One consumer group on one queue.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupLag {
     pub name: String,

@@ -24,6 +24,12 @@ pub const POSITION_HEADER: &str = "x-laneway-position";
 /// Response header that reports input which was accepted but may not do what the client meant.
 pub const WARNING_HEADER: &str = "laneway-warning";
 
+/// Response header of a partial listing: the partitions that it leaves out, separated by commas, such as `0,3,catalog`.
+pub const MISSING_PARTITIONS_HEADER: &str = "laneway-missing-partitions";
+
+/// Request header that makes a listing fail instead of leaving partitions out; its only value is `1`.
+pub const REQUIRE_COMPLETE_HEADER: &str = "laneway-require-complete";
+
 /// Maximum number of list items in a request body, unless the route has a limit of its own.
 pub const ITEMS_MAX: usize = 262_144;
 

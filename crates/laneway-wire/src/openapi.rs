@@ -24,7 +24,7 @@ pub fn openapi(version: &str) -> Value {
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method] = described;
     }
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Laneway",
@@ -38,7 +38,9 @@ pub fn openapi(version: &str) -> Value {
         },
         // A broker without keys for tokens asks for none.
         "security": [{}, { "token": [] }],
-    })
+    });
+    crate::routes::partial::describe(&mut document);
+    document
 }
 
 impl Operation {

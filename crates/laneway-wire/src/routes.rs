@@ -15,6 +15,7 @@ mod access;
 mod admin;
 mod controls;
 mod inspect;
+pub(crate) mod partial;
 mod queen;
 mod queues;
 mod stuck;

@@ -47,8 +47,6 @@ pub struct StuckLane {
 pub struct StuckLanes {
     /// Matches on all pages.
     pub total: u64,
-    /// Partitions that are unavailable. Their lanes are left out.
-    pub missing_partitions: usize,
     pub lanes: Vec<StuckLane>,
 }
 
@@ -63,8 +61,6 @@ pub struct ParkedGroups {
     pub parked_lanes: u64,
     /// Parked lanes that match but are in no group, because there are too many distinct errors.
     pub ungrouped: u64,
-    /// Partitions that are unavailable. Their lanes are left out.
-    pub missing_partitions: usize,
     /// When the last of them parked.
     pub last_failed_at: Option<String>,
     /// Largest first. `count` is a number of lanes, and `origin` is the consumer group or the FIFO queue.

@@ -7,8 +7,8 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::PartitionMachine;
 use super::index::{GroupNumber, QueueIndex};
+use super::{GroupView, LaneView, PartitionMachine};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::rows::{GroupState, LaneRow, Lease, Standing};
 
@@ -143,6 +143,25 @@ impl PartitionMachine {
             dead_letters: self.dead_letters_of_lane(lane).count() as u64,
             ..counts
         }
+    }
+
+    /// Whether a lane is stuck for the group `name`: its first unsettled batch has failed, or came back unsettled.
+    ///
+    /// The lane stays stuck while the batch is delivered again. Metrics, the overview and the list of lanes all use this.
+    #[doc(hidden)]
+    pub fn is_stuck(&self, lane: LaneId, view: LaneView<'_>, name: &str, group: GroupView) -> bool {
+        let first = group.cursor.max(view.head);
+        if first >= view.tail {
+            return false;
+        }
+        let came_back = group.attempt_at == first && group.attempt > u32::from(group.lease.is_some());
+        came_back
+            || self
+                .parking(lane, name)
+                .is_some_and(|parking| parking.parked.is_some())
+            || self.failures(lane, name).is_some_and(|failures| {
+                failures.nack.is_some() || failures.expiries.is_some_and(|expiries| expiries.count > 0)
+            })
     }
 
     /// Figures of the whole partition.

@@ -20,6 +20,7 @@ mod redrive;
 mod send;
 mod settle;
 mod split;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod transfer;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use laneway_node::internal::counts_are_partial;
 use laneway_node::{ClusterStatus, Histogram, Metrics, Node, NodeStatus, QueueMetrics};
 use laneway_wire::{
     CpuMetrics, HistogramMetrics, MemoryMetrics, MessageMetrics, MetricsReport, MetricsResponse,
@@ -29,6 +30,8 @@ struct Scrape {
     metrics: Metrics,
     /// Whether `metrics.queues` has the counts of every partition.
     counts_known: bool,
+    /// Whether the message totals in `metrics` cover every partition.
+    totals_known: bool,
 }
 
 impl Scrape {
@@ -50,6 +53,7 @@ impl Scrape {
             cluster,
             metrics,
             counts_known,
+            totals_known: node.knows_all_totals(),
         }
     }
 }
@@ -61,7 +65,7 @@ pub(crate) async fn negotiated(gateway: Gateway, request: Request) -> Result<Res
     let scrape = Scrape::of(&gateway.node).await;
     let report = MetricsReport {
         quorum: scrape.cluster.unserved.is_empty(),
-        counts_known: scrape.counts_known,
+        counts_known: scrape.counts_known && scrape.totals_known,
         metrics: answer(&scrape.status, scrape.metrics, &gateway),
     };
     Ok(json::response(StatusCode::OK, &report))
@@ -77,22 +81,32 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());
+    if scrape.totals_known {
+        series::message_totals(&mut page, &scrape.metrics);
+    }
     if scrape.counts_known {
         series::lane_queue_totals(&mut page, &scrape.metrics.queues);
     }
     Ok(page.into_response())
 }
 
-/// Metrics per queue and consumer group.
+/// Metrics per queue, consumer group, webhook and project.
 pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
-    let queues = gateway.node.queue_gauges().await?;
-    let groups = gateway.node.groups(None, false).await?;
-    let mut page = Page::default();
-    series::lane_queues(&mut page, &queues, &groups);
-    for (queue, counts) in gateway.node.message_queues().all_counts().await? {
-        series::message_queue(&mut page, &queue, &counts);
+    let (node, mut page) = (&gateway.node, Page::default());
+    series::lane_queues(&mut page, &node.queue_gauges().await?);
+    for (group, unsettled) in node.inspector().group_reports(None).await? {
+        series::group(&mut page, &group, unsettled);
     }
-    super::webhooks::subscriptions(&mut page, gateway.node.message_queues()).await;
+    for report in node.inspector().message_queue_reports().await? {
+        series::message_queue(&mut page, &report);
+    }
+    series::quotas(&mut page, &node.quota_usage().await?);
+    // With a label of its own, a lower bound never continues the series of a whole figure.
+    if counts_are_partial() {
+        page.label_all("partial", "true");
+    }
+    super::webhooks::subscriptions(&mut page, node.message_queues()).await;
+    series::missing_partitions(&mut page, node);
     Ok(page.into_response())
 }
 

@@ -6,13 +6,13 @@ use axum::response::Response;
 use laneway_node::internal as node;
 use laneway_wire::recovery::{RecoverRequest, RecoverResponse, RecoveredGroup, RecoverySource};
 
-use super::status::require_loopback;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::{json, stamp};
 
 pub(crate) async fn recover(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (_, received) = gateway.receive(require_loopback(request).await?).await?;
+    let (_, received) = gateway.receive(request).await?;
     let request: RecoverRequest = json::parse(&received.bytes)?;
     if !request.dry_run && !request.accept_data_loss {
         return Err(ApiError::bad_request(
@@ -29,7 +29,7 @@ pub(crate) async fn recover(gateway: Gateway, request: Request) -> Result<Respon
     response.healthy_groups = report.healthy_groups;
     response.catalog_changes_lost = report.catalog_changes_lost;
     response.lost_queues = report.lost_queues;
-    Ok(json::response(StatusCode::OK, &response))
+    Ok(AuditNote::body(&request, request.dry_run).on(json::response(StatusCode::OK, &response)))
 }
 
 fn describe(group: &node::RecoveredGroup) -> RecoveredGroup {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use laneway_node::messages::{Queue, QueueCounts};
+use laneway_node::internal::{MessageQueueReport, QuotaUsage, Unsettled, is_missing};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
 use crate::exposition::{Page, Value};
@@ -23,12 +23,7 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
         ("disk_free_bytes", status.disk_free_bytes, "Free space on the data directory's file system."),
         ("disk_low", status.disk_low.into(), "1 while pushes are rejected because the disk is low."),
         ("parked_pops", status.parked_pops, "Waiting long polls."),
-        ("messages_pushed_total", metrics.pushed, "Messages pushed."),
         ("messages_duplicate_total", metrics.duplicates, "Pushed messages that were duplicates."),
-        ("messages_delivered_total", metrics.delivered, "Messages delivered."),
-        ("messages_settled_total", metrics.settled, "Messages settled by acks."),
-        ("messages_dead_lettered_total", metrics.dead_lettered, "Messages dead-lettered."),
-        ("leases_expired_total", metrics.expired_leases, "Leases that expired."),
         ("wal_bytes", storage.wal_bytes, "Size of the WAL segments in use."),
         ("wal_syncs_total", storage.wal_syncs, "Syncs of the WAL."),
         ("backlog_bytes", storage.backlog_bytes, "Size of the backlog files."),
@@ -55,6 +50,17 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
             ("partition_stopped", group.stopped.is_some().into(), "1 if stopped after repeated faults."),
         ]);
     }
+}
+
+#[rustfmt::skip]
+pub(super) fn message_totals(page: &mut Page, metrics: &Metrics) {
+    page.add_all(&[], &[
+        ("messages_pushed_total", metrics.pushed, "Messages pushed."),
+        ("messages_delivered_total", metrics.delivered, "Messages delivered."),
+        ("messages_settled_total", metrics.settled, "Messages settled by acks."),
+        ("messages_dead_lettered_total", metrics.dead_lettered, "Messages dead-lettered."),
+        ("leases_expired_total", metrics.expired_leases, "Leases that expired."),
+    ]);
 }
 
 #[rustfmt::skip]
@@ -132,7 +138,7 @@ pub(super) fn lane_queue_totals(page: &mut Page, queues: &[QueueMetrics]) {
 }
 
 #[rustfmt::skip]
-pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], groups: &[GroupInfo]) {
+pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics]) {
     for queue in queues {
         page.add_all(&[("queue", &queue.queue)], &[
             ("queue_ready_messages", queue.ready, "Unleased backlog of each lane's slowest group, summed."),
@@ -141,24 +147,60 @@ pub(super) fn lane_queues(page: &mut Page, queues: &[QueueMetrics], groups: &[Gr
             ("queue_lanes", queue.lanes, "Lanes."),
         ]);
     }
-    for group in groups {
-        let oldest = age(group.oldest_ready, group.now);
-        page.add_all(&[("queue", &group.queue), ("group", &group.row.name)], &[
-            ("group_lag_messages", group.lag, "Unsettled messages, including leased ones."),
-            ("group_oldest_ready_seconds", oldest, "Longest wait of a message in an unleased lane; 0 if none."),
-        ]);
-    }
 }
 
 #[rustfmt::skip]
-pub(super) fn message_queue(page: &mut Page, queue: &Queue, counts: &QueueCounts) {
+pub(super) fn group(page: &mut Page, group: &GroupInfo, unsettled: Option<Unsettled>) {
+    let labels = [("queue", &*group.queue), ("group", &*group.row.name)];
+    let oldest = age(group.oldest_ready, group.now);
+    page.add_all(&labels, &[
+        ("group_lag_messages", group.lag, "Unsettled messages, including leased ones."),
+        ("group_oldest_ready_seconds", oldest, "Longest wait of a message in an unleased lane; 0 if none."),
+    ]);
+    let Some(Unsettled { oldest_age_ms, stuck_lanes }) = unsettled else { return };
+    page.add_all(&labels, &[
+        ("group_oldest_unsettled_seconds", oldest_age_ms / 1000, "Age of the oldest unsettled message; 0 if none."),
+        ("group_stuck_lanes", stuck_lanes, "Lanes whose first unsettled message has failed or timed out."),
+    ]);
+}
+
+#[rustfmt::skip]
+pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
+    let (queue, counts) = (&report.queue, &report.counts);
+    let labels = [("project", &*queue.project), ("queue", &*queue.name)];
     let oldest = counts.oldest_visible_age_ms.unwrap_or(0) / 1000;
-    page.add_all(&[("project", &queue.project), ("queue", &queue.name)], &[
+    page.add_all(&labels, &[
         ("message_queue_visible", counts.visible, "Messages that can be received."),
         ("message_queue_in_flight", counts.in_flight, "Messages that are received and not settled."),
         ("message_queue_delayed", counts.delayed, "Messages that wait for their delay to end."),
         ("message_queue_oldest_visible_seconds", oldest, "Age of the oldest visible message; 0 if none."),
         ("message_queue_dead_letters", counts.dead_lettered, "Its messages now in its dead-letter queue."),
         ("message_queue_dead_lettered_total", counts.dead_lettered_total, "Messages dead-lettered."),
+        ("message_queue_is_dead_letter_queue", report.is_dead_letter_queue.into(), "1 if it takes the dead letters of a queue or realm."),
     ]);
+    let Some(Unsettled { oldest_age_ms, stuck_lanes }) = report.unsettled else { return };
+    page.add_all(&labels, &[
+        ("message_queue_oldest_unsettled_seconds", oldest_age_ms / 1000, "Age of the oldest message, also if it is in flight or delayed; 0 if none."),
+        ("message_queue_stuck_lanes", stuck_lanes, "FIFO groups whose first message has failed or timed out; in a standard queue, such messages."),
+    ]);
+}
+
+#[rustfmt::skip]
+pub(super) fn quotas(page: &mut Page, all: &[QuotaUsage]) {
+    for usage in all {
+        let labels = [("project", &*usage.project), ("quota", usage.quota.as_str())];
+        page.add_all(&labels, &[("quota_used", usage.used, "Usage of a quota; storedBytes only where it has a limit.")]);
+        if let Some(limit) = usage.limit {
+            page.add_all(&labels, &[("quota_limit", limit, "The limit of a quota that has one.")]);
+        }
+    }
+}
+
+#[rustfmt::skip]
+pub(super) fn missing_partitions(page: &mut Page, node: &Node) {
+    for id in node.group_ids() {
+        page.add_all(&[("partition", &id.to_string())], &[
+            ("partition_missing", is_missing(id).into(), "1 if the partition is down, so that this page leaves it out."),
+        ]);
+    }
 }

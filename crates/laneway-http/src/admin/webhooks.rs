@@ -25,7 +25,7 @@ pub(super) fn totals(page: &mut Page, messages: &Messages) {
     }
 }
 
-/// Every subscription of the cluster that is not paused and whose node responds.
+/// Every subscription that is not paused and whose node reports an attempt. Without one, 0 failures would read as healthy.
 #[rustfmt::skip]
 pub(super) async fn subscriptions(page: &mut Page, messages: &Messages) {
     let mut all = messages.local_subscriptions();
@@ -33,7 +33,7 @@ pub(super) async fn subscriptions(page: &mut Page, messages: &Messages) {
     let ids = all.iter().map(|(queue, subscription)| (&**queue, subscription.id)).collect();
     let statuses = messages.delivery_statuses(ids).await;
     for (queue, subscription) in &all {
-        let Some(status) = statuses.get(&subscription.id) else { continue };
+        let Some(status) = statuses.get(&subscription.id).filter(|status| !status.is_untried()) else { continue };
         let id = subscription.id.to_string();
         page.add_all(&[("project", &queue.project), ("queue", &queue.name), ("subscription", &id)], &[
             ("webhook_consecutive_failures", status.consecutive_failures, "Failures since the last success."),

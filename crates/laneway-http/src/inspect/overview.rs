@@ -6,20 +6,22 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::{Denied, Permission};
-use laneway_node::inspect::{Depth, QueueSummary};
-use laneway_wire::inspect as wire;
+use laneway_node::internal::{Figures, QueueReport};
+use laneway_wire::inspect::{self as wire, AttentionReason};
 
-use super::{kind_name, page, scope};
+use super::{kind_name, load, page, scope, unsettled};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::queues::call::Call;
 
 const ATTENTION_AGE_MS: u64 = 60_000;
+/// Long enough for delays and slow consumers. The alert `LanewayMessageUnsettled` uses the same hour.
+const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
 
-const PERMISSIONS: [(&str, Permission); 8] = [
+const PERMISSIONS: [(&str, Permission); 10] = [
     ("send", Permission::Send),
     ("peek", Permission::Peek),
     ("update", Permission::QueuesUpdate),
@@ -27,6 +29,8 @@ const PERMISSIONS: [(&str, Permission); 8] = [
     ("replay", Permission::RedrivesStart),
     ("listRedrives", Permission::RedrivesList),
     ("cancelRedrives", Permission::RedrivesCancel),
+    ("listSubscriptions", Permission::SubscriptionsList),
+    ("manageSubscriptions", Permission::SubscriptionsManage),
     ("monitor", Permission::Monitor),
 ];
 
@@ -48,68 +52,69 @@ pub(crate) async fn me(gateway: Gateway, request: Request) -> Result<Response, A
 
 pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let (mut queues, timeline) = call.gateway.node.inspector().overview(call.caller()).await?;
-    let count = queues.len();
-    queues.retain(|queue| !queue.is_dead_letter_queue);
-    let is_late = |queue: &QueueSummary| queue.depth.oldest_age_ms > ATTENTION_AGE_MS;
-    let mut attention: Vec<_> = queues
-        .iter()
-        .filter(|queue| queue.paused || is_late(queue) || queue.depth.dead_letters > 0)
-        .cloned()
-        .collect();
-    attention.sort_by_key(|queue| Reverse((queue.depth.dead_letters, queue.depth.oldest_age_ms)));
-    queues.sort_by_key(|queue| Reverse(queue.depth.backlog));
+    let (queues, timeline) = call
+        .gateway
+        .node
+        .inspector()
+        .overview_report(call.caller())
+        .await?;
+    let total = Figures::total(&queues);
+    let mut queues: Vec<_> = queues.into_iter().map(report).collect();
+    let mut body = wire::OverviewReport::default();
+    body.queues = queues.len();
+    (body.load, body.unsettled) = (load(total.depth), unsettled(total.unsettled));
+
+    let mut attention: Vec<_> = queues.iter().filter(|queue| !queue.reasons.is_empty()).collect();
+    attention.sort_by_key(|queue| {
+        let load = &queue.summary.load;
+        (queue.reasons[0], Reverse((load.dead_letters, load.oldest_age_ms)))
+    });
+    body.attention.total = attention.len();
+    body.attention.queues = attention.into_iter().take(ATTENTION_LISTED).cloned().collect();
+
+    queues.retain(|queue| !queue.summary.is_dead_letter_queue);
+    queues.sort_by_key(|queue| Reverse(queue.summary.load.backlog));
+    queues.truncate(BUSIEST_LISTED);
+    body.busiest = queues;
+
     let timeline = timeline.into_iter().map(|point| wire::TimelinePoint {
         time_ms: point.at.0 / 1000,
         load: load(point.depth),
         sent_per_second: point.rates.map(|(sent, _)| sent),
         completed_per_second: point.rates.map(|(_, completed)| completed),
     });
-    let body = wire::ClusterOverview {
-        queues: count,
-        load: load(Depth::total(&queues)),
-        attention: wire::QueueSummaries {
-            total: attention.len(),
-            queues: attention
-                .into_iter()
-                .take(ATTENTION_LISTED)
-                .map(summary)
-                .collect(),
-        },
-        busiest: queues.into_iter().take(BUSIEST_LISTED).map(summary).collect(),
-        timeline: timeline.collect(),
-    };
+    body.timeline = timeline.collect();
     Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn queues(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let call = Call::read(
-        gateway,
-        request,
-        &["kind", "queue", "search", "sort", "limit", "offset"],
-    )
-    .await?;
-    let key: fn(Depth) -> u64 = match call.query.text("sort").map(str::to_lowercase).as_deref() {
+    let parameters = ["kind", "queue", "search", "attention", "sort", "limit", "offset"];
+    let call = Call::read(gateway, request, &parameters).await?;
+    let key: fn(&wire::QueueReport) -> u64 = match call.query.text("sort").map(str::to_lowercase).as_deref() {
         None | Some("name") => |_| 0,
-        Some("backlog") => |depth| depth.backlog,
-        Some("inflight") => |depth| depth.in_flight,
-        Some("deadletters") => |depth| depth.dead_letters,
-        Some("age") => |depth| depth.oldest_age_ms,
+        Some("backlog") => |queue| queue.summary.load.backlog,
+        Some("inflight") => |queue| queue.summary.load.in_flight,
+        Some("deadletters") => |queue| queue.summary.load.dead_letters,
+        Some("age") => |queue| queue.summary.load.oldest_age_ms,
+        Some("stuck") => |queue| queue.unsettled.stuck_lanes.unwrap_or(0),
         Some(_) => {
             return Err(ApiError::bad_request(
-                "sort must be name, backlog, inFlight, deadLetters or age",
+                "sort must be name, backlog, inFlight, deadLetters, age or stuck",
             ));
         }
     };
-    let mut queues = call.gateway.node.inspector().queues(scope(&call)?).await?;
+    let queues = call.gateway.node.inspector().queue_reports(scope(&call)?).await?;
+    let mut queues: Vec<_> = queues.into_iter().map(report).collect();
     if let Some(search) = call.query.text("search").map(str::to_lowercase) {
-        queues.retain(|queue| queue.name.to_lowercase().contains(&search));
+        queues.retain(|queue| queue.summary.name.to_lowercase().contains(&search));
     }
-    queues.sort_by_key(|queue| Reverse(key(queue.depth)));
-    let body = wire::QueueSummaries {
-        total: queues.len(),
-        queues: page(&call, queues)?.map(summary).collect(),
-    };
+    if call.query.flag("attention") {
+        queues.retain(|queue| !queue.reasons.is_empty());
+    }
+    queues.sort_by_key(|queue| Reverse(key(queue)));
+    let mut body = wire::QueueReports::default();
+    body.total = queues.len();
+    body.queues = page(&call, queues)?.collect();
     Ok(json::response(StatusCode::OK, &body))
 }
 
@@ -121,25 +126,25 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
     let queue = scope(&call)?
         .name
         .ok_or_else(|| ApiError::bad_request("queue is required"))?;
-    let mut groups = call.gateway.node.inspector().groups(queue).await?;
-    groups.sort_by_key(|group| Reverse(group.lag));
-    let total = groups.len();
-    let groups = page(&call, groups)?.map(|group| wire::GroupLag {
-        name: group.row.name,
-        lag: group.lag,
-        lanes_behind: group.lanes_behind,
-        leases: group.leased_lanes,
-        oldest_age_ms: group
-            .oldest
-            .map_or(0, |oldest| group.now.0.saturating_sub(oldest.0) / 1000),
-    });
-    Ok(json::response(
-        StatusCode::OK,
-        &wire::GroupLags {
-            total,
-            groups: groups.collect(),
-        },
-    ))
+    let mut groups = call.gateway.node.inspector().group_reports(Some(queue)).await?;
+    groups.sort_by_key(|(group, _)| Reverse(group.lag));
+    let mut body = wire::GroupReports::default();
+    body.total = groups.len();
+    for (group, figures) in page(&call, groups)? {
+        let mut row = wire::GroupReport::default();
+        row.lag = wire::GroupLag {
+            name: group.row.name,
+            lag: group.lag,
+            lanes_behind: group.lanes_behind,
+            leases: group.leased_lanes,
+            oldest_age_ms: group
+                .oldest
+                .map_or(0, |oldest| group.now.0.saturating_sub(oldest.0) / 1000),
+        };
+        row.unsettled = unsettled(figures);
+        body.groups.push(row);
+    }
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -166,22 +171,78 @@ pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response
     ))
 }
 
-fn load(depth: Depth) -> wire::Load {
-    wire::Load {
-        backlog: depth.backlog,
-        in_flight: depth.in_flight,
-        dead_letters: depth.dead_letters,
-        oldest_age_ms: depth.oldest_age_ms,
-    }
+fn report(queue: QueueReport) -> wire::QueueReport {
+    let mut row = wire::QueueReport::default();
+    row.reasons = reasons(&queue);
+    row.unsettled = unsettled(queue.unsettled);
+    row.failing_webhooks = queue.failing_webhooks;
+    let summary = queue.summary;
+    row.summary = wire::QueueSummary {
+        kind: kind_name(summary.kind).to_owned(),
+        name: summary.name,
+        load: load(summary.depth),
+        paused: summary.paused,
+        dead_letter_queue: summary.dead_letter_queue,
+        is_dead_letter_queue: summary.is_dead_letter_queue,
+    };
+    row
 }
 
-fn summary(queue: QueueSummary) -> wire::QueueSummary {
-    wire::QueueSummary {
-        kind: kind_name(queue.kind).to_owned(),
-        name: queue.name,
-        load: load(queue.depth),
-        paused: queue.paused,
-        dead_letter_queue: queue.dead_letter_queue,
-        is_dead_letter_queue: queue.is_dead_letter_queue,
+/// Why a queue needs attention, most urgent first.
+fn reasons(queue: &QueueReport) -> Vec<AttentionReason> {
+    let (summary, unsettled) = (&queue.summary, queue.unsettled.unwrap_or_default());
+    let is_old = summary.depth.oldest_age_ms > ATTENTION_AGE_MS
+        || unsettled.oldest_age_ms > ATTENTION_UNSETTLED_AGE_MS;
+    // Messages are meant to wait in a dead-letter queue, and their source already reports them.
+    let is_source = !summary.is_dead_letter_queue;
+    let checks = [
+        (AttentionReason::WebhookFailing, queue.failing_webhooks > 0),
+        (AttentionReason::Stuck, is_source && unsettled.stuck_lanes > 0),
+        (
+            AttentionReason::DeadLetters,
+            is_source && summary.depth.dead_letters > 0,
+        ),
+        (AttentionReason::OldMessage, is_source && is_old),
+        (AttentionReason::Paused, is_source && summary.paused),
+    ];
+    checks
+        .into_iter()
+        .filter_map(|(reason, applies)| applies.then_some(reason))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use laneway_node::inspect::{Depth, Kind, QueueSummary};
+    use laneway_node::internal::Unsettled;
+
+    use super::*;
+
+    #[test]
+    fn old_messages_need_attention_except_in_a_dead_letter_queue() {
+        let check = |oldest_age_ms, unsettled_age_ms, is_dead_letter_queue| {
+            reasons(&QueueReport {
+                summary: QueueSummary {
+                    kind: Kind::Message,
+                    name: "q".to_owned(),
+                    depth: Depth {
+                        oldest_age_ms,
+                        ..Depth::default()
+                    },
+                    paused: false,
+                    dead_letter_queue: None,
+                    is_dead_letter_queue,
+                },
+                unsettled: Some(Unsettled {
+                    oldest_age_ms: unsettled_age_ms,
+                    stuck_lanes: 0,
+                }),
+                failing_webhooks: 0,
+            })
+        };
+        assert_eq!(check(60_000, 3_600_000, false), []);
+        assert_eq!(check(60_001, 60_001, false), [AttentionReason::OldMessage]);
+        assert_eq!(check(0, 3_600_001, false), [AttentionReason::OldMessage]);
+        assert_eq!(check(3_600_001, 3_600_001, true), []);
     }
 }

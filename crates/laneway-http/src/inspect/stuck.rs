@@ -44,7 +44,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
     let inspector = call.gateway.node.inspector();
     let found = inspector.stuck_lanes(scope, filter, skip, limit).await?;
     let mut body = wire::StuckLanes::default();
-    (body.total, body.missing_partitions) = (found.total, found.missing_partitions);
+    body.total = found.total;
     body.lanes = found.lanes.into_iter().map(to_wire).collect();
     Ok(json::response(StatusCode::OK, &body))
 }
@@ -58,7 +58,6 @@ pub(crate) async fn parked(gateway: Gateway, request: Request) -> Result<Respons
     let mut body = wire::ParkedGroups::default();
     (body.total, body.parked_lanes) = (found.groups.len(), found.lanes);
     body.ungrouped = found.lanes - found.groups.iter().map(|(.., group)| group.count).sum::<u64>();
-    body.missing_partitions = found.missing_partitions;
     body.last_failed_at = found.last_parked.map(stamp::micros);
     body.groups = page(&call, found.groups)?
         .map(|(kind, queue, key, group)| ErrorGroup {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use laneway_node::internal::counts_are_partial;
 use laneway_node::messages::{
     Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
 };
@@ -191,7 +192,10 @@ fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
 }
 
 async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response {
-    json::response(status, &with_counts(call, &[queue]).await[0])
+    let mut queue = with_counts(call, &[queue]).await.remove(0);
+    // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
+    queue.approximate.take_if(|_| counts_are_partial());
+    json::response(status, &queue)
 }
 
 /// Counts that cannot be read are null: a change that is committed must not look like a failure.

@@ -123,6 +123,7 @@ fn to_wire(
         _ if subscription.paused => wire::SubscriptionState::Paused,
         None => wire::SubscriptionState::Unknown,
         Some(status) if status.is_failing() => wire::SubscriptionState::Failing,
+        Some(status) if status.is_untried() => wire::SubscriptionState::Untried,
         Some(_) => wire::SubscriptionState::Active,
     };
     let status = status.unwrap_or_default();

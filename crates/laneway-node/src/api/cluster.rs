@@ -59,7 +59,7 @@ pub struct ClusterMember {
     pub generation: String,
     /// It votes.
     pub voter: bool,
-    /// Index of the last entry that it is known to have; only the group's leader knows, and only while the node answers.
+    /// Index of the last entry that it is known to have, while its node responds. Without a leader, the replica reports it.
     pub matched: Option<u64>,
 }
 

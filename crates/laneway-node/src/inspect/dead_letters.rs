@@ -237,7 +237,7 @@ impl Inspector {
             search: Arc::clone(search),
         };
         let (router, host) = (&*self.router, &*self.dead_letters);
-        let parts = router.on_each_partition(|route| {
+        let parts = router.read_available(|route| {
             let deadline = router.leader_deadline();
             try_join(
                 router.at_route_with(host, deadline, route, of_lanes.clone()),
@@ -245,8 +245,7 @@ impl Inspector {
             )
         });
         let mut matches = Matches::default();
-        for part in parts.await {
-            let (of_lanes, others) = part?;
+        for (of_lanes, others) in parts.await? {
             matches.merge(search, of_lanes);
             matches.merge(search, others);
         }

@@ -1,19 +1,22 @@
 //! One summary per queue or realm.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use futures_util::future::BoxFuture;
-use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::ids::QueueId;
+use serde::{Deserialize, Serialize};
 
-use super::timeline::{Counter, Point};
+use super::timeline::{Counter, Point, Readings};
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::{Permission, Principal};
 use crate::api::{GroupInfo, RequestError};
-use crate::lanes::backlog::{Backlog, MeasureBacklog};
-use crate::messages::{Error, QueueCounts};
+use crate::lanes::backlog::Backlogs;
+use crate::messages::{Error, Queue, QueueCounts};
+use crate::routing::partial::counts_are_partial;
+use crate::unsettled::Unsettled;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Depth {
     /// Messages that wait for a consumer, including delayed ones.
     pub backlog: u64,
@@ -51,45 +54,126 @@ pub struct QueueSummary {
     pub is_dead_letter_queue: bool,
 }
 
-type Backlogs = Vec<(PartitionId, Backlog)>;
+/// What is measured of one queue or of several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Figures {
+    pub depth: Depth,
+    /// `None` below feature level 3.
+    pub unsettled: Option<Unsettled>,
+}
 
-type Overview = (Vec<QueueSummary>, Vec<Point>);
+impl Default for Figures {
+    fn default() -> Self {
+        Self {
+            depth: Depth::default(),
+            unsettled: Some(Unsettled::default()),
+        }
+    }
+}
+
+impl Figures {
+    /// The sum over queues, as in [`Depth::total`].
+    pub fn total(queues: &[QueueReport]) -> Self {
+        let sources = queues.iter().filter(|queue| !queue.summary.is_dead_letter_queue);
+        Self::sum(sources.map(QueueReport::figures))
+    }
+
+    pub(super) fn sum(all: impl IntoIterator<Item = Self>) -> Self {
+        let (mut depth, mut unsettled) = (Depth::default(), Some(Unsettled::default()));
+        for figures in all {
+            depth.add(figures.depth);
+            match (&mut unsettled, figures.unsettled) {
+                (Some(sum), Some(share)) => sum.add(share),
+                _ => unsettled = None,
+            }
+        }
+        Self { depth, unsettled }
+    }
+}
+
+/// A [`QueueSummary`] with the signs of trouble.
+#[derive(Clone, Debug)]
+pub struct QueueReport {
+    pub summary: QueueSummary,
+    /// `None` below feature level 3.
+    pub unsettled: Option<Unsettled>,
+    /// Webhooks that are not paused and whose last attempt failed.
+    pub failing_webhooks: u64,
+}
+
+impl QueueReport {
+    fn figures(&self) -> Figures {
+        Figures {
+            depth: self.summary.depth,
+            unsettled: self.unsettled,
+        }
+    }
+}
+
+/// A message queue of any project, for metrics.
+#[derive(Clone, Debug)]
+pub struct MessageQueueReport {
+    pub queue: Arc<Queue>,
+    pub counts: QueueCounts,
+    /// `None` below feature level 3.
+    pub unsettled: Option<Unsettled>,
+    pub is_dead_letter_queue: bool,
+}
+
+type Overview<Q> = (Vec<Q>, Vec<Point>);
+
+type GroupReport = (GroupInfo, Option<Unsettled>);
 
 impl Inspector {
     /// The queues in a scope, by name.
     pub fn queues<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueueSummary>, Error>> {
-        Box::pin(async move { Ok(self.measure(scope).await?.0) })
+        Box::pin(async move { Ok(summaries(self.queue_reports(scope).await?)) })
     }
 
-    /// The caller's queues and, if it may monitor the cluster, the timeline with a point for now.
-    pub fn overview<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Result<Overview, Error>> {
+    /// [`Self::queues`] with the signs of trouble.
+    #[doc(hidden)]
+    pub fn queue_reports<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueueReport>, Error>> {
+        Box::pin(async move { Ok(self.report(scope).await?.0) })
+    }
+
+    /// The caller's queues and, if it may monitor the cluster, the timeline of the last hour with a point for now.
+    pub fn overview<'a>(
+        &'a self,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<Overview<QueueSummary>, Error>> {
         Box::pin(async move {
-            let (queues, backlogs) = self
-                .measure(Scope {
-                    caller,
-                    kind: None,
-                    name: None,
-                })
-                .await?;
+            let (queues, timeline) = self.overview_report(caller).await?;
+            Ok((summaries(queues), timeline))
+        })
+    }
+
+    /// [`Self::overview`] with the signs of trouble.
+    #[doc(hidden)]
+    pub fn overview_report<'a>(
+        &'a self,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<Overview<QueueReport>, Error>> {
+        Box::pin(async move {
+            let scope = Scope {
+                caller,
+                kind: None,
+                name: None,
+            };
+            let (queues, backlogs) = self.report(scope).await?;
             if caller.check(Permission::Monitor).is_err() {
                 return Ok((queues, Vec::new()));
             }
-            let nodes = self
-                .nodes()
-                .await
-                .into_iter()
-                .map(|usage| (Counter::Node(usage.node), (usage.sent, usage.acknowledged)));
-            let partitions = backlogs
-                .iter()
-                .map(|(id, backlog)| (Counter::Partition(*id), (backlog.pushed, backlog.completed)));
-            let now = backlogs
-                .iter()
-                .map(|(_, backlog)| backlog.now)
-                .max()
-                .unwrap_or_default();
+            let mut readings = partition_readings(&backlogs);
+            for usage in self.nodes().await {
+                readings.insert(Counter::Node(usage.node), (usage.sent, usage.acknowledged));
+            }
+            let now = backlogs.iter().map(|(_, backlog)| backlog.now).max();
             let mut timeline = self.timeline.lock().unwrap_or_else(PoisonError::into_inner);
-            timeline.record(now, Depth::total(&queues), nodes.chain(partitions).collect());
-            Ok((queues, timeline.points()))
+            // A point has no way to say that it lacks partitions.
+            if !counts_are_partial() {
+                timeline.record(now.unwrap_or_default(), Figures::total(&queues).depth, readings);
+            }
+            Ok((queues, self.history().timeline(timeline.points())))
         })
     }
 
@@ -98,40 +182,111 @@ impl Inspector {
         Box::pin(self.lanes.groups_on(Some(queue), None, false))
     }
 
-    async fn measure(&self, scope: Scope<'_>) -> Result<(Vec<QueueSummary>, Backlogs), Error> {
-        let members = self.members(scope).await?;
-        let rows: Vec<_> = members.iter().filter_map(|member| member.row.clone()).collect();
-        let mut counts = self.messages.counts(&rows).await?.into_iter();
-        let backlogs = match members.iter().find(|member| member.kind == Kind::Lane) {
-            None if scope.kind.is_some() => Vec::new(),
-            first => {
-                self.router
-                    .ask_all(MeasureBacklog(scope.name.and(first).map(|only| only.id)))
-                    .await?
-            }
-        };
-        let mut summaries = BTreeMap::new();
-        for member in members {
-            let depth = match member.kind {
-                Kind::Lane => lane_depth(member.id, &backlogs),
-                _ => message_depth(&member, counts.next().unwrap_or_default()),
-            };
-            let summary = summaries
-                .entry((member.name.clone(), member.kind))
-                .or_insert_with(|| QueueSummary {
-                    kind: member.kind,
-                    name: member.name,
-                    depth: Depth::default(),
-                    paused: member.paused,
-                    dead_letter_queue: member
-                        .row
-                        .and_then(|row| Some(row.settings.dead_letter.as_ref()?.queue_name.clone())),
-                    is_dead_letter_queue: member.is_dead_letter_queue && member.kind == Kind::Message,
-                });
-            summary.depth.add(depth);
-        }
-        Ok((summaries.into_values().collect(), backlogs))
+    /// The consumer groups of one lane queue or of all. The unsettled figures are `None` below feature level 3.
+    #[doc(hidden)]
+    pub fn group_reports<'a>(
+        &'a self,
+        queue: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<GroupReport>, RequestError>> {
+        Box::pin(self.lanes.groups_with_unsettled(queue, None, false))
     }
+
+    /// The message queues of every project, including those of realms.
+    #[doc(hidden)]
+    pub fn message_queue_reports(&self) -> BoxFuture<'_, Result<Vec<MessageQueueReport>, Error>> {
+        Box::pin(async move {
+            let members = self.local_members(|kind, _, _| kind != Kind::Lane);
+            let queues = rows(&members);
+            let counted = self.messages.counts_with_unsettled(&queues).await?;
+            let mut reports = Vec::with_capacity(queues.len());
+            for ((queue, member), (counts, unsettled)) in queues.into_iter().zip(members).zip(counted) {
+                reports.push(MessageQueueReport {
+                    queue,
+                    counts,
+                    unsettled,
+                    is_dead_letter_queue: member.is_dead_letter_queue,
+                });
+            }
+            Ok(reports)
+        })
+    }
+
+    async fn report(&self, scope: Scope<'_>) -> Result<(Vec<QueueReport>, Backlogs), Error> {
+        let members = self.members(scope).await?;
+        let (figures, backlogs) = self.measure(&members, scope.kind.is_none()).await?;
+        let failing = self.messages.failing_webhooks(&rows(&members)).await;
+        let mut reports = BTreeMap::new();
+        for (member, figures) in members.into_iter().zip(figures) {
+            let policy = member
+                .row
+                .as_ref()
+                .and_then(|row| row.settings.dead_letter.as_ref());
+            let report = reports
+                .entry((member.name.clone(), member.kind))
+                .or_insert_with(|| QueueReport {
+                    summary: QueueSummary {
+                        kind: member.kind,
+                        name: member.name,
+                        depth: Depth::default(),
+                        paused: member.paused,
+                        dead_letter_queue: policy.map(|policy| policy.queue_name.clone()),
+                        is_dead_letter_queue: member.is_dead_letter_queue && member.kind == Kind::Message,
+                    },
+                    unsettled: Some(Unsettled::default()),
+                    failing_webhooks: failing.get(&member.id).copied().unwrap_or(0),
+                });
+            let sum = Figures::sum([report.figures(), figures]);
+            (report.summary.depth, report.unsettled) = (sum.depth, sum.unsettled);
+        }
+        Ok((reports.into_values().collect(), backlogs))
+    }
+
+    /// The figures of each member. With `wants_backlogs`, the backlogs are read even if no member is a lane queue.
+    pub(super) async fn measure(
+        &self,
+        members: &[Member],
+        wants_backlogs: bool,
+    ) -> Result<(Vec<Figures>, Backlogs), Error> {
+        let mut counted = self
+            .messages
+            .counts_with_unsettled(&rows(members))
+            .await?
+            .into_iter();
+        let lane_queues: Vec<_> = members
+            .iter()
+            .filter(|member| member.kind == Kind::Lane)
+            .collect();
+        let (backlogs, unsettled) = match lane_queues[..] {
+            [] if !wants_backlogs => (Vec::new(), None),
+            [only] => Box::pin(self.lanes.backlogs(Some(only.id))).await?,
+            _ => Box::pin(self.lanes.backlogs(None)).await?,
+        };
+        let figures = members.iter().map(|member| match member.kind {
+            Kind::Lane => Figures {
+                depth: lane_depth(member.id, &backlogs),
+                unsettled: unsettled
+                    .as_ref()
+                    .map(|all| all.get(&member.id).copied().unwrap_or_default()),
+            },
+            _ => message_figures(member, counted.next().unwrap_or_default()),
+        });
+        Ok((figures.collect(), backlogs))
+    }
+}
+
+fn summaries(reports: Vec<QueueReport>) -> Vec<QueueSummary> {
+    reports.into_iter().map(|report| report.summary).collect()
+}
+
+fn rows(members: &[Member]) -> Vec<Arc<Queue>> {
+    members.iter().filter_map(|member| member.row.clone()).collect()
+}
+
+pub(super) fn partition_readings(backlogs: &Backlogs) -> Readings {
+    backlogs
+        .iter()
+        .map(|(id, backlog)| (Counter::Partition(*id), (backlog.pushed, backlog.completed)))
+        .collect()
 }
 
 fn lane_depth(queue: QueueId, backlogs: &Backlogs) -> Depth {
@@ -144,26 +299,27 @@ fn lane_depth(queue: QueueId, backlogs: &Backlogs) -> Depth {
             backlog: counts.ready_messages,
             in_flight: counts.processing,
             dead_letters: counts.dead_letters,
-            oldest_age_ms: part
-                .oldest
-                .get(&queue)
-                .map_or(0, |pushed| part.now.0.saturating_sub(pushed.0) / 1000),
+            oldest_age_ms: part.oldest_age_ms(queue),
         });
     }
     depth
 }
 
-fn message_depth(member: &Member, counts: QueueCounts) -> Depth {
+fn message_figures(member: &Member, (counts, unsettled): (QueueCounts, Option<Unsettled>)) -> Figures {
     if member.kind == Kind::Realm && member.is_dead_letter_queue {
-        return Depth {
-            dead_letters: counts.visible,
-            ..Depth::default()
+        return Figures {
+            depth: Depth {
+                dead_letters: counts.visible,
+                ..Depth::default()
+            },
+            unsettled: unsettled.map(|_| Unsettled::default()),
         };
     }
-    Depth {
+    let depth = Depth {
         backlog: counts.visible + counts.delayed,
         in_flight: counts.in_flight,
         dead_letters: counts.dead_lettered,
         oldest_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
-    }
+    };
+    Figures { depth, unsettled }
 }

@@ -15,7 +15,6 @@ use laneway_raft::FeatureLevel;
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::routing::AtLeader;
 use crate::stuck::Head;
 
 /// A head with its queue.
@@ -39,23 +38,6 @@ impl Inspector {
         })?;
         let queues = members.into_iter().filter(|member| member.kind != Kind::Realm);
         Ok(queues.map(|member| (member.id, member)).collect())
-    }
-
-    /// Asks every partition. Returns the responses, and the number of partitions that are unavailable.
-    async fn ask_available<R: AtLeader>(&self, request: R) -> Result<(Vec<R::Answer>, usize), RequestError> {
-        let router = &*self.router;
-        let results = router
-            .on_each_partition(|route| router.at_route(route, request.clone()))
-            .await;
-        let (mut responses, mut missing) = (Vec::new(), 0);
-        for result in results {
-            match result {
-                Ok(response) => responses.push(response),
-                Err(error) if error.class == ErrorClass::Unavailable => missing += 1,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok((responses, missing))
     }
 
     async fn locate(

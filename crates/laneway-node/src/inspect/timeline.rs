@@ -1,4 +1,4 @@
-//! Recent totals and rates. A point is added when someone asks, so a cluster that nobody watches does no work for it.
+//! Recent totals and rates. The overview adds a point at each request, which is finer than the samples of `history`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +25,7 @@ pub(super) enum Counter {
 }
 
 /// Running totals of messages sent and completed.
-type Readings = BTreeMap<Counter, (u64, u64)>;
+pub(super) type Readings = BTreeMap<Counter, (u64, u64)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {

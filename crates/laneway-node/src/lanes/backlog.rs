@@ -4,31 +4,96 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
-use laneway_core::partition::{LaneScan, LaneView, QueueCounts, Visit};
+use laneway_core::partition::{LaneScan, LaneView, PartitionMachine, QueueCounts, Visit};
+use laneway_core::settings::QUEUE_MODE_GROUP;
 use laneway_core::time::WallTime;
-use laneway_raft::run_blocking;
+use laneway_raft::{FeatureLevel, run_blocking};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use serde::{Deserialize, Serialize};
 
+use super::Lanes;
 use crate::api::RequestError;
 use crate::routing::{AtLeader, unreadable};
+use crate::unsettled::Unsettled;
+
+pub(crate) type Backlogs = Vec<(PartitionId, Backlog)>;
+
+impl Lanes {
+    /// Each partition's backlog of one queue or of all. The unsettled figures are `None` below feature level 3.
+    pub(crate) async fn backlogs(
+        &self,
+        queue: Option<QueueId>,
+    ) -> Result<(Backlogs, Option<BTreeMap<QueueId, Unsettled>>), RequestError> {
+        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
+            return Ok((self.router.ask_all(MeasureBacklog(queue)).await?, None));
+        }
+        let (mut backlogs, mut unsettled) = (Vec::new(), BTreeMap::<_, Unsettled>::new());
+        for (backlog, shares) in self
+            .router
+            .ask_all(MeasureUnsettled(MeasureBacklog(queue)))
+            .await?
+        {
+            backlogs.push(backlog);
+            for (queue, share) in shares {
+                unsettled.entry(queue).or_default().add(share);
+            }
+        }
+        Ok((backlogs, Some(unsettled)))
+    }
+}
 
 /// Measures one queue, or all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct MeasureBacklog(pub(crate) Option<QueueId>);
+pub(crate) struct MeasureBacklog(Option<QueueId>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Backlog {
     pub(crate) counts: BTreeMap<QueueId, QueueCounts>,
     /// When each queue's oldest unsettled message was pushed.
-    pub(crate) oldest: BTreeMap<QueueId, WallTime>,
+    oldest: BTreeMap<QueueId, WallTime>,
     pub(crate) now: WallTime,
     /// Running totals of the whole partition.
     pub(crate) pushed: u64,
     pub(crate) completed: u64,
     /// Messages whose timestamps are still to be read. That may block, so it happens outside the actor.
     unsettled: Vec<(QueueId, LaneId, Offset)>,
+    /// Lanes that are stuck for any group. Release 0.2 cannot decode it, so only [`MeasureUnsettled`] sends it.
+    #[serde(skip)]
+    stuck_lanes: BTreeMap<QueueId, u64>,
+    /// The queue that the scan is in.
+    #[serde(skip)]
+    queue: Option<QueueId>,
+}
+
+impl Backlog {
+    /// The age of a queue's oldest unsettled message; 0 if it has none.
+    pub(crate) fn oldest_age_ms(&self, queue: QueueId) -> u64 {
+        let pushed = self.oldest.get(&queue);
+        pushed.map_or(0, |pushed| self.now.0.saturating_sub(pushed.0) / 1000)
+    }
+}
+
+/// [`MeasureBacklog`] with each queue's [`Unsettled`] figures, from the same scan. Needs feature level 3.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MeasureUnsettled(MeasureBacklog);
+
+impl AtLeader for MeasureUnsettled {
+    const WRITES: bool = false;
+    type Answer = ((PartitionId, Backlog), BTreeMap<QueueId, Unsettled>);
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let (_, backlog) = self.0.run(replicas, group).await?;
+        let mut unsettled = BTreeMap::new();
+        for &queue in backlog.oldest.keys().chain(backlog.stuck_lanes.keys()) {
+            let figures = Unsettled {
+                oldest_age_ms: backlog.oldest_age_ms(queue),
+                stuck_lanes: backlog.stuck_lanes.get(&queue).copied().unwrap_or(0),
+            };
+            unsettled.insert(queue, figures);
+        }
+        Ok(((group, backlog), unsettled))
+    }
 }
 
 impl AtLeader for MeasureBacklog {
@@ -64,7 +129,15 @@ impl AtLeader for MeasureBacklog {
 
 impl LaneVisitor for Backlog {
     fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
-        let counts = running.machine.lane_counts(lane);
+        let machine = &running.machine;
+        if self.queue.replace(view.queue) != Some(view.queue) && is_settled(machine, view.queue) {
+            return Visit::SkipQueue;
+        }
+        let mut groups = machine.groups_on(lane);
+        if groups.any(|(name, group)| machine.is_stuck(lane, view, name, group)) {
+            *self.stuck_lanes.entry(view.queue).or_default() += 1;
+        }
+        let counts = machine.lane_counts(lane);
         let first = Offset(view.tail.0.saturating_sub(counts.pending + counts.processing));
         if first < view.tail {
             self.unsettled.push((view.queue, lane, first));
@@ -83,4 +156,13 @@ impl LaneVisitor for Backlog {
         self.pushed = totals.pushed;
         self.completed = totals.settled.saturating_sub(totals.dead_lettered);
     }
+}
+
+/// Whether the queue's running sums show that every group has settled everything, so that its lanes need no visit.
+fn is_settled(machine: &PartitionMachine, queue: QueueId) -> bool {
+    let counts = machine.queue_counts(queue);
+    // Beside named groups, the sums ignore the cursor of queue mode.
+    let covers_all_groups =
+        !machine.has_group(queue, QUEUE_MODE_GROUP) || machine.groups_of(queue).nth(1).is_none();
+    counts.pending + counts.processing == 0 && covers_all_groups
 }

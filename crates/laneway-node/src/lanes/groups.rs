@@ -7,13 +7,15 @@ use laneway_core::catalog::{CatalogCommand, CatalogReply, GroupCommand};
 use laneway_core::ids::QueueId;
 use laneway_core::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
 
 use super::Lanes;
-use super::lag::DescribeGroups;
+use super::lag::{DescribeGroups, DescribeUnsettled};
 use crate::api::{
     DeletedGroup, ErrorClass, ErrorCode, GroupDepth, GroupInfo, RequestError, SeekRequest, SeekTarget,
 };
 use crate::routing::unexpected;
+use crate::unsettled::Unsettled;
 
 /// So far a client's clock may be ahead of the partitions', in µs.
 const AHEAD_MAX_US: u64 = 60_000_000;
@@ -40,6 +42,17 @@ impl Lanes {
         name: Option<&str>,
         with_lanes: bool,
     ) -> Result<Vec<GroupInfo>, RequestError> {
+        let groups = self.groups_with_unsettled(queue, name, with_lanes).await?;
+        Ok(groups.into_iter().map(|(info, _)| info).collect())
+    }
+
+    /// The unsettled figures are `None` below feature level 3.
+    pub(crate) async fn groups_with_unsettled(
+        &self,
+        queue: Option<&str>,
+        name: Option<&str>,
+        with_lanes: bool,
+    ) -> Result<Vec<(GroupInfo, Option<Unsettled>)>, RequestError> {
         self.router.catalog_up_to_date().await?;
         let mut infos: BTreeMap<(QueueId, String), GroupInfo> = BTreeMap::new();
         {
@@ -65,15 +78,33 @@ impl Lanes {
             group: name.map(Arc::from),
             with_lanes,
         };
-        for lags in self.router.ask_all(ask).await? {
-            lags.noted().add_to(&mut infos);
+        let is_upgraded = self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+        let mut unsettled: BTreeMap<_, Unsettled> = BTreeMap::new();
+        if is_upgraded {
+            for part in self.router.ask_all(DescribeUnsettled(ask)).await? {
+                let (lags, shares) = part.noted();
+                lags.add_to(&mut infos);
+                for (key, share) in shares {
+                    unsettled.entry(key).or_default().add(share);
+                }
+            }
+        } else {
+            for lags in self.router.ask_all(ask).await? {
+                lags.noted().add_to(&mut infos);
+            }
         }
-        let mut infos: Vec<GroupInfo> = infos.into_values().collect();
-        infos.sort_by(|one, other| (&one.queue, &one.row.name).cmp(&(&other.queue, &other.row.name)));
-        for info in &mut infos {
+        let mut groups = Vec::with_capacity(infos.len());
+        for (key, mut info) in infos {
             info.lanes.sort_by_key(|lane| lane.lane);
+            groups.push((
+                info,
+                is_upgraded.then(|| unsettled.remove(&key).unwrap_or_default()),
+            ));
         }
-        Ok(infos)
+        groups.sort_by(|(one, _), (other, _)| {
+            (&one.queue, &one.row.name).cmp(&(&other.queue, &other.row.name))
+        });
+        Ok(groups)
     }
 
     /// Deletes a group on one queue, or on all: its cursors, leases and counters, and where it started. Its next pop is a first one.

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{GroupDepth, GroupInfo, GroupLane, RequestError};
 use crate::routing::{AtLeader, unreadable};
+use crate::unsettled::Unsettled;
 
 /// (Lane, group) rows that one partition lists. Totals cover all lanes.
 const ROWS_LISTED_MAX: usize = 10_000;
@@ -47,6 +48,9 @@ struct GroupLag {
     oldest_ready: Option<WallTime>,
     lanes: Vec<GroupLane>,
     depth: GroupDepth,
+    /// Release 0.2 cannot decode it, so only [`DescribeUnsettled`] sends it.
+    #[serde(skip)]
+    stuck_lanes: u64,
 }
 
 impl GroupLags {
@@ -105,6 +109,31 @@ impl AtLeader for DescribeGroups {
     }
 }
 
+/// [`DescribeGroups`] with each group's [`Unsettled`] figures, from the same scan. Needs feature level 3.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DescribeUnsettled(pub(super) DescribeGroups);
+
+impl AtLeader for DescribeUnsettled {
+    const WRITES: bool = false;
+    type Answer = At<(GroupLags, BTreeMap<(QueueId, String), Unsettled>)>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(self.0.run(replicas, group).await?.map(|lags| {
+            let of_group = |lag: &GroupLag| Unsettled {
+                oldest_age_ms: lag
+                    .oldest
+                    .map_or(0, |pushed| lags.now.0.saturating_sub(pushed.0) / 1000),
+                stuck_lanes: lag.stuck_lanes,
+            };
+            let named = lags.by_name.iter();
+            let unsettled = named
+                .map(|(key, index)| (key.clone(), of_group(&lags.groups[*index])))
+                .collect();
+            (lags, unsettled)
+        }))
+    }
+}
+
 #[derive(Default)]
 struct Collector {
     request: DescribeGroups,
@@ -114,11 +143,11 @@ struct Collector {
     queue: Option<QueueId>,
     /// For each group on a lane, its index in `lags`, if it was requested. Saves a lookup by name per lane and group.
     indexes: Vec<Option<usize>>,
-    unsettled: Vec<Unsettled>,
+    unsettled: Vec<FirstUnsettled>,
 }
 
 /// A group's first unsettled message in a lane. Its timestamp may be on disk, so it is looked up outside the actor.
-struct Unsettled {
+struct FirstUnsettled {
     group: usize,
     /// Its index in [`GroupLag::lanes`], if it is listed.
     row: Option<usize>,
@@ -164,10 +193,11 @@ impl LaneVisitor for Collector {
             sums.lanes_behind += u64::from(lag > 0);
             sums.lag += lag;
             sums.leased_lanes += u64::from(lease.is_some());
+            sums.stuck_lanes += u64::from(machine.is_stuck(lane, view, name, state));
             sums.depth.add_lane(lag, leased, ready);
             let is_listed = self.request.with_lanes && self.rows_listed < ROWS_LISTED_MAX;
             if lag > 0 {
-                self.unsettled.push(Unsettled {
+                self.unsettled.push(FirstUnsettled {
                     group,
                     row: is_listed.then_some(sums.lanes.len()),
                     lane,

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::messages::{Age, Position};
 use laneway_core::partition::{MessageTables, MessageView};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
+use laneway_storage::payload::PayloadStore;
 use serde::{Deserialize, Serialize};
 
 use super::leader::Leader;
 use super::payloads::first_in;
-use super::{Error, Messages, Queue, QueueCounts};
+use super::{Error, Messages, Queue, QueueCounts, WallTime};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
+use crate::unsettled::Unsettled;
 
 /// Lanes per partition that the age of the oldest message is estimated from.
 const AGE_SAMPLE_LANES: usize = 64;
@@ -25,6 +28,29 @@ impl Messages {
     pub async fn counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<QueueCounts>, Error> {
         let shares = Box::pin(self.router.ask_all(Count(ids(queues)))).await?;
         Ok(sum(queues.len(), shares))
+    }
+
+    /// [`Self::counts`] with each queue's unsettled figures, which are `None` below feature level 3.
+    pub(crate) async fn counts_with_unsettled(
+        &self,
+        queues: &[Arc<Queue>],
+    ) -> Result<Vec<(QueueCounts, Option<Unsettled>)>, Error> {
+        if queues.is_empty() {
+            return Ok(Vec::new());
+        }
+        if self.router.feature_level() < FeatureLevel::RELEASE_0_3 {
+            let counts = self.counts(queues).await?;
+            return Ok(counts.into_iter().map(|counts| (counts, None)).collect());
+        }
+        let (mut counts, mut unsettled) = (Vec::new(), vec![Unsettled::default(); queues.len()]);
+        for (counted, shares) in Box::pin(self.router.ask_all(CountUnsettled(ids(queues)))).await? {
+            counts.push(counted);
+            for (sum, share) in unsettled.iter_mut().zip(shares) {
+                sum.add(share);
+            }
+        }
+        let counts = sum(queues.len(), counts).into_iter();
+        Ok(counts.zip(unsettled.into_iter().map(Some)).collect())
     }
 
     /// The cluster-wide counts of the queues of every project.
@@ -83,7 +109,61 @@ impl AtLeader for Count {
     }
 }
 
+/// [`Count`] with the [`Unsettled`] figures of the queues. Needs feature level 3.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountUnsettled(Vec<QueueId>);
+
+impl AtLeader for CountUnsettled {
+    const WRITES: bool = false;
+    type Answer = (Vec<QueueCounts>, Vec<Unsettled>);
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        leader.sync().await?;
+        let counts = leader.count(&self.0).await?;
+        let mut unsettled = Vec::with_capacity(self.0.len());
+        for queues in self.0.chunks(QUEUES_PER_QUERY) {
+            unsettled.extend(leader.unsettled(queues.to_vec()).await?);
+        }
+        // The two ages come from different samples of lanes, and a visible message is unsettled too.
+        for (figures, counts) in unsettled.iter_mut().zip(&counts) {
+            let visible_age_ms = counts.oldest_visible_age_ms.unwrap_or(0);
+            figures.oldest_age_ms = figures.oldest_age_ms.max(visible_age_ms);
+        }
+        Ok((counts, unsettled))
+    }
+}
+
 impl Leader<'_> {
+    async fn unsettled(&self, queues: Vec<QueueId>) -> Result<Vec<Unsettled>, RequestError> {
+        let sampled = self.query(move |tables, now| {
+            let sample = |queue| {
+                let heads = tables.oldest_heads(queue, AGE_SAMPLE_LANES);
+                let heads = heads.map(|(not_before, head)| (not_before, head.position, head.age()));
+                (tables.stuck_lanes(queue), heads.collect::<Vec<_>>())
+            };
+            (now.wall, queues.into_iter().map(sample).collect::<Vec<_>>())
+        });
+        let (now, samples) = sampled.await?;
+        self.on_disk(move |store| {
+            let mut all = Vec::with_capacity(samples.len());
+            for (stuck_lanes, heads) in samples {
+                let mut oldest = now;
+                for (not_before, position, age) in heads {
+                    if age.is_some() || not_before < oldest {
+                        oldest = oldest.min(sent_at(store, position, age).unwrap_or(now));
+                    }
+                }
+                all.push(Unsettled {
+                    oldest_age_ms: (now.0 - oldest.0) / 1000,
+                    stuck_lanes,
+                });
+            }
+            Ok(all)
+        })
+        .await
+    }
+
     async fn count(&self, queues: &[QueueId]) -> Result<Vec<QueueCounts>, RequestError> {
         let mut all = Vec::with_capacity(queues.len());
         for queues in queues.chunks(QUEUES_PER_QUERY) {
@@ -104,18 +184,7 @@ impl Leader<'_> {
             });
             let (now, samples) = sampled.await?;
             let aged = self.on_disk(move |store| {
-                let sent = |(at, age): (Position, Option<Age>)| {
-                    let pinned = || {
-                        Some(
-                            first_in(store, at.lane, at.offset..at.offset.plus(1))
-                                .ok()??
-                                .since,
-                        )
-                    };
-                    age.map(|age| age.since)
-                        .or_else(|| store.stamp_near(at.lane, at.offset))
-                        .or_else(pinned)
-                };
+                let sent = |(at, age)| sent_at(store, at, age);
                 let aged = samples.into_iter().map(|(counts, heads)| {
                     let oldest = heads.into_iter().filter_map(sent).min();
                     QueueCounts {
@@ -129,6 +198,20 @@ impl Leader<'_> {
         }
         Ok(all)
     }
+}
+
+/// About when a message was sent, unless it is gone. Blocking.
+fn sent_at(store: &PayloadStore, at: Position, age: Option<Age>) -> Option<WallTime> {
+    let pinned = || {
+        Some(
+            first_in(store, at.lane, at.offset..at.offset.plus(1))
+                .ok()??
+                .since,
+        )
+    };
+    age.map(|age| age.since)
+        .or_else(|| store.stamp_near(at.lane, at.offset))
+        .or_else(pinned)
 }
 
 fn counts_of(tables: &MessageTables, queue: QueueId) -> QueueCounts {

@@ -33,10 +33,10 @@ impl Messages {
         let after = page_start(page)?;
         let (queue, router) = (self.queue(queue).await?, &self.router);
         let home = router.partition_of_slot(queue.home_slot());
-        if !router
-            .at_group_with(self, router.leader_deadline(), home, AdmitPeek(queue.queue_id()))
-            .await?
-        {
+        let admit = router.at_group_with(self, router.leader_deadline(), home, AdmitPeek(queue.queue_id()));
+        let admitted = router.unless_down(home, Box::pin(admit)).await?;
+        // While the home partition is down, each node applies the limit by itself.
+        if !admitted.unwrap_or_else(|| self.peeks.admit(queue.queue_id(), Instant::now())) {
             let text = format!("a queue can be peeked {PEEKS_PER_SECOND_MAX} times per second");
             return Err(Error::new(ErrorCode::RateLimited, text));
         }

@@ -4,7 +4,9 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 
+use super::subscriptions::realm::RealmSubscription;
 use super::{Messages, Queue};
+use crate::registry::Registry;
 
 /// How the tyo-mq adapter stores its realms in message queues.
 pub trait RealmFormat: Debug + Send + Sync {
@@ -19,6 +21,11 @@ pub trait RealmFormat: Debug + Send + Sync {
     #[doc(hidden)]
     fn edit(&self, _body: &[u8], _payload: &[u8]) -> Result<Bytes, String> {
         Err("this realm's payloads cannot be edited".to_owned())
+    }
+    /// The subscription whose messages a queue holds.
+    #[doc(hidden)]
+    fn subscription(&self, _registry: &Registry, _queue: &Queue) -> Option<RealmSubscription> {
+        None
     }
 }
 

@@ -1,5 +1,6 @@
 //! Storing webhook subscriptions. Checking URLs, sealing secrets and delivering are the webhook layer's job.
 
+pub(crate) mod realm;
 pub(crate) mod retry;
 pub(crate) mod status;
 

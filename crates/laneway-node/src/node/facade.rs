@@ -354,7 +354,7 @@ impl Node {
 
     /// Where the replicas are and should be, as far as the reachable nodes report it.
     pub fn placement(&self) -> BoxFuture<'_, crate::api::Placement> {
-        Box::pin(self.inner.cluster.placement())
+        Box::pin(self.inner.cluster.placement_with_leaderless())
     }
 
     /// Starts a change and returns its plan. A dry run checks and plans it, and changes nothing.

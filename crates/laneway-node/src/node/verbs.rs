@@ -114,6 +114,10 @@ verbs! {
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,
         210: dead_letters::listing::NewestIn => replicas,
+        212: lanes::lag::DescribeUnsettled => replicas,
+        213: lanes::backlog::MeasureUnsettled => replicas,
+        214: messages::counts::CountUnsettled => replicas,
+        215: crate::quotas::usage::MeasureProjects => replicas,
         220: messages::redrive_step::DeadLetterStep => messages,
         221: messages::redrive_dry_run::DryRun => replicas,
         222: crate::inspect::stuck::list::ListHeads => replicas,
@@ -150,6 +154,8 @@ verbs! {
         172: backup::source::Fetch => router.serve_backup,
         191: cluster::recovery::Request => cluster.serve_recovery,
         203: cluster::requests::ListBackups => cluster.serve_backups,
+        211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
+        216: crate::inspect::history::ReadHistory => inspector.send_history,
     }
 }
 

@@ -65,10 +65,10 @@ pub(crate) struct Share {
 }
 
 /// Lanes are counted per queue. Only `with_bytes` visits each lane.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Measure {
-    project: String,
-    with_bytes: bool,
+    pub(super) project: String,
+    pub(super) with_bytes: bool,
 }
 
 impl AtLeader for Measure {

@@ -53,10 +53,13 @@ impl Router {
         }
     }
 
-    /// Waits until the replica here has every change that was committed before now.
+    /// Waits until the replica here has every change that was committed before now. A partial read does without.
     pub(crate) async fn catalog_up_to_date(&self) -> Result<(), RequestError> {
-        let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
-        self.catalog_reaches(version).await
+        let sync = Box::pin(async {
+            let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
+            self.catalog_reaches(version).await
+        });
+        self.unless_down(PartitionId::CATALOG, sync).await.map(drop)
     }
 
     /// Waits until the replica here has the change of that version.

@@ -47,7 +47,12 @@ impl Router {
     }
 
     /// Sends `request` to the leaders of all partitions at once. The responses are in partition order; the first error ends it.
+    ///
+    /// In a [partial read](super::partial), partitions that are down give no response.
     pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
+        if !R::WRITES && super::partial::is_allowed() {
+            return Box::pin(self.read_available(|route| self.at_route(route, request.clone()))).await;
+        }
         self.routed(|table| try_join_all(table.routes().map(|route| self.at_route(route, request.clone()))))
             .await
     }

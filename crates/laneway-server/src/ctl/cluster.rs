@@ -136,7 +136,11 @@ pub(super) async fn answer(
             };
         }
         ClusterCommand::Operations => return operations::list(client, json).await,
-        ClusterCommand::Cancel(args) => return args.run(client, json, !yes && super::terminal::is_interactive()).await,
+        ClusterCommand::Cancel(args) => {
+            return args
+                .run(client, json, !yes && super::terminal::is_interactive())
+                .await;
+        }
         ClusterCommand::Features => return super::upgrade::features(client, json).await,
         ClusterCommand::Finalize => return super::upgrade::finalize(client, json).await,
         ClusterCommand::Grow(args) => return super::grow::run(client, args, json).await,

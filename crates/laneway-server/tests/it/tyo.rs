@@ -27,16 +27,16 @@ fn health(address: &str) -> String {
     http(address, "GET /health", "")[9..12].to_owned()
 }
 
-fn connect(node: &Broker) -> Socket {
+pub(crate) fn connect(node: &Broker) -> Socket {
     let address = address(node);
     eventually(|| (health(&address) == "200").then(|| Socket::try_connect(&address).ok())?)
 }
 
-fn subscription() -> Value {
+pub(crate) fn subscription() -> Value {
     json!({"consumer": "c", "producer": "p", "event": "e", "ack": true, "ack_timeout": 600})
 }
 
-fn message(number: u64) -> Value {
+pub(crate) fn message(number: u64) -> Value {
     json!({"from": "p", "event": "e", "message": number})
 }
 

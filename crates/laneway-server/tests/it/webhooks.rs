@@ -230,7 +230,7 @@ async fn headers_wait_for_the_feature_level() {
     let details = cluster.admins[0].expect(200, &format!("GET {path}")).await;
     assert_eq!(
         (&details["signed"], &details["state"]),
-        (&json!(true), &json!("active"))
+        (&json!(true), &json!("untried"))
     );
 }
 

@@ -121,8 +121,10 @@ pub struct SubscriptionPage {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub enum SubscriptionState {
-    /// The last attempt succeeded, or there was none.
+    /// The last attempt succeeded.
     Active,
+    /// The delivering node has made no attempt: the subscription is new, or that node has restarted or taken it over.
+    Untried,
     /// The last attempt failed.
     Failing,
     /// Deliveries are stopped.
@@ -138,6 +140,7 @@ impl SubscriptionState {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
+            Self::Untried => "untried",
             Self::Failing => "failing",
             Self::Paused => "paused",
             Self::Unknown => "unknown",

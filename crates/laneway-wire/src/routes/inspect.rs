@@ -1,12 +1,12 @@
 //! Routes that span lane queues, message queues and tyo-mq realms.
 
-use super::Kind::{Number, Text};
+use super::Kind::{Boolean, Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{BulkRequest, BulkTask, BulkTasks, LetterReplay, ReplayedLetter};
 use crate::inspect::{
-    Caller, ClusterOverview, ErrorGroups, GroupLags, Letters, NodeUsages, QueueSummaries, ResolveRequest,
-    ResolveResponse,
+    Caller, ErrorGroups, GroupReports, Letters, NodeUsages, OverviewReport, QueueHistory, QueueReports,
+    RealmSubscriptions, ResolveRequest, ResolveResponse,
 };
 
 const KIND: Parameter = ("kind", Text, "lane, message or realm.");
@@ -14,7 +14,12 @@ const QUEUE: Parameter = ("queue", Text, "Exact name of the queue or realm.");
 const SEARCH: Parameter = ("search", Text, "Text to find, in any letter case.");
 const GROUP: Parameter = ("group", Text, "Id of an error group.");
 const OFFSET: Parameter = ("offset", Number, "Number of rows to skip.");
-const SORT: Parameter = ("sort", Text, "name, backlog, inFlight, deadLetters or age.");
+const SORT: Parameter = (
+    "sort",
+    Text,
+    "name, backlog, inFlight, deadLetters, age or stuck.",
+);
+const ATTENTION: Parameter = ("attention", Boolean, "Only queues that need attention.");
 
 #[doc(hidden)]
 #[macro_export]
@@ -22,12 +27,16 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
     get "/v1/me" => inspect::overview::me, QueuesList, "inspect",
         doc("Get the caller and its permissions").json::<Caller>();
     get "/v1/overview" => inspect::overview::overview, QueuesList, "inspect",
-        doc("Get totals, recent rates and the queues that need attention").json::<ClusterOverview>();
+        doc("Get totals, recent rates and the queues that need attention").json::<OverviewReport>();
     get "/v1/overview/queues" => inspect::overview::queues, QueuesList, "inspect",
         doc("Search queues of every kind by name")
-            .query(&[KIND, QUEUE, SEARCH, SORT, LIMIT, OFFSET]).json::<QueueSummaries>();
+            .query(&[KIND, QUEUE, SEARCH, ATTENTION, SORT, LIMIT, OFFSET]).json::<QueueReports>();
     get "/v1/overview/groups" => inspect::overview::groups, QueuesList, "inspect",
-        doc("List the consumer groups of one lane queue").query(&[QUEUE, LIMIT, OFFSET]).json::<GroupLags>();
+        doc("List the consumer groups of one lane queue").query(&[QUEUE, LIMIT, OFFSET]).json::<GroupReports>();
+    get "/v1/overview/history" => inspect::history::queue, QueuesList, "inspect",
+        doc("Get the last hour of one queue or realm").query(&[KIND, QUEUE]).json::<QueueHistory>();
+    get "/v1/overview/subscriptions" => inspect::realms::subscriptions, QueuesList, "inspect",
+        doc("List the durable subscriptions of one realm").query(&[QUEUE, LIMIT, OFFSET]).json::<RealmSubscriptions>();
     get "/v1/overview/nodes" => inspect::overview::nodes, Monitor, "inspect",
         doc("Get the disk and memory usage of every node").json::<NodeUsages>();
 

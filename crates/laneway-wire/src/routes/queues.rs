@@ -5,9 +5,9 @@ use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
     NackRequest, PeekPage, PurgeResponse, Queue, QueueDetailsPage, QueueRequest, ReceiptsRequest,
-    ReceiveRequest, ReceiveResponse, RedriveOptions, SendRequest, SendResponse,
-    SettleResponse, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
-    VisibilityRequest, WithOnExhausted,
+    ReceiveRequest, ReceiveResponse, RedriveOptions, SendRequest, SendResponse, SettleResponse,
+    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
+    WithOnExhausted,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");

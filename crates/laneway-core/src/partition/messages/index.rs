@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MessageTables;
+use super::stuck::{StuckIndex, StuckSummary};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position};
 use crate::time::{LeaseTime, WallTime};
@@ -41,6 +42,7 @@ pub(super) struct QueueIndex {
     pub(super) counts: MessageCounts,
     /// Counts of dead letters, by the queue they came from.
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
+    pub(super) stuck: StuckIndex,
 }
 
 /// Messages by state.
@@ -83,6 +85,7 @@ pub(super) struct PageSummary {
     exhausted: bool,
     deadline: Option<LeaseTime>,
     age: Option<Age>,
+    stuck: StuckSummary,
 }
 
 impl PageSummary {
@@ -90,6 +93,7 @@ impl PageSummary {
         let mut summary = Self::default();
         summary.counts.tracked = records.len() as u64;
         for record in records {
+            summary.stuck.add(record);
             match record.state {
                 DeliveryState::Visible => summary.counts.visible += 1,
                 DeliveryState::InFlight(_) => summary.counts.in_flight += 1,
@@ -139,6 +143,7 @@ impl Index {
         if !index.kept.contains(&page.lane) {
             rekey(&mut index.expiring_pages, page, old.age, new.age);
         }
+        index.stuck.update_page(page, old.stuck, new.stuck);
         set_member(&mut index.visible_pages, page, new.counts.visible > 0);
         set_member(&mut index.exhausted_pages, page, new.exhausted);
         let new_deadline = index.next_deadline();
@@ -179,6 +184,7 @@ impl MessageTables {
 
     /// Updates which background work a live lane needs, and returns whether it has a message to deliver.
     pub(super) fn classify(&mut self, id: LaneId) -> bool {
+        self.classify_stuck(id);
         let lane = &self.lanes[&id];
         let first = self
             .messages_from(Position::start_of(id))
@@ -225,7 +231,7 @@ pub(super) fn rekey<K: Ord, T: Ord + Copy>(
     }
 }
 
-fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
+pub(super) fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
     if is_member {
         set.insert(item);
     } else {

@@ -2,6 +2,7 @@ mod delivery;
 mod moves;
 mod parking;
 mod random;
+mod stuck;
 mod transfer;
 
 use std::sync::Arc;

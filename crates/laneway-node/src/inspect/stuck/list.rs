@@ -28,8 +28,6 @@ const GROUPS_PER_STEP: usize = 1_024;
 pub struct StuckPage {
     /// Matching rows on all pages.
     pub total: u64,
-    /// Partitions that are unavailable, and whose lanes are left out.
-    pub missing_partitions: usize,
     pub lanes: Vec<Located>,
 }
 
@@ -64,7 +62,7 @@ impl Inspector {
                     list.fifo_queues.push(queue.id);
                 }
             }
-            let (parts, missing_partitions) = self.ask_available(list).await?;
+            let parts = self.router.ask_all(list).await?;
             let total = parts.iter().map(|(total, _)| total).sum();
             let mut heads: Vec<_> = parts.into_iter().flat_map(|(_, heads)| heads).collect();
             heads.sort_by_cached_key(rank);
@@ -77,11 +75,7 @@ impl Inspector {
                 }
                 lanes.extend(try_join_all(reads).await?);
             }
-            Ok(StuckPage {
-                total,
-                missing_partitions,
-                lanes,
-            })
+            Ok(StuckPage { total, lanes })
         })
     }
 

@@ -36,8 +36,6 @@ pub struct ParkedGroups {
     pub groups: Vec<(Kind, String, u64, ErrorGroup)>,
     pub lanes: u64,
     pub last_parked: Option<WallTime>,
-    /// Partitions that are unavailable, and whose lanes are left out.
-    pub missing_partitions: usize,
 }
 
 impl Inspector {
@@ -50,7 +48,7 @@ impl Inspector {
         Box::pin(async move {
             let queues = self.queues_with_heads(scope).await?;
             let selection = Selection::new(queues.keys(), filter);
-            let (parts, missing_partitions) = self.ask_available(GroupParked(selection)).await?;
+            let parts = self.router.ask_all(GroupParked(selection)).await?;
             let mut all = Tally::default();
             for part in parts {
                 all.lanes += part.lanes;
@@ -68,7 +66,6 @@ impl Inspector {
                 groups,
                 lanes: all.lanes,
                 last_parked: all.last_parked,
-                missing_partitions,
             })
         })
     }

@@ -267,7 +267,7 @@ pub(super) fn report(
         name: view.name.to_owned(),
         group: name.map(str::to_owned),
         state,
-        stuck: parked.is_some() || nack.is_some() || deliveries > leased,
+        stuck: name.is_some_and(|name| machine.is_stuck(lane, view, name, group)),
         lag: view.tail.0.saturating_sub(first.0),
         retries_used,
         retry_limit: machine

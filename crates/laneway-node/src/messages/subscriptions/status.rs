@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{PartitionId, QueueId};
 use laneway_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -31,6 +31,11 @@ pub struct DeliveryStatus {
 impl DeliveryStatus {
     pub fn is_failing(&self) -> bool {
         self.consecutive_failures > 0
+    }
+
+    /// Whether the node has made no attempt. The subscription may have been failing on the node before it.
+    pub fn is_untried(&self) -> bool {
+        self.last_success.is_none() && self.last_error.is_none()
     }
 }
 
@@ -70,6 +75,25 @@ impl Messages {
                     .is_some_and(DeliveryStatus::is_failing)
         });
         assigned.len() as u64
+    }
+
+    /// Counts the failing subscriptions of each queue that has any, on whichever nodes they are delivered.
+    pub(crate) async fn failing_webhooks(&self, queues: &[Arc<Queue>]) -> BTreeMap<QueueId, u64> {
+        let mut active: Vec<(&Queue, ResourceId)> = Vec::new();
+        self.catalog(|catalog| {
+            for queue in queues {
+                let unpaused = catalog.subscriptions(queue.queue_id()).filter(|one| !one.paused);
+                active.extend(unpaused.map(|one| (&**queue, one.id)));
+            }
+        });
+        let statuses = self.delivery_statuses(active.clone()).await;
+        let mut failing = BTreeMap::new();
+        for (queue, id) in active {
+            if statuses.get(&id).is_some_and(DeliveryStatus::is_failing) {
+                *failing.entry(queue.queue_id()).or_default() += 1;
+            }
+        }
+        failing
     }
 
     /// Asks the delivering nodes. A subscription whose node cannot be asked is left out.

@@ -151,12 +151,19 @@ impl Found {
         self.holder.row_id(&self.id)
     }
 
-    pub(super) async fn replay(&self, client: &Client, payload: Option<String>, json: bool) -> Result<String> {
+    pub(super) async fn replay(
+        &self,
+        client: &Client,
+        payload: Option<String>,
+        json: bool,
+    ) -> Result<String> {
         let Holder { kind, name, .. } = &self.holder;
         let done = if payload.is_some() {
             let mut edit = LetterReplay::default();
             edit.payload = payload;
-            client.replay_dead_letter(name, Some(kind), &self.id, &edit).await?;
+            client
+                .replay_dead_letter(name, Some(kind), &self.id, &edit)
+                .await?;
             1
         } else {
             client.replay_letter(kind, name, &self.id).await?.done

@@ -43,15 +43,13 @@ impl Filter {
 }
 
 impl Paging {
-    fn footer(&self, total: u64, missing_partitions: usize) -> String {
-        let (mut text, next) = (String::new(), u64::from(self.offset) + u64::from(self.limit));
+    fn footer(&self, total: u64) -> String {
+        let next = u64::from(self.offset) + u64::from(self.limit);
         if next < total {
-            text += &format!("there are {total} rows: --offset {next}\n");
+            format!("there are {total} rows: --offset {next}\n")
+        } else {
+            String::new()
         }
-        if missing_partitions > 0 {
-            text += &format!("incomplete: {missing_partitions} partition(s) are unavailable\n");
-        }
-        text
     }
 }
 
@@ -83,7 +81,7 @@ pub(super) async fn stuck(
                 lane.error.clone().unwrap_or_default(),
             ]);
         }
-        table.to_string() + &paging.footer(page.total, page.missing_partitions)
+        table.to_string() + &paging.footer(page.total)
     })
 }
 
@@ -103,7 +101,7 @@ pub(super) async fn parked(client: &Client, filter: &Filter, paging: &Paging, js
                     group.error.clone(),
                 ]);
             }
-            table.to_string() + &paging.footer(page.total as u64, page.missing_partitions)
+            table.to_string() + &paging.footer(page.total as u64)
         },
     )
 }

@@ -46,13 +46,14 @@ const FILTERED: [&str; 4] = [
 ];
 
 /// These need a queue in the query.
-const BY_QUERY: [&str; 9] = [
+const BY_QUERY: [&str; 10] = [
     "POST /v1/dead-letters/messages/x/replay?queue=$Q",
     "POST /v1/dead-letters/tasks/replay?queue=$Q",
     "POST /v1/dead-letters/tasks/discard?queue=$Q",
     "GET /v1/dead-letters/tasks/x?queue=$Q",
     "POST /v1/dead-letters/tasks/x/cancel?queue=$Q",
     "GET /v1/overview/groups?queue=$Q",
+    "GET /v1/overview/history?queue=$Q",
     "GET /v1/dead-letters/messages?kind=lane&queue=$Q",
     r#"POST /v1/dead-letters/replay?kind=lane&queue=$Q {"ids":[]}"#,
     r#"POST /v1/dead-letters/discard?kind=lane&queue=$Q {"ids":[]}"#,

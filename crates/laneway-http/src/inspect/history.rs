@@ -1,0 +1,30 @@
+//! `GET /v1/overview/history`
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_wire::inspect as wire;
+
+use super::{load, scope, unsettled};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+use crate::queues::call::Call;
+
+pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &["kind", "queue"]).await?;
+    let scope = scope(&call)?;
+    if scope.name.is_none() {
+        return Err(ApiError::bad_request("queue is required"));
+    }
+    let mut body = wire::QueueHistory::default();
+    for point in call.gateway.node.inspector().queue_history(scope).await? {
+        let mut row = wire::HistoryPoint::default();
+        row.time_ms = point.at.0 / 1000;
+        row.load = load(point.figures.depth);
+        row.unsettled = unsettled(point.figures.unsettled);
+        row.partial = point.partial;
+        body.points.push(row);
+    }
+    Ok(json::response(StatusCode::OK, &body))
+}

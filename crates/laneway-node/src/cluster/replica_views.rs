@@ -1,0 +1,118 @@
+//! Completes the cluster view for groups without a leader, by asking the nodes for their own replicas.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_raft::{FeatureLevel, node_number};
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+use super::{Cluster, LEADER_WORD_WAIT, generation};
+use crate::api::{ClusterGroup, ClusterMember, Placement};
+use crate::routing::Verb;
+
+/// A group as one of its running replicas sees it. A node responds with one for each replica that has a log.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaView {
+    raft_id: u64,
+    last_index: u64,
+    group: ClusterGroup,
+}
+
+impl Cluster {
+    /// Describes the groups that no leader serves by what their running replicas report.
+    pub(super) async fn add_running_replicas(&self, groups: &mut [ClusterGroup]) {
+        let is_leaderless = |group: &ClusterGroup| {
+            group.leader.is_none() || self.router.why_unavailable(group.partition).is_some()
+        };
+        let leaderless: Vec<_> = groups.iter_mut().filter(|group| is_leaderless(group)).collect();
+        if !leaderless.is_empty() {
+            let views = Box::pin(self.all_replica_views()).await;
+            for group in leaderless {
+                merge(group, &views);
+            }
+        }
+    }
+
+    /// [`Self::placement`], which knows only what leaders report, with the members of the other groups too.
+    pub(crate) async fn placement_with_leaderless(&self) -> Placement {
+        let mut placement = self.placement().await;
+        if placement.groups.iter().all(|group| group.leader.is_some()) {
+            return placement;
+        }
+        let views = Box::pin(self.all_replica_views()).await;
+        for placed in placement.groups.iter_mut().filter(|group| group.leader.is_none()) {
+            let mut group = self.describe_here(placed.partition);
+            merge(&mut group, &views);
+            // A node that now runs on another data directory no longer has the replica.
+            group.members.retain(|member| {
+                let running = self.router.raft_id_of(member.node);
+                running.is_none_or(|raft_id| generation(raft_id) == member.generation)
+            });
+            let nodes = |voter: bool| {
+                let members = group.members.iter().filter(|member| member.voter == voter);
+                members.map(|member| member.node).collect()
+            };
+            (placed.voters, placed.learners) = (nodes(true), nodes(false));
+            if placed.target.is_empty() {
+                placed.target = nodes(true);
+            }
+        }
+        placement
+    }
+
+    pub(crate) async fn send_replica_views(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
+        Ok(vec![codec::encode(&self.replica_views()).into()])
+    }
+
+    async fn all_replica_views(&self) -> Vec<ReplicaView> {
+        let mut views = self.replica_views();
+        if let Some(peers) = &self.router.peers
+            && self.router.feature_level() >= FeatureLevel::RELEASE_0_3
+        {
+            let mut calls = Vec::new();
+            for peer in self.router.responding_peers() {
+                let request = vec![Bytes::from_static(&[ReplicaView::NUMBER])];
+                calls.push(peers.call(peer, LEADER_WORD_WAIT, request));
+            }
+            for response in join_all(calls).await.into_iter().flatten() {
+                views.extend(codec::decode::<Vec<ReplicaView>>(&response).unwrap_or_default());
+            }
+        }
+        views
+    }
+
+    fn replica_views(&self) -> Vec<ReplicaView> {
+        let raft_id = self.router.standing.identity().raft_id();
+        let view = |id| {
+            Some(ReplicaView {
+                raft_id,
+                last_index: self.replicas.group(id)?.metrics().last_index?,
+                group: self.describe_here(id),
+            })
+        };
+        self.router.group_ids().filter_map(view).collect()
+    }
+}
+
+/// Takes the members from the longest log, and each running replica's position from itself.
+fn merge(group: &mut ClusterGroup, views: &[ReplicaView]) {
+    let partition = group.partition;
+    let views = || views.iter().filter(|view| view.group.partition == partition);
+    if let Some(longest) = views().max_by_key(|view| view.last_index) {
+        group.members.clone_from(&longest.group.members);
+    }
+    for view in views() {
+        group.term = group.term.max(view.group.term);
+        let running = ClusterMember {
+            node: node_number(view.raft_id),
+            generation: generation(view.raft_id),
+            voter: false,
+            matched: Some(view.last_index),
+        };
+        let mut members = group.members.iter_mut();
+        match members.find(|member| member.node == running.node && member.generation == running.generation) {
+            Some(member) => member.matched = running.matched,
+            None => group.members.push(running),
+        }
+    }
+}

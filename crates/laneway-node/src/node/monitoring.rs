@@ -1,0 +1,32 @@
+//! What the metrics and the console need beyond [`Node::metrics`].
+
+use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
+
+use super::Node;
+use crate::api::RequestError;
+use crate::quotas::usage::QuotaUsage;
+
+impl Node {
+    /// Every Raft group: the partitions, then the catalog.
+    #[doc(hidden)]
+    pub fn group_ids(&self) -> Vec<PartitionId> {
+        self.inner.router.group_ids().collect()
+    }
+
+    /// Whether the message totals cover every partition. After a start, they lack those that were down ever since.
+    #[doc(hidden)]
+    pub fn knows_all_totals(&self) -> bool {
+        self.inner.cluster.knows_all_totals()
+    }
+
+    /// The quotas of every project. Lanes and bytes may be a minute old. Empty below feature level 3.
+    #[doc(hidden)]
+    pub fn quota_usage(&self) -> BoxFuture<'_, Result<Vec<QuotaUsage>, RequestError>> {
+        Box::pin(self.inner.access.quotas.usage())
+    }
+
+    pub(super) async fn keep_queue_history(self) {
+        self.inner.inspector.keep_history().await;
+    }
+}

@@ -1,0 +1,150 @@
+//! `laneway ctl overview`.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use laneway_client::Client;
+use laneway_client::wire::inspect::{OverviewReport, QueueHistory, RealmSubscription, Unsettled};
+
+use super::shown;
+use super::table::Table;
+
+#[derive(Debug, Args)]
+pub(super) struct OverviewArgs {
+    #[command(subcommand)]
+    command: Option<OverviewCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum OverviewCommand {
+    /// Show the last hour of a queue or realm.
+    History {
+        queue: String,
+        /// Needed only if several kinds of queue have this name.
+        #[arg(long, value_parser = KINDS, ignore_case = true)]
+        kind: Option<String>,
+    },
+    /// List the durable subscriptions of a tyo-mq realm.
+    Subscriptions { realm: String },
+}
+
+const KINDS: [&str; 3] = ["lane", "message", "realm"];
+
+impl OverviewArgs {
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        match &self.command {
+            None => {
+                let mut overview = client.overview().await?;
+                if overview.attention.queues.len() < overview.attention.total {
+                    overview.attention.queues = client.queues_needing_attention().await?;
+                }
+                shown(json, &overview, summary)
+            }
+            Some(OverviewCommand::History { queue, kind }) => shown(
+                json,
+                &client.queue_history(kind.as_deref(), queue).await?,
+                history,
+            ),
+            Some(OverviewCommand::Subscriptions { realm }) => {
+                shown(json, &client.realm_subscriptions(realm).await?, |all| {
+                    subscriptions(all)
+                })
+            }
+        }
+    }
+}
+
+fn summary(overview: &OverviewReport) -> String {
+    let load = &overview.load;
+    let totals = format!(
+        "{} queue(s): {} waiting, {} in flight, {} dead letter(s)",
+        overview.queues, load.backlog, load.in_flight, load.dead_letters
+    );
+    if overview.attention.queues.is_empty() {
+        return format!("{totals}\nno queue needs attention\n");
+    }
+    let mut table = Table::new([
+        "NEEDS ATTENTION",
+        "KIND",
+        "BACKLOG",
+        "STUCK",
+        "UNSETTLED (S)",
+        "DEAD",
+        "REASONS",
+    ]);
+    for queue in &overview.attention.queues {
+        let reasons: Vec<_> = queue.reasons.iter().map(|reason| reason.as_str()).collect();
+        table.whole_row([
+            queue.summary.name.clone(),
+            queue.summary.kind.clone(),
+            queue.summary.load.backlog.to_string(),
+            stuck(&queue.unsettled),
+            oldest_seconds(&queue.unsettled),
+            queue.summary.load.dead_letters.to_string(),
+            reasons.join(", "),
+        ]);
+    }
+    format!("{totals}\n\n{table}")
+}
+
+fn history(history: &QueueHistory) -> String {
+    let mut table = Table::new([
+        "TIME",
+        "BACKLOG",
+        "IN FLIGHT",
+        "STUCK",
+        "UNSETTLED (S)",
+        "DEAD",
+        "COMPLETE",
+    ]);
+    for point in &history.points {
+        let time = UNIX_EPOCH + Duration::from_millis(point.time_ms);
+        table.row([
+            humantime::format_rfc3339_seconds(time).to_string(),
+            point.load.backlog.to_string(),
+            point.load.in_flight.to_string(),
+            stuck(&point.unsettled),
+            oldest_seconds(&point.unsettled),
+            point.load.dead_letters.to_string(),
+            if point.partial { "no" } else { "yes" }.to_owned(),
+        ]);
+    }
+    table.to_string()
+}
+
+fn subscriptions(all: &[RealmSubscription]) -> String {
+    let mut table = Table::new([
+        "CONSUMER",
+        "PRODUCER",
+        "EVENT",
+        "BACKLOG",
+        "IN FLIGHT",
+        "STUCK",
+        "UNSETTLED (S)",
+    ]);
+    for subscription in all {
+        table.row([
+            subscription.consumer.clone(),
+            subscription.producer.clone(),
+            subscription.event.clone(),
+            subscription.backlog.to_string(),
+            subscription.in_flight.to_string(),
+            stuck(&subscription.unsettled),
+            oldest_seconds(&subscription.unsettled),
+        ]);
+    }
+    table.to_string()
+}
+
+fn stuck(figures: &Unsettled) -> String {
+    or_unknown(figures.stuck_lanes)
+}
+
+fn oldest_seconds(figures: &Unsettled) -> String {
+    or_unknown(figures.oldest_unsettled_age_ms.map(|age| age / 1000))
+}
+
+fn or_unknown(figure: Option<u64>) -> String {
+    figure.map_or_else(|| "?".to_owned(), |figure| figure.to_string())
+}

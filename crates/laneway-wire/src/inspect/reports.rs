@@ -1,0 +1,179 @@
+//! What is stuck, why a queue needs attention, and its history. Some types extend a released one, and keep its schema's name.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{GroupLag, Load, QueueSummary, TimelinePoint};
+
+/// The figures that show a lack of progress. Both are null below feature level 3.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Unsettled {
+    /// Estimated age of the oldest message that is not settled, whether it is ready, in flight or held back; 0 if none.
+    pub oldest_unsettled_age_ms: Option<u64>,
+    /// Lanes or FIFO groups whose first unsettled message has failed or timed out. In a standard queue, such messages.
+    pub stuck_lanes: Option<u64>,
+}
+
+/// Why a queue needs attention. The most urgent reason sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum AttentionReason {
+    /// The last attempt of one of its webhooks failed.
+    WebhookFailing,
+    /// It has stuck lanes.
+    Stuck,
+    /// It has dead letters.
+    DeadLetters,
+    /// A message has waited for a minute, or has been unsettled for an hour.
+    OldMessage,
+    /// Its deliveries are paused.
+    Paused,
+    /// A reason of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl AttentionReason {
+    /// The word in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::WebhookFailing => "webhookFailing",
+            Self::Stuck => "stuck",
+            Self::DeadLetters => "deadLetters",
+            Self::OldMessage => "oldMessage",
+            Self::Paused => "paused",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A queue or realm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "QueueSummary")]
+#[non_exhaustive]
+pub struct QueueReport {
+    #[serde(flatten)]
+    pub summary: QueueSummary,
+    #[serde(flatten)]
+    pub unsettled: Unsettled,
+    /// Webhooks that are not paused and whose last attempt failed.
+    #[serde(default)]
+    pub failing_webhooks: u64,
+    /// Why it needs attention, most urgent first. Empty if it does not.
+    #[serde(default)]
+    pub reasons: Vec<AttentionReason>,
+}
+
+/// A page of queues and realms.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "QueueSummaries")]
+#[non_exhaustive]
+pub struct QueueReports {
+    /// Matches on all pages.
+    pub total: usize,
+    pub queues: Vec<QueueReport>,
+}
+
+/// Totals over the caller's queues.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "ClusterOverview")]
+#[non_exhaustive]
+pub struct OverviewReport {
+    pub queues: usize,
+    #[serde(flatten)]
+    pub load: Load,
+    #[serde(flatten)]
+    pub unsettled: Unsettled,
+    /// The worst ten of the queues that need attention.
+    pub attention: QueueReports,
+    /// The five largest backlogs.
+    pub busiest: Vec<QueueReport>,
+    /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor permission.
+    pub timeline: Vec<TimelinePoint>,
+}
+
+/// One consumer group on one queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "GroupLag")]
+#[non_exhaustive]
+pub struct GroupReport {
+    #[serde(flatten)]
+    pub lag: GroupLag,
+    #[serde(flatten)]
+    pub unsettled: Unsettled,
+}
+
+/// The consumer groups of a lane queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "GroupLags")]
+#[non_exhaustive]
+pub struct GroupReports {
+    pub total: usize,
+    /// Largest lag first.
+    pub groups: Vec<GroupReport>,
+}
+
+/// The last hour of a queue or realm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct QueueHistory {
+    /// Oldest first, about 30 seconds apart. The last one is of now.
+    pub points: Vec<HistoryPoint>,
+}
+
+/// A queue's figures at one time.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HistoryPoint {
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+    #[serde(flatten)]
+    pub load: Load,
+    #[serde(flatten)]
+    pub unsettled: Unsettled,
+    /// Partitions were down, so the figures are lower bounds.
+    pub partial: bool,
+}
+
+/// A page of a realm's durable subscriptions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RealmSubscriptions {
+    /// Subscriptions on all pages.
+    pub total: usize,
+    /// Largest backlog first.
+    pub subscriptions: Vec<RealmSubscription>,
+}
+
+/// A durable tyo-mq subscription with its backlog. Its dead letters count for the realm as a whole.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RealmSubscription {
+    pub consumer: String,
+    pub consumer_id: String,
+    pub producer: String,
+    /// The event or topic pattern, in lower case.
+    pub event: String,
+    /// Whether `event` is a topic pattern.
+    pub topic: bool,
+    pub group: Option<String>,
+    /// Null if the consumer does not acknowledge.
+    pub max_attempts: Option<u32>,
+    /// Messages that wait for the consumer.
+    pub backlog: u64,
+    pub in_flight: u64,
+    #[serde(flatten)]
+    pub unsettled: Unsettled,
+}
