@@ -255,7 +255,64 @@ pub(crate) enum Start {
 }
 
 pub(crate) fn plan() -> impl Strategy<Value = Plan> {
-    (bounds(), vec(entry(), 40..48)).prop_map(|(bounds, entries)| Plan { bounds, entries })
+    let parked = option::weighted(0.3, vec(intervene(), 0..3));
+    (bounds(), vec(entry(), 40..48), parked).prop_map(|(bounds, mut entries, parked)| {
+        if let Some(actions) = parked {
+            entries[0].acts = park_a_lane().into_iter().chain(actions).collect();
+        }
+        Plan { bounds, entries }
+    })
+}
+
+/// Random acts seldom park a lane and then act on it, so some plans begin with these.
+fn park_a_lane() -> [Act; 5] {
+    let settings = Settings {
+        lease_seconds: 2,
+        retry_limit: 0,
+        dead_letter_queue: true,
+        dlq_after_max_retries: true,
+        delay: 0,
+        window: 0,
+        dedup: false,
+    };
+    let failure = Signal {
+        status: AckStatus::Failed,
+        candidates: vec![0],
+        error: true,
+    };
+    [
+        Act::Configure {
+            queue: 0,
+            settings,
+            withheld: false,
+        },
+        Act::Park {
+            queue: 0,
+            parks: true,
+        },
+        Act::Push {
+            queue: 0,
+            lane: 0,
+            items: vec![Item::Store; 4],
+            rider: Rider::None,
+            request: None,
+        },
+        Act::Claim {
+            queue: 0,
+            group: 1,
+            lane: None,
+            lanes: 1,
+            messages: 2,
+            lease_ms: None,
+            auto_ack: false,
+        },
+        Act::Ack {
+            at: Target::Leased(0),
+            lease: LeaseChoice::Own,
+            items: vec![failure],
+            request: None,
+        },
+    ]
 }
 
 fn bounds() -> impl Strategy<Value = Bounds> {
