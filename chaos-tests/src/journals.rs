@@ -23,15 +23,28 @@ const DEADLINE: Duration = Duration::from_secs(300);
 /// Asks a node for the journal of each partition, and writes it beside the history in `dir`. A node that keeps none, or is
 /// too old to be asked, leaves none. Errors: a journal is there, but did not come whole.
 pub async fn take(connection: &mut Connection, node: u16, dir: &Path) -> anyhow::Result<()> {
+    take_first(connection, node, PARTITIONS, dir).await
+}
+
+/// The same for a cluster that has grown to `partitions`.
+pub(crate) async fn take_first(
+    connection: &mut Connection,
+    node: u16,
+    partitions: u16,
+    dir: &Path,
+) -> anyhow::Result<()> {
     let folder = dir.join(FOLDER);
     std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-    for partition in 0..PARTITIONS {
+    for partition in 0..partitions {
         let path = format!("/admin/v1/journal?partition={partition}");
         let answer = connection.call(Call::get(&path, DEADLINE)).await;
         let answer = answer.with_context(|| format!("{path} of node {node}"))?;
         match answer.status {
             200 => {
-                let file = folder.join(format!("node-{node}-partition-{partition}{FILE_END}"));
+                let mut file = folder.join(format!("node-{node}-partition-{partition}{FILE_END}"));
+                if file.exists() {
+                    file.set_file_name(format!("new-node-{node}-partition-{partition}{FILE_END}"));
+                }
                 std::fs::write(&file, &answer.body).with_context(|| file.display().to_string())?;
             }
             404 | 409 => return Ok(()),

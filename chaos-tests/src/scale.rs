@@ -22,6 +22,7 @@ use crate::cluster::{DEADLINE, READY_MAX, replicas};
 use crate::judge::judge;
 use crate::server::Settings;
 use crate::stats::say;
+use crate::workload::leftovers::await_no_long_polls;
 use crate::workload::setup::Fleet;
 
 const NODES: u16 = 6;
@@ -100,6 +101,9 @@ pub async fn run(
         Change::Scale { older } => Nodes::new(dir, older.unwrap_or(binary), NODES, settings)?,
         Change::Upgrade { older } => Nodes::new(dir, older, 3, settings)?,
     };
+    if let Change::Scale { older: None } = change {
+        nodes.keep_journals();
+    }
     let tyo_addresses = configure(&mut nodes)?;
     start_founders(&mut nodes).await?;
     let mut fleet = Fleet::new(dir, nodes.addresses(), seed, DEADLINE, LOAD, &[])?;
@@ -134,12 +138,18 @@ pub async fn run(
 
     fleet.end_load().await?;
     let running = nodes.lively();
-    // Push subscriptions keep long polls open, which would count as leaks.
-    fleet.drain(&[], DRAIN_FAILURES_MAX).await?;
+    // The tyo-mq client has gone without a goodbye, so its long polls end when its session times out.
+    for &node in &running {
+        await_no_long_polls(&mut fleet.client_at(node).broker).await?;
+    }
+    fleet.drain(&running, DRAIN_FAILURES_MAX).await?;
     replicas::converge_on(&nodes, &shared.recorder, running.len())
         .await
         .map_err(Error::msg)?;
     say(format_args!("PASS the replicas agree"));
+    nodes
+        .take_journals_of(&running, operator::PARTITIONS, dir)
+        .await?;
     nodes.kill(&running)?;
     let breaches = shared.recorder.finish().context("history")?;
     let judgement = judge(shared.recorder.path())?;

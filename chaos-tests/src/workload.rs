@@ -2,7 +2,7 @@
 
 mod broker;
 pub(crate) mod client;
-mod leftovers;
+pub(crate) mod leftovers;
 mod messages;
 pub mod named;
 pub(crate) mod plan;

@@ -188,6 +188,19 @@ impl Nodes {
         Ok(())
     }
 
+    /// The same for some nodes of a grown cluster.
+    pub(crate) async fn take_journals_of(
+        &self,
+        nodes: &[u16],
+        partitions: u16,
+        dir: &Path,
+    ) -> anyhow::Result<()> {
+        for slot in self.slots.iter().filter(|slot| nodes.contains(&slot.node)) {
+            journals::take_first(&mut self.admin(slot)?, slot.node, partitions, dir).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn addresses(&self) -> Vec<Address> {
         let address = |slot: &Slot| Address {
             node: slot.node,

@@ -20,6 +20,8 @@ const PLACEMENT: &str = "/admin/v1/cluster/placement";
 const PROGRESS: &str = "/api/v1/cluster/placement";
 pub(super) const GROW: &str = "/admin/v1/cluster/growth";
 pub(super) const GROWTH: &str = "/api/v1/cluster/growth";
+/// The count that the cluster grows to.
+pub(super) const PARTITIONS: u16 = 16;
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(200);
 /// A member from start to end, which gets all requests.
@@ -57,14 +59,15 @@ impl<'a> Operator<'a> {
         }
         self.kill_and_settle("3 to 6 nodes").await?;
 
-        self.request(GROW, json!({"partitions": 16})).await?;
-        for partitions in [8, 12, 16] {
+        self.request(GROW, json!({"partitions": PARTITIONS})).await?;
+        for partitions in [8, 12, PARTITIONS.into()] {
             self.kill().await?;
             self.wait_for(GROWTH, |growth| growth["partitions"].as_u64() >= Some(partitions))
                 .await?;
         }
         self.settle("4 to 16 partitions").await?;
 
+        self.take_journals(&[2]).await?;
         self.nodes.kill(&[2])?;
         self.nodes.wipe(2)?;
         self.readdress(2)?;
@@ -82,8 +85,19 @@ impl<'a> Operator<'a> {
                 .await?;
         }
         self.kill_and_settle("6 to 3 nodes").await?;
+        self.take_journals(&leaving).await?;
         self.nodes.kill(&leaving)?;
         self.nodes.ready_all(READY_MAX).await.map(drop)
+    }
+
+    /// A node that goes may be the only one to have applied some entries.
+    async fn take_journals(&self, nodes: &[u16]) -> anyhow::Result<()> {
+        let dir = self
+            .recorder
+            .path()
+            .parent()
+            .context("the history has no folder")?;
+        self.nodes.take_journals_of(nodes, PARTITIONS, dir).await
     }
 
     /// Gives a node a peer address that no other node's files have.

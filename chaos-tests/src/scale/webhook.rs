@@ -11,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use laneway_sim::workload::Failure;
 use laneway_sim::workload::messages::{MessageBroker, Outgoing};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -45,6 +46,8 @@ pub(super) async fn run(mut broker: HttpBroker, done: &Cell<bool>) -> anyhow::Re
         checked = ledger.check("webhook", done, send) => checked?,
         failed = serve(listener, &ledger) => failed?,
     }
+    // Its subscription keeps a long poll open, which would count as a leak.
+    delete_queue(&mut broker).await?;
     let mut seen = BTreeSet::new();
     for &number in ledger.arrivals().iter() {
         ensure!(
@@ -70,6 +73,22 @@ async fn create(broker: &mut HttpBroker, path: &str, body: Value) -> anyhow::Res
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
+}
+
+async fn delete_queue(broker: &mut HttpBroker) -> anyhow::Result<()> {
+    for _ in 0..SETUP_ATTEMPTS {
+        match broker
+            .send(Method::DELETE, "/v1/queues/hooked", "".into(), None, 0)
+            .await
+            .result
+        {
+            Ok(_) => return Ok(()),
+            // An earlier attempt has deleted it.
+            Err(Failure::Refused(why)) if why.starts_with("404") => return Ok(()),
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
+    Err(anyhow!("the webhook's queue cannot be deleted"))
 }
 
 async fn serve(listener: TcpListener, ledger: &Arc<Ledger>) -> anyhow::Result<()> {

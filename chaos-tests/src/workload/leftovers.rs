@@ -1,12 +1,30 @@
 //! What a node still holds after the drain.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use laneway_sim::oracle::history::{Leftovers, Record};
 
 use super::client::HttpBroker;
 use crate::http::Call;
+
+/// Longer than any session's timeout and any long poll.
+const LONG_POLLS_END_MAX: Duration = Duration::from_secs(90);
+
+/// Gives a node's long polls time to end. Those that remain are left for the leak check to report.
+pub(crate) async fn await_no_long_polls(broker: &mut HttpBroker) -> anyhow::Result<()> {
+    let started = Instant::now();
+    while started.elapsed() < LONG_POLLS_END_MAX {
+        let answer = broker
+            .raw(Call::get("/metrics/prometheus", Duration::from_secs(10)))
+            .await?;
+        if metric(&String::from_utf8_lossy(&answer.body), "laneway_parked_pops") == Some(0) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
+}
 
 /// Writes down what a node still has after the drain, by its own metrics.
 pub(crate) async fn note_leftovers(broker: &mut HttpBroker, node: u16) -> anyhow::Result<()> {

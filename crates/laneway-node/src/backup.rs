@@ -9,7 +9,7 @@ pub(crate) mod create;
 pub(crate) mod cut;
 mod offline;
 mod recover;
-mod restore;
+pub(crate) mod restore;
 pub(crate) mod source;
 
 pub use laneway_storage::backup::{BackupError, BackupHeader, BackupSummary, verify};

@@ -16,6 +16,7 @@ pub(crate) mod recovery;
 pub(crate) mod regrow;
 pub(crate) mod replica_views;
 pub(crate) mod requests;
+pub(crate) mod restored;
 mod tend;
 pub(crate) mod totals;
 
@@ -255,8 +256,8 @@ impl Cluster {
             }
         }
         let mut changed = Vec::new();
-        // The catalog is last: what it knows of is everywhere before it counts on the node.
-        for group in self.router.group_ids() {
+        let count = self.replicas.partition_count();
+        for group in self.change_order(member) {
             let is_elsewhere = self
                 .router
                 .layout()
@@ -269,6 +270,8 @@ impl Cluster {
                 changed.push(group);
             }
         }
+        self.check_no_split_since(count, member)?;
+        changed.sort_unstable();
         Ok(ClusterChanged { changed })
     }
 

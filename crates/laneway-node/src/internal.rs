@@ -1,5 +1,6 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+pub use crate::backup::restore::restore_on;
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
 pub use crate::dead_letters::DeadLetters;

@@ -1,3 +1,4 @@
 //! Items that only Laneway's other crates use. They may change in any release.
 
 pub use crate::force::{ForcedEntries, force_membership, sole_voter_checkpoint, stored_term};
+pub use crate::peer::ForeignCluster;

@@ -9,6 +9,7 @@ mod book;
 mod check;
 mod connect;
 mod fence;
+mod foreign;
 mod frame;
 mod handshake;
 mod keepalive;
@@ -41,6 +42,7 @@ use tokio::time::Instant;
 
 use admission::Caller;
 pub use check::check_peer_bytes;
+pub use foreign::ForeignCluster;
 pub(crate) use frame::time_for;
 use handshake::Class;
 pub use handshake::NodeIntroduction;
@@ -97,6 +99,12 @@ pub trait PeerService: Send + Sync + 'static {
     /// The replicas of this raft node id have lost what they had confirmed: their data is of an earlier time, and must not be
     /// relied on. Must not block; said again as long as it stays so, every some seconds.
     fn reverted(&self, raft_id: u64, reason: String);
+
+    /// True while a restored node may still give up its data and its cluster id. It rejects all peers meanwhile.
+    #[doc(hidden)]
+    fn is_undecided(&self) -> bool {
+        false
+    }
 }
 
 /// What is known of one peer now.
@@ -209,9 +217,11 @@ impl Peers {
         self.inner.keeps_out(raft_id)
     }
 
-    /// How this node introduces itself from the next connection on.
+    /// How this node introduces itself from the next connection on. Connections with other clusters end.
     pub fn introduce_as(&self, introduction: NodeIntroduction) {
         *lock(&self.inner.introduction) = introduction;
+        // Wakes `incompatible_with`.
+        self.inner.offer.send_modify(|_| ());
     }
 
     /// Calls the node's service on `node`. Errors say whether anything can have been done there. Cancel safety: a dropped call

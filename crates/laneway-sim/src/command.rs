@@ -4,22 +4,23 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use laneway_sim::sim::{Report, RunOptions, run, run_with_splits};
+use laneway_sim::sim::{Report, RunError, RunOptions, run, run_with_overlap, run_with_splits};
 
 /// Simulated seconds of load and faults when nothing else is said.
 const SECONDS_DEFAULT: u64 = 60;
 
-const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
+const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--overlap true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
+
+type Run = fn(&RunOptions) -> Result<Report, RunError>;
 
 pub(crate) fn main() -> ExitCode {
-    let (options, splits) = match parse(std::env::args().skip(1)) {
+    let (options, run) = match parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(why) => {
             eprintln!("laneway-sim: {why}\n{USAGE}");
             return ExitCode::FAILURE;
         }
     };
-    let run = if splits { run_with_splits } else { run };
     match run(&options) {
         Ok(report) => tell(&report),
         Err(error) => {
@@ -29,7 +30,7 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, bool), String> {
+fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), String> {
     let mut options = RunOptions {
         seed: 0,
         nodes: None,
@@ -39,7 +40,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, bool), 
         history: None,
         show: None,
     };
-    let (mut seeded, mut splits) = (false, false);
+    let (mut seeded, mut splits, mut overlap) = (false, false, false);
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| format!("{word} lacks its value"))?;
         match word.as_str() {
@@ -50,6 +51,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, bool), 
             "--nodes" => options.nodes = Some(number(&word, &value)?),
             "--seconds" => options.seconds = number(&word, &value)?,
             "--splits" => splits = number(&word, &value)?,
+            "--overlap" => overlap = number(&word, &value)?,
             "--trace" => options.trace = Some(value.into()),
             "--deep" => options.deep = number(&word, &value)?,
             "--history" => options.history = Some(value.into()),
@@ -60,10 +62,16 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, bool), 
     if !seeded {
         return Err("no seed was given".to_owned());
     }
-    if options.nodes.is_some_and(|nodes| nodes != 3 && nodes != 5) {
-        return Err("a simulation has 3 or 5 nodes".to_owned());
+    let (run, fewest): (Run, _) = match (splits, overlap) {
+        (false, false) => (run, 3),
+        (true, false) => (run_with_splits, 3),
+        (false, true) => (run_with_overlap, 4),
+        (true, true) => return Err("--overlap includes splits: leave out --splits".to_owned()),
+    };
+    if options.nodes.is_some_and(|nodes| nodes != fewest && nodes != 5) {
+        return Err(format!("this simulation has {fewest} or 5 nodes"));
     }
-    Ok((options, splits))
+    Ok((options, run))
 }
 
 fn number<T: FromStr>(word: &str, value: &str) -> Result<T, String> {

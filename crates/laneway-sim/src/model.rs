@@ -21,6 +21,7 @@ mod query;
 mod ready;
 mod reclaim;
 mod seek;
+mod split;
 mod trim;
 
 use laneway_core::command::Command;
@@ -30,6 +31,7 @@ use laneway_core::ids::{CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, P
 use laneway_core::internal::Parking;
 use laneway_core::reply::{Acked, DeadLetter, Effect, Outcome, Refusal, Reply, StoreChange};
 use laneway_core::settings::{GroupRow, QueueRow};
+use laneway_core::slots::SlotTable;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use self::bundle::Open;
@@ -55,6 +57,8 @@ pub struct ModelLimits {
 #[derive(Clone, Debug)]
 pub struct Model {
     partition: PartitionId,
+    /// The table of the latest split here.
+    slots: Option<SlotTable>,
     limits: ModelLimits,
     stamps: Stamps,
     catalog_version: CatalogVersion,
@@ -170,6 +174,7 @@ impl Model {
     pub fn new(partition: PartitionId, limits: ModelLimits) -> Self {
         Self {
             partition,
+            slots: None,
             limits,
             stamps: Stamps::default(),
             catalog_version: CatalogVersion(0),
@@ -217,6 +222,7 @@ impl Model {
         // A gateway gives one without an id to pushes that it can tell again by itself.
         let request = request.filter(|request| !request.id.is_empty());
         let reply = match self.answer_kept_for(request.as_ref()) {
+            _ if self.is_misrouted(&command) => Reply::Refused(Refusal::WrongPartition),
             Some(reply) => reply,
             None => {
                 let reply = self.dispatch(command);
@@ -262,10 +268,10 @@ impl Model {
                 self.dead_letters_filed = self.dead_letters_filed.max(by_clock) + (1 << 32);
                 Reply::Ticked
             }
-            Command::Recovery(_) => unreachable!("runs that split are judged without journals"),
+            Command::Recovery(_) => unreachable!("runs with a recovery are judged without journals"),
             Command::Controls(command) => self.control(command).unwrap_or_else(Reply::Refused),
             Command::Messages(_) => unreachable!("this model covers lane queues only"),
-            Command::Split(_) => unreachable!("runs that split are judged without journals"),
+            Command::Split(split) => Reply::Split(self.split(split)),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim, true),
             Command::ReclaimLanes(reclaim) => self.reclaim(&reclaim.lanes),

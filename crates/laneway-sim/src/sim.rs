@@ -6,6 +6,7 @@
 //! faults end and everything must work again, be drained, and agree; then the oracle judges what the clients saw.
 
 mod clock;
+mod data_loss;
 mod entropy;
 mod faults;
 mod load;
@@ -31,12 +32,14 @@ pub use self::options::RunOptions;
 pub use self::report::{Report, RunError};
 
 use self::clock::micros;
+use self::data_loss::DataLoss;
 use self::faults::Nemesis;
 use self::load::growth::SplitFaults;
+use self::load::overlap::Overlap;
 use self::load::{Phase, Shared};
 use self::machine::{Machine, Process};
 use self::net::{Streams, host_name};
-use self::options::Settings;
+use self::options::{Mode, Settings};
 use self::steps::Steps;
 use self::trace::Trace;
 use crate::oracle::history::{History, Record};
@@ -47,17 +50,24 @@ const AFTER_FAULTS_MAX: Duration = Duration::from_secs(400);
 
 /// Runs one seed to its end. Once per process: it takes the place of the process's randomness and of its log.
 pub fn run(options: &RunOptions) -> Result<Report, RunError> {
-    run_seed(options, None)
+    run_seed(options, Mode::Plain)
 }
 
-/// Like [`run`], while partitions are split. The reference model knows no splits, so journals are not replayed through it.
+/// Like [`run`], while partitions are split.
 pub fn run_with_splits(options: &RunOptions) -> Result<Report, RunError> {
-    run_seed(options, Some(SplitFaults::of(options.seed)))
+    run_seed(options, Mode::Splits)
 }
 
-fn run_seed(options: &RunOptions, splits: Option<SplitFaults>) -> Result<Report, RunError> {
+/// Like [`run`], with three replicas on four or five nodes, while all long operations overlap.
+#[doc(hidden)]
+pub fn run_with_overlap(options: &RunOptions) -> Result<Report, RunError> {
+    run_seed(options, Mode::Overlap)
+}
+
+fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     entropy::seed(options.seed);
-    let (settings, mut rng) = Settings::draw(options);
+    let (settings, mut rng) = Settings::draw(options, mode);
+    let splits = (mode == Mode::Splits).then(|| SplitFaults::of(options.seed));
     let trace = Trace::new(options.deep, options.show, options.trace.as_deref())?;
     tracing::subscriber::set_global_default(trace.clone()).map_err(|_| RunError::SecondRun)?;
     trace.add(&format!("seed {} {settings:?}", options.seed));
@@ -86,6 +96,8 @@ fn run_seed(options: &RunOptions, splits: Option<SplitFaults>) -> Result<Report,
         seed: rng.random(),
         steps: steps.clone(),
         splits,
+        overlap: (mode == Mode::Overlap).then(|| Overlap::new(options.seconds, settings.victim)),
+        data_loss: DataLoss::default(),
         scripted: Cell::new(splits.is_some_and(|faults| faults != SplitFaults::Random)),
         answers_lost: Cell::new(0),
         counts: RefCell::new([("answer lost", 0)].into()),
@@ -150,6 +162,14 @@ impl Run<'_> {
                 self.shared.answers_lost.set(self.settings.answers_lost);
                 self.phase.send_replace(Phase::Load);
             }
+            if self
+                .shared
+                .overlap
+                .as_ref()
+                .is_some_and(|overlap| overlap.ends_faults.take())
+            {
+                self.nemesis.heal(&mut sim);
+            }
             let scripted = self.shared.scripted.get();
             if scripted {
                 faults_end = faults_end.max(now);
@@ -168,19 +188,18 @@ impl Run<'_> {
 
     fn finish(mut self, outcome: Result<Duration, String>) -> Result<Report, RunError> {
         self.nemesis.finish();
+        let lost_at = self.shared.data_loss.at.get();
+        if lost_at.is_none() {
+            self.shared.read_journals();
+        }
         let mut history = std::mem::take(&mut *self.shared.history.borrow_mut());
+        if let Some(at) = lost_at {
+            data_loss::cut_history(&mut history, at);
+        }
         if let Some(path) = &self.options.history {
             write_history(path, &history)?;
         }
         let mut failures = Vec::new();
-        for machine in self
-            .shared
-            .machines
-            .iter()
-            .filter(|_| self.shared.splits.is_none())
-        {
-            failures.extend(machine.read_journals(&mut history.journals).err());
-        }
         let verdict = judge(&history);
         for operation in &history.operations {
             self.trace.add(&format!("{operation:?}"));
@@ -190,7 +209,12 @@ impl Run<'_> {
         failures.extend(
             violations.map(|violation| format!("invariant {}: {}", violation.invariant, violation.what)),
         );
-        for row in verdict.rules.iter().filter(|row| row.undecided > 0) {
+        let must_decide = |rule| lost_at.is_none() || data_loss::DECIDABLE_RULES.contains(&rule);
+        for row in verdict
+            .rules
+            .iter()
+            .filter(|row| row.undecided > 0 && must_decide(row.rule))
+        {
             let (rule, undecided, why) = (row.rule, row.undecided, row.reasons.join("; "));
             failures.push(format!("invariant {rule}: {undecided} undecided: {why}"));
         }

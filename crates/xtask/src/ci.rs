@@ -47,6 +47,11 @@ const STEPS: &[Step] = &[
         Xtask("sim 3 --seed 0 --nodes 3 --seconds 10 --splits --skip-regressions"),
     ),
     Step::new(
+        "overlap",
+        Background,
+        Xtask("sim 12 --seed 1 --seconds 20 --overlap --skip-regressions"),
+    ),
+    Step::new(
         "determinism",
         Background,
         Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),

@@ -34,7 +34,7 @@ pub(crate) struct SimArgs {
     /// The first seed; without a number of seeds the only one, and seeds.txt is left out. Drawn from the time when not given.
     #[arg(long)]
     seed: Option<u64>,
-    /// 3 or 5; without it the seed decides.
+    /// 3 or 5, and with --overlap 4 or 5; without it the seed decides.
     #[arg(long, value_parser = clap::value_parser!(u16).range(3..=5))]
     nodes: Option<u16>,
     /// Simulated seconds of load and faults in each run.
@@ -52,6 +52,9 @@ pub(crate) struct SimArgs {
     /// Splits partitions in every run. Of three consecutive seeds, two cut the power at each step of a split.
     #[arg(long)]
     splits: bool,
+    /// Overlaps splits, moves, rebuilds, membership changes, redrives, backups, restores and recoveries, with three replicas.
+    #[arg(long, conflicts_with = "splits")]
+    overlap: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -73,7 +76,10 @@ pub(crate) struct SimArgs {
 }
 
 pub(crate) fn run(args: &SimArgs) -> Result<()> {
-    ensure!(args.nodes != Some(4), "a simulation has 3 or 5 nodes");
+    ensure!(
+        args.nodes != Some(if args.overlap { 3 } else { 4 }),
+        "a simulation has 3 or 5 nodes, and with --overlap 4 or 5"
+    );
     let binary = build()?;
     let single = args.seed.is_some() && args.seeds.is_none() && args.hours.is_none();
     let mut kept = Vec::new();
@@ -199,6 +205,7 @@ impl Runs<'_> {
             seed: self.first.wrapping_add(u64::try_from(at).unwrap_or(u64::MAX)),
             nodes: self.args.nodes,
             seconds: self.args.seconds,
+            overlap: self.args.overlap,
         })
     }
 
@@ -208,7 +215,9 @@ impl Runs<'_> {
         if let Some(trace) = trace {
             command.arg("--trace").arg(trace);
         }
-        if self.args.splits {
+        if seed.overlap {
+            command.args(["--overlap", "true"]);
+        } else if self.args.splits {
             command.args(["--splits", "true"]);
         }
         if self.args.deep {

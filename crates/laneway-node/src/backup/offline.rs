@@ -14,7 +14,7 @@ use laneway_storage::backup::BackupError;
 use laneway_storage::checkpoint::CheckpointStore;
 use laneway_storage::codec::{self, Origin};
 use laneway_storage::snapshot::Generation;
-use laneway_storage::vfs::{RealVfs, Vfs, VfsLock};
+use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::{Wal, WalOptions};
 use serde::de::DeserializeOwned;
 
@@ -51,9 +51,8 @@ pub struct PartitionState {
     pub(super) deleted_queues: Vec<laneway_core::ids::QueueId>,
 }
 
-pub(super) fn lock(dir: &Path) -> Result<Box<dyn VfsLock>, OfflineError> {
-    RealVfs
-        .lock_exclusive(&dir.join(LOCK_FILE))
+pub(super) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, OfflineError> {
+    vfs.lock_exclusive(&dir.join(LOCK_FILE))
         .map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
                 OfflineError::Rejected("the directory is in use: stop the node first".to_owned())
@@ -71,15 +70,20 @@ pub(super) struct DataDir<'a> {
 
 impl<'a> DataDir<'a> {
     /// The caller holds the [`lock`].
-    pub(super) fn open(options: &'a NodeOptions) -> io::Result<Self> {
-        let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
+    pub(super) fn open(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> io::Result<Self> {
         let wal_options = WalOptions {
             segment_bytes: options.storage.wal_segment_bytes,
             segments_max: options.storage.wal_segments_max,
             tail_cache_bytes: 0,
         };
-        let (wal, _) = Wal::open(Arc::clone(&vfs), options.data_dir.join("wal"), wal_options)
-            .map_err(io::Error::other)?;
+        // Every write is waited for, so the log needs no thread of its own.
+        let (wal, _) = Wal::open_undriven(
+            Arc::clone(&vfs),
+            options.data_dir.join("wal"),
+            wal_options,
+            Box::new(|| ()),
+        )
+        .map_err(io::Error::other)?;
         Ok(Self { options, vfs, wal })
     }
 
@@ -95,7 +99,7 @@ impl<'a> DataDir<'a> {
         let (path, last) = (self.path_of(group), self.wal.last(group));
         let tombstone = Tombstone::read(&*self.vfs, &path).map_err(io::Error::other)?;
         Ok(last.is_some()
-            && path.exists()
+            && self.vfs.exists(&path)?
             && tombstone.is_none_or(|deleted| deleted.returned && last >= deleted.last))
     }
 

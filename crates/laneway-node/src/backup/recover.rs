@@ -1,6 +1,7 @@
 //! Turns the survivor of a lost quorum into a new cluster.
 
 use std::io;
+use std::sync::Arc;
 
 use laneway_core::catalog::{CatalogCommand, CatalogEntry, CatalogMachine, CatalogReply};
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
@@ -37,9 +38,15 @@ pub struct Recovery<'a> {
 impl<'a> Recovery<'a> {
     /// Locks the data directory and replays it in memory. Blocking.
     pub fn inspect(options: &'a NodeOptions) -> Result<Self, OfflineError> {
-        let identity = read_identity(options)?;
-        let lock = lock(&options.data_dir)?;
-        let data = DataDir::open(options)?;
+        Self::inspect_on(Arc::new(RealVfs), options)
+    }
+
+    /// Like [`Self::inspect`], on the given file system.
+    #[doc(hidden)]
+    pub fn inspect_on(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> Result<Self, OfflineError> {
+        let identity = read_identity(&*vfs, options)?;
+        let lock = lock(&*vfs, &options.data_dir)?;
+        let data = DataDir::open(vfs, options)?;
         let mut catalog = data.replay_catalog()?;
         let count = stored_growth(&catalog).map_or(identity.partitions, |growth| growth.count);
         let ids = (0..count).map(PartitionId);
@@ -93,10 +100,10 @@ impl<'a> Recovery<'a> {
 
     /// Makes this node the only voter of a cluster with a new id. If interrupted, the recovery can be repeated. Blocking.
     pub fn commit(self) -> Result<(), OfflineError> {
-        let dir = &self.data.options.data_dir;
+        let (vfs, dir) = (&*self.data.vfs, &self.data.options.data_dir);
         // With this file, corrupt data would be moved aside in the hope that peers have a copy.
-        if RealVfs.exists(&dir.join(VOTERS_FILE))? {
-            RealVfs.remove(&dir.join(VOTERS_FILE))?;
+        if vfs.exists(&dir.join(VOTERS_FILE))? {
+            vfs.remove(&dir.join(VOTERS_FILE))?;
         }
         // The new id comes before any forced entry, so that no former member ever sees one.
         let identity = Identity {
@@ -104,7 +111,7 @@ impl<'a> Recovery<'a> {
             voters: Vec::new(),
             ..self.identity
         };
-        identity.write(&RealVfs, dir).map_err(io::Error::other)?;
+        identity.write(vfs, dir).map_err(io::Error::other)?;
         for state in self.partitions.iter().filter(|_| self.can_repair) {
             let skip = Some(recovery::skip_ids_entry());
             force_sole_voter(&self.data.wal, state.partition, identity.raft_id(), skip)?;
@@ -136,9 +143,9 @@ fn incomplete(reason: &str) -> OfflineError {
     ))
 }
 
-fn read_identity(options: &NodeOptions) -> Result<Identity, OfflineError> {
+fn read_identity(vfs: &dyn Vfs, options: &NodeOptions) -> Result<Identity, OfflineError> {
     let dir = &options.data_dir;
-    let identity = Identity::read(&RealVfs, dir).map_err(io::Error::other)?;
+    let identity = Identity::read(vfs, dir).map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| unfit("the directory holds no data"))?;
     if (identity.node, &identity.cluster) != (options.node, &options.cluster) {
         let Identity { node, cluster, .. } = identity;
@@ -146,12 +153,12 @@ fn read_identity(options: &NodeOptions) -> Result<Identity, OfflineError> {
             "the directory belongs to node {node} of cluster {cluster}: give that node's configuration"
         )));
     }
-    if !Identity::is_current(&RealVfs, dir)? {
+    if !Identity::is_current(vfs, dir)? {
         return Err(OfflineError::Rejected(
             "an older release wrote the directory: start and stop the node once with this one".to_owned(),
         ));
     }
-    if condemned::reason(&RealVfs, dir)?.is_some() || !Wal::exists(&RealVfs, &dir.join("wal"))? {
+    if condemned::reason(vfs, dir)?.is_some() || !Wal::exists(vfs, &dir.join("wal"))? {
         return Err(unfit("this node's data is corrupt"));
     }
     Ok(identity)

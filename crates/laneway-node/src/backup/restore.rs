@@ -15,7 +15,7 @@ use laneway_storage::vfs::{RealVfs, Vfs};
 
 use super::offline::{DataDir, OfflineError, lock};
 use super::{AUTHENTICATION, replay_settings};
-use crate::cluster::regrow;
+use crate::cluster::restored;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::options::NodeOptions;
 
@@ -26,6 +26,16 @@ pub fn restore(backup: impl Read, options: &NodeOptions) -> Result<BackupSummary
 
 /// Like [`restore`]. If the backup's cluster required credentials or had API keys, `if_authenticated` can reject it.
 pub fn restore_checked(
+    backup: impl Read,
+    options: &NodeOptions,
+    if_authenticated: impl Fn() -> Result<(), OfflineError>,
+) -> Result<BackupSummary, OfflineError> {
+    restore_on(Arc::new(RealVfs), backup, options, if_authenticated)
+}
+
+/// Like [`restore_checked`], on the given file system.
+pub fn restore_on(
+    vfs: Arc<dyn Vfs>,
     backup: impl Read,
     options: &NodeOptions,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
@@ -49,22 +59,18 @@ pub fn restore_checked(
         )));
     }
     let dir = &options.data_dir;
-    RealVfs.create_dir_all(dir)?;
+    vfs.create_dir_all(dir)?;
     // Before locking, to leave no lock file among other data, and again in case a node ran in between.
-    check_empty(dir)?;
-    let _lock = lock(dir)?;
-    check_empty(dir)?;
-    unpack(reader, header, options, if_authenticated).inspect_err(|_| {
-        // The first error is the one to report.
-        drop(regrow::save(&RealVfs, dir, &[]));
-        for name in ["wal", "partitions", "catalog"] {
-            drop(RealVfs.remove_dir_all(&dir.join(name)));
-        }
-    })
+    check_empty(&*vfs, dir)?;
+    let _lock = lock(&*vfs, dir)?;
+    check_empty(&*vfs, dir)?;
+    // The first error is the one to report.
+    unpack(&vfs, reader, header, options, if_authenticated)
+        .inspect_err(|_| drop(restored::delete_data(&*vfs, dir)))
 }
 
-fn check_empty(dir: &Path) -> Result<(), OfflineError> {
-    match RealVfs
+fn check_empty(vfs: &dyn Vfs, dir: &Path) -> Result<(), OfflineError> {
+    match vfs
         .list(dir)?
         .iter()
         .find(|name| ![LOCK_FILE, "lost+found"].contains(&name.as_str()))
@@ -77,14 +83,15 @@ fn check_empty(dir: &Path) -> Result<(), OfflineError> {
 }
 
 fn unpack(
+    vfs: &Arc<dyn Vfs>,
     mut reader: BackupReader<impl Read>,
     header: BackupHeader,
     options: &NodeOptions,
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     // A node rejects a catalog without an identity, which is written last. So an interrupted restore never serves.
-    RealVfs.create_dir_all(&options.data_dir.join("catalog"))?;
-    let data = DataDir::open(options)?;
+    vfs.create_dir_all(&options.data_dir.join("catalog"))?;
+    let data = DataDir::open(Arc::clone(vfs), options)?;
     for group in header.groups() {
         unpack_group(&mut reader, &data, group)?;
     }
@@ -104,7 +111,7 @@ fn unpack(
     };
     let identity = Identity {
         cluster: options.cluster.clone(),
-        cluster_id: rand::random::<u64>().max(1),
+        cluster_id: restored::cluster_id(summary.checksum),
         node: options.node,
         generation: rand::random::<u64>() & GENERATION_MAX,
         partitions: options.partitions,
@@ -118,8 +125,9 @@ fn unpack(
             commands: Vec::new(),
         },
     )?;
+    restored::mark_undecided(&**vfs, &options.data_dir, &data.wal)?;
     identity
-        .write(&RealVfs, &options.data_dir)
+        .write(&**vfs, &options.data_dir)
         .map_err(io::Error::other)?;
     Ok(summary)
 }

@@ -289,6 +289,28 @@ impl Change<'_> {
 }
 
 impl Cluster {
+    /// A node joins the catalog first and leaves it last. Without the catalog it could lead a partition and not serve it.
+    pub(super) fn change_order(&self, change: ChangeMember) -> Vec<PartitionId> {
+        let mut groups: Vec<_> = self.router.group_ids().collect();
+        if matches!(change, ChangeMember::Add(_)) {
+            groups.rotate_right(1);
+        }
+        groups
+    }
+
+    /// Fails if a split may have copied a partition's members from before the change, which covered `count` partitions.
+    pub(super) fn check_no_split_since(&self, count: u16, change: ChangeMember) -> Result<(), RequestError> {
+        if matches!(change, ChangeMember::Lead(_)) || self.replicas.catalog.growth().target <= count {
+            return Ok(());
+        }
+        let message = "partitions are being split, and the new ones may lack the change; retry it when the growth has finished";
+        Err(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::Retry,
+            message,
+        ))
+    }
+
     /// Whether this node is `member`.
     fn is_node(&self, member: u16) -> bool {
         self.router.standing.identity().node == member

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
 
-use super::{Cluster, DescribeGroup};
+use super::{Cluster, DescribeGroup, restored};
 use crate::routing::membership::{Outside, Part};
 
 /// Between two looks at whether the others count on this node.
@@ -30,7 +30,10 @@ pub(super) async fn watch(cluster: &Cluster, peers: &Peers) {
             .router
             .group_ids()
             .all(|group| cluster.router.knows_leader(group));
-        let now = if cluster
+        let cluster_id = cluster.router.standing.identity().cluster_id;
+        let now = if let Some(peer) = restored::serving_duplicate(peers, cluster_id).await {
+            Part::Outside(Outside::Duplicate(peer))
+        } else if cluster
             .router
             .group_ids()
             .any(|group| cluster.replicas.leads(group))

@@ -63,10 +63,11 @@ impl State {
 impl Cluster {
     /// Runs until aborted.
     pub(super) async fn run_placement(self: Arc<Self>, peers: Peers) {
-        futures_util::future::join3(
+        futures_util::future::join4(
             self.follow_layout(&peers),
             Box::pin(self.coordinate()),
             Box::pin(self.drop_moved_replicas()),
+            Box::pin(self.open_missing_voters()),
         )
         .await;
     }

@@ -55,10 +55,8 @@ impl Scope<'_> {
     pub fn includes_task(&self, task: &Task) -> bool {
         let (caller, kind) = (self.caller, task.kind());
         let origin = task.filter().group.as_deref().filter(|_| kind == Kind::Message);
-        task.project() == caller.project()
-            && !(kind == Kind::Realm && caller.has_patterns())
-            && caller.can_access(&task.queue)
-            && (self.includes(kind, &task.queue) || origin.is_some_and(|name| self.includes(kind, name)))
+        let includes = |name| self.includes(kind, task.project(), name);
+        caller.can_access(&task.queue) && (includes(&task.queue) || origin.is_some_and(includes))
     }
 }
 

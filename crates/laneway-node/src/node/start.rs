@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use super::{Inner, Node, close_wal};
 use crate::access::Access;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::recovery::fence;
-use crate::cluster::{Cluster, condemned};
+use crate::cluster::{Cluster, condemned, restored};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::inspect::Inspector;
@@ -41,6 +42,9 @@ use crate::standing::Standing;
 use crate::waiting::{Feed, Waiters};
 
 pub use outcome::{Recovered, StartError};
+
+/// The peer port closes in the background.
+const PORT_RELEASE_WAIT: Duration = Duration::from_millis(200);
 
 fn replica_error(error: laneway_replica::StartError) -> StartError {
     use laneway_replica::StartError::{Io, MessagesMissing, Open};
@@ -82,6 +86,7 @@ struct Foundation {
     fenced: BTreeSet<u64>,
     new: bool,
     has_data_aside: bool,
+    is_undecided: bool,
     wal: Wal,
     wal_segments: usize,
     entries: u64,
@@ -107,6 +112,7 @@ impl Foundation {
                 std::io::ErrorKind::WouldBlock => StartError::DataDirInUse { dir: dir.clone() },
                 _ => in_dir(error),
             })?;
+        restored::finish_discard(&*vfs, &dir).map_err(in_dir)?;
         let level = upgrade::read_level(&*vfs, &dir, settings.feature_level_max)?;
         let found = upgrade::read_identity(&*vfs, &dir)?;
         let condemned = condemned::reason(&*vfs, &dir).map_err(in_dir)?;
@@ -157,6 +163,7 @@ impl Foundation {
             fenced,
             new,
             has_data_aside,
+            is_undecided: restored::is_undecided(&*vfs, &dir, &wal),
             wal,
             wal_segments: recovery.segments,
             entries: recovery.entries,
@@ -221,6 +228,32 @@ impl Foundation {
         }
     }
 
+    /// Whether an undecided node serves its restored data. Otherwise nothing is left running.
+    async fn keeps_restored_data(&self, peers: Option<&Peers>) -> Result<bool, StartError> {
+        let preferred = match peers {
+            Some(peers) => {
+                restored::preferred_peer(peers, self.identity.node, self.identity.cluster_id).await
+            }
+            None => None,
+        };
+        let (vfs, dir) = (Arc::clone(&self.seams.vfs), self.options.data_dir.clone());
+        let decide = move || restored::decide(&*vfs, &dir, preferred.is_some());
+        let decided = run_blocking(&*self.seams.vfs, decide).await;
+        let decided = decided.map_err(std::io::Error::other).and_then(|decided| decided);
+        if preferred.is_some() || decided.is_err() {
+            peers.inspect(|peers| peers.shutdown());
+            close_wal(&*self.seams.vfs, &self.wal).await;
+        }
+        decided.map_err(|source| io_error(self.options.data_dir.display(), source))?;
+        if let Some(peer) = preferred {
+            tracing::warn!(
+                peer,
+                "a peer was restored from the same backup: this node deletes its own copy and joins that cluster"
+            );
+        }
+        Ok(preferred.is_none())
+    }
+
     /// Starts all replicas, or leaves nothing running.
     async fn start_replicas(
         &self,
@@ -252,10 +285,20 @@ impl Foundation {
         started
     }
 
-    async fn build(self, settings: NodeSettings, started: Instant) -> Result<(Node, Recovered), StartError> {
+    /// Returns `None` if the node has discarded its restored data, and must be opened again.
+    async fn build(
+        self,
+        settings: NodeSettings,
+        started: Instant,
+    ) -> Result<Option<(Node, Recovered)>, StartError> {
         let standing = self.standing();
         let service = Arc::new(NodeService::default());
+        service.is_undecided.store(self.is_undecided, Ordering::SeqCst);
         let peers = self.start_peers(&standing, Arc::clone(&service)).await?;
+        if self.is_undecided && !self.keeps_restored_data(peers.as_ref()).await? {
+            return Ok(None);
+        }
+        service.is_undecided.store(false, Ordering::SeqCst);
         let feed = Arc::new(Feed::default());
         let replicas = self
             .start_replicas(settings, peers.as_ref(), Arc::clone(&feed))
@@ -316,7 +359,7 @@ impl Foundation {
         node.note_history().await;
         node.run_tasks();
         election::wait_if_alone(&node.inner.router).await;
-        Ok((node, recovered))
+        Ok(Some((node, recovered)))
     }
 }
 
@@ -360,13 +403,16 @@ async fn open_and_build(
     seams: Seams,
 ) -> Result<(Node, Recovered), StartError> {
     let started = Instant::now();
-    let vfs = Arc::clone(&seams.vfs);
-    let (opened, settings) = run_blocking(&*vfs, move || {
-        Foundation::open(options, seams, &settings).map(|opened| (opened, settings))
-    })
-    .await
-    .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
-    opened.build(settings, started).await
+    loop {
+        let given = (options.clone(), seams.clone(), settings.clone());
+        let opened = run_blocking(&*seams.vfs, move || Foundation::open(given.0, given.1, &given.2))
+            .await
+            .map_err(|error| io_error("opening the data directory", std::io::Error::other(error)))??;
+        if let Some(built) = opened.build(settings.clone(), started).await? {
+            return Ok(built);
+        }
+        tokio::time::sleep(PORT_RELEASE_WAIT).await;
+    }
 }
 
 fn read_fenced(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<u64>, StartError> {

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -202,6 +203,7 @@ impl GroupVerb for waiting::Subscribe {}
 #[derive(Debug, Default)]
 pub(crate) struct NodeService {
     node: OnceLock<Weak<Inner>>,
+    pub(super) is_undecided: AtomicBool,
 }
 
 impl NodeService {
@@ -221,6 +223,10 @@ impl PeerService for NodeService {
             };
             dispatch(&inner, from, body).await
         })
+    }
+
+    fn is_undecided(&self) -> bool {
+        self.is_undecided.load(Ordering::SeqCst)
     }
 
     fn reverted(&self, raft_id: u64, reason: String) {

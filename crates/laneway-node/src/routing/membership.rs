@@ -17,6 +17,8 @@ pub(crate) enum Outside {
     NotAdded,
     /// It lost its data, and the leaders have not added its new data directory yet.
     Rejoining,
+    /// The given peer was restored from the same backup, and serves as another cluster.
+    Duplicate(u16),
 }
 
 impl Outside {
@@ -27,6 +29,9 @@ impl Outside {
             ),
             Self::Rejoining => format!(
                 "node {node} has a new data directory and rejoins the cluster by itself after generation_takeover_ms"
+            ),
+            Self::Duplicate(peer) => format!(
+                "nodes {node} and {peer} are separate clusters that were restored from the same backup: stop one of them and start it with an empty data directory, which loses the writes that it took"
             ),
             Self::NotAdded => format!(
                 "node {node} is not a member of the cluster yet: laneway ctl cluster add-node {node} at another node adds it"

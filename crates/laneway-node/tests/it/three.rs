@@ -1,6 +1,8 @@
 //! Three nodes, or more, in one process, over loopback.
 
 #[cfg(test)]
+mod healing;
+#[cfg(test)]
 mod placement;
 #[cfg(test)]
 mod recovery;

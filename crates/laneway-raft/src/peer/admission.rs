@@ -41,7 +41,7 @@ impl Peers {
 
 impl Inner {
     /// Whether two nodes belong together. A node without a cluster id belongs to any cluster of its name.
-    fn check(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
+    pub(super) fn check(&self, theirs: &NodeIntroduction) -> Result<(), Refused> {
         let (ours, raft_id) = (self.introduction(), theirs.raft_id);
         if ours.cluster != theirs.cluster {
             let (ours, theirs) = (ours.cluster, theirs.cluster.clone());
@@ -82,6 +82,10 @@ impl Inner {
                 ours: crate::node_number(ours),
                 wanted: to,
             });
+        }
+        if self.service.is_undecided() {
+            let cluster_id = self.introduction().cluster_id;
+            return Err(Refused::Undecided { cluster_id });
         }
         self.check(theirs)?;
         let node = theirs.node();

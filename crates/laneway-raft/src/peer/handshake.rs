@@ -141,6 +141,10 @@ pub(crate) enum Refused {
         raft_id: u64,
         by: u64,
     },
+    /// Older releases cannot read this one, and simply try again.
+    Undecided {
+        cluster_id: u64,
+    },
 }
 
 impl Refused {
@@ -159,6 +163,7 @@ impl Refused {
             Self::Levels { .. } => "levels",
             Self::Unauthenticated(_) => "unauthenticated",
             Self::Lost { .. } => "lost",
+            Self::Undecided { .. } => "undecided",
         }
     }
 }
@@ -184,6 +189,9 @@ impl fmt::Display for Refused {
                 "a recovery declared the data of node {} (generation {:012x}) lost: start it with an empty data directory",
                 node_number(*raft_id),
                 raft_id & crate::GENERATION_MAX
+            ),
+            Self::Undecided { .. } => f.write_str(
+                "a restored node first checks whether a peer was restored from the same backup: wait",
             ),
             Self::OtherCluster { ours, theirs } => write!(
                 f,

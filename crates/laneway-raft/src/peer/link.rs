@@ -16,7 +16,7 @@ use super::wire::{PeerCallError, Wire, WireStream, write_frames};
 use super::{Answer, Inner};
 
 /// Longest wait for a connection and for its handshake.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// Pause before the first new attempt after a connection ended. Doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -32,7 +32,7 @@ const ATTEMPTS_LOGGED: u32 = 1;
 pub(super) struct Link {
     node: u16,
     class: Class,
-    address: String,
+    pub(super) address: String,
     state: Mutex<State>,
     /// Somebody has reason to believe that the peer is there.
     poked: Notify,
@@ -202,7 +202,7 @@ impl Link {
         let writing = write_frames(frames, &mut stream.output, self.class.body_bytes_max());
         let reason = tokio::select! {
             error = reading => Reason::Frame(error),
-            refused = inner.incompatible_with(offer) => Reason::Refused(refused),
+            refused = inner.incompatible_with(&welcome, offer) => Reason::Refused(refused),
             refused = inner.until_fenced(welcome.raft_id) => Reason::Refused(refused),
             written = writing => written.err().map_or(Reason::Stopping, Reason::Frame),
             () = inner.stopping.cancelled() => Reason::Stopping,

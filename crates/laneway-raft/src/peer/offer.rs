@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::handshake::Refused;
+use super::handshake::{NodeIntroduction, Refused};
 use super::{Inner, Peers};
 
 /// Versions of the frames that follow the handshake. A release must keep the newest version of the release before it.
@@ -96,11 +96,11 @@ impl Inner {
         *self.offer.borrow()
     }
 
-    /// Resolves once this node requires a level that a connected peer did not offer.
-    pub(super) async fn incompatible_with(&self, theirs: Offer) -> Refused {
+    /// Resolves once this node requires a level that a connected peer did not offer, or has joined another cluster than the peer's.
+    pub(super) async fn incompatible_with(&self, peer: &NodeIntroduction, theirs: Offer) -> Refused {
         let mut changes = self.offer.subscribe();
         loop {
-            if let Err(refused) = self.offer().check(theirs) {
+            if let Err(refused) = self.offer().check(theirs).and_then(|()| self.check(peer)) {
                 return refused;
             }
             // `self` holds the sender, so the channel stays open.

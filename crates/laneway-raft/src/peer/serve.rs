@@ -106,7 +106,7 @@ pub(super) async fn serve(
     inner.poke(node);
     let error = tokio::select! {
         error = talk(Arc::clone(&inner), node, room, class.body_bytes_max(), stream) => error,
-        refused = inner.incompatible_with(offer) => HandshakeError::RefusedHere(refused).into(),
+        refused = inner.incompatible_with(&from, offer) => HandshakeError::RefusedHere(refused).into(),
         refused = inner.until_fenced(from.raft_id) => HandshakeError::RefusedHere(refused).into(),
         () = connected.replaced() => ServeError::Replaced,
         () = inner.superseded(&from) => ServeError::Replaced,

@@ -40,9 +40,8 @@ impl Replicas {
         }
     }
 
-    /// Prepares for opening `id` empty. Fails if a replica here is still to create it: that copy counts towards the
-    /// quorum that stored the moved messages.
-    pub(super) async fn forgo_fork(&self, id: PartitionId) -> Result<(), OpenError> {
+    /// Fails if a replica here is still to create `id`: that copy counts towards the quorum that stored the moved messages.
+    pub(super) fn check_no_fork_is_due(&self, id: PartitionId) -> Result<(), OpenError> {
         let forks = &self.context.forks;
         if id.0 < forks.initial || self.partition(id).is_some() {
             return Ok(());
@@ -61,6 +60,14 @@ impl Replicas {
                     format!("partition {parent} has not applied its split here yet"),
                 ));
             }
+        }
+        Ok(())
+    }
+
+    /// Prepares for opening `id` empty. A split that is applied later leaves its directory alone.
+    pub(super) async fn forgo_fork(&self, id: PartitionId) -> Result<(), OpenError> {
+        if id.0 < self.context.forks.initial || self.partition(id).is_some() {
+            return Ok(());
         }
         on_disk(&self.context.for_partition(id), id, |context, _| {
             let _creating = context

@@ -51,6 +51,13 @@ impl Replicas {
 
     /// Opens a replica that gets all its data from the partition's leader.
     pub async fn open_empty(&self, id: PartitionId) -> Result<(), OpenError> {
+        self.check_no_fork_is_due(id)?;
+        self.open_without_fork(id).await
+    }
+
+    /// Like [`Self::open_empty`], even if a replica here has yet to apply the split that creates the partition.
+    #[doc(hidden)]
+    pub async fn open_without_fork(&self, id: PartitionId) -> Result<(), OpenError> {
         self.forgo_fork(id).await?;
         self.open_partition(id).await
     }

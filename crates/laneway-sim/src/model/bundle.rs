@@ -125,6 +125,10 @@ impl Model {
         Reply::BundleForgotten
     }
 
+    pub(super) fn has_prepared_part(&self) -> bool {
+        self.open.iter().any(|open| open.part.is_some())
+    }
+
     pub(super) fn has_prepared_push(&self, queue: QueueId, lane: &str) -> bool {
         let parts = self.open.iter().filter_map(|open| open.part.as_ref());
         parts

@@ -26,7 +26,7 @@ use self::parking::Stop;
 /// How long keyed replies and successful acks are remembered.
 const REMEMBER_SECONDS: u32 = 600;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct MessageModel {
     now: Stamps,
     version: CatalogVersion,
@@ -45,7 +45,7 @@ struct MessageModel {
 }
 
 /// What the engine chose in the current command.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Choices {
     stored: VecDeque<Position>,
     received: Vec<Position>,
@@ -53,7 +53,7 @@ struct Choices {
     exhausted: Vec<Position>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Message {
     queue: QueueId,
     /// In a FIFO queue, messages with the same value are ordered.

@@ -1,6 +1,8 @@
 //! The journals, replayed by the reference model: what every entry should have answered, and what is stored where.
 
 mod listings;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -8,7 +10,8 @@ use laneway_core::command::{Command, Nack};
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::journal::{Applied, Record};
 use laneway_core::messages::MessageCommand;
-use laneway_core::reply::{Reply, StoreChange};
+use laneway_core::reply::{Outcome, Reply, StoreChange};
+use laneway_core::slots::{Split, SplitReply};
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use self::listings::{Listing, listings};
@@ -31,6 +34,9 @@ const MISMATCHES_MAX: usize = 3;
 
 /// Holes of one partition that are named; the others are counted.
 const HOLES_NAMED_MAX: usize = 5;
+
+/// The log of a partition that a split creates begins here, behind its first checkpoint.
+const CHILD_INDEX_FIRST: u64 = 2;
 
 /// A message as the journal says it was stored.
 #[derive(Clone, Copy, Debug)]
@@ -70,11 +76,17 @@ impl<'a> Witness<'a> {
         let journals: &'a Journals = &history.journals;
         let asked = last_asked(history);
         let mut listings = listings(history);
+        // A parent has a lower number than its children, so it is replayed first.
+        let mut children = BTreeMap::new();
         for (partition, journal) in journals.partitions() {
+            let mut replay = children
+                .remove(&partition)
+                .unwrap_or_else(|| Replay::new(partition));
             let last = asked.get(&partition).copied().unwrap_or(0);
-            witness.look_for_holes(partition, journal, last);
+            witness.look_for_holes(partition, journal, replay.next.max(1), last);
             let read = listings.remove(&partition).unwrap_or_default();
-            Replay::new(partition).run(journal, &read, &mut witness);
+            replay.run(journal, &read, &mut witness);
+            children.extend(replay.children.into_iter().map(|child| (child.partition, child)));
         }
         if !witness.holes.is_empty() {
             let stopped = journals.stopped().iter();
@@ -95,14 +107,14 @@ impl<'a> Witness<'a> {
         witness
     }
 
-    fn look_for_holes(&mut self, partition: u16, journal: &Journal, asked: u64) {
+    fn look_for_holes(&mut self, partition: u16, journal: &Journal, start: u64, asked: u64) {
         let Some((first, last)) = journal.span() else {
             return;
         };
         // The founding of a group is its entry 0 and has no commands.
-        if first > 1 {
+        if first > start {
             let what = format!(
-                "the journal of partition {partition} begins at index {first}: a replay needs it from 1 on"
+                "the journal of partition {partition} begins at index {first}: a replay needs it from {start} on"
             );
             self.holes.push(what);
         }
@@ -149,6 +161,8 @@ struct Replay<'a> {
     reached: HashMap<(LaneId, &'a str), u64>,
     /// Request ids of seeks that were answered.
     seeks: BTreeSet<&'a str>,
+    /// The partitions that were split off, as they began.
+    children: Vec<Self>,
 }
 
 impl<'a> Replay<'a> {
@@ -162,6 +176,7 @@ impl<'a> Replay<'a> {
             next: 0,
             reached: HashMap::new(),
             seeks: BTreeSet::new(),
+            children: Vec::new(),
         }
     }
 
@@ -190,7 +205,7 @@ impl<'a> Replay<'a> {
         let same = named.filter(|(_, name)| **name == listing.queue);
         let queues: BTreeSet<QueueId> = same.map(|(id, _)| *id).collect();
         witness.listings += 1;
-        if let Err(what) = listing.compare(self.model.dead_letters(), &queues) {
+        if let Err(what) = listing.compare(&self.model, &queues) {
             let what = format!("partition {}: {what}", self.partition);
             witness.listings_wrong.push((listing.op, what));
         }
@@ -199,6 +214,10 @@ impl<'a> Replay<'a> {
     fn entry(&mut self, record: &'a Record, witness: &mut Witness<'a>) {
         if record.commands.is_empty() {
             return; // the machine sees nothing of it
+        }
+        // A split has an entry of its own.
+        if let (Command::Split(split), true) = (&record.commands[0].command, self.follows) {
+            self.split_off(*split, witness);
         }
         if self.follows {
             self.model.begin_entry(Stamps {
@@ -219,15 +238,47 @@ impl<'a> Replay<'a> {
         }
     }
 
+    fn split_off(&mut self, split: Split, witness: &mut Witness<'a>) {
+        if self.model.check_split(split).is_err() || self.messages.holds_batch() {
+            return;
+        }
+        match self.messages.split(split) {
+            Ok(messages) => self.children.push(Self {
+                model: self.model.child(split),
+                messages,
+                next: CHILD_INDEX_FIRST,
+                reached: self.reached.clone(),
+                seeks: self.seeks.clone(),
+                ..Self::new(split.child.0)
+            }),
+            Err(why) => self.mismatch(
+                format!("partition {} cannot be loaded: {why}", split.child),
+                witness,
+            ),
+        }
+    }
+
     fn command(&mut self, record: &'a Record, applied: &'a Applied, witness: &mut Witness<'a>) {
         match &applied.command {
+            command if self.model.is_misrouted(command) => {}
             Command::Messages(command) => {
                 return self.message_command(record, command, &applied.reply, witness);
             }
             Command::DeleteQueue(delete) => self.messages.delete_queue(delete.clone()),
             _ => {}
         }
-        let outcome = self.model.apply(applied.command.clone());
+        let outcome = match &applied.command {
+            Command::Split(split)
+                if self.model.check_split(*split).is_ok() && self.messages.holds_batch() =>
+            {
+                Outcome {
+                    reply: Reply::Split(SplitReply::RedriveBatchHeld),
+                    changes: Vec::new(),
+                    effects: Vec::new(),
+                }
+            }
+            command => self.model.apply(command.clone()),
+        };
         if outcome.reply == applied.reply {
             witness.replayed += 1;
         } else {

@@ -164,7 +164,11 @@ impl Nemesis {
             machine.is_up() && until.is_none_or(|until| *until <= now)
         };
         let well = self.shared.machines.iter().filter(is_well).count();
-        let serves = well * 2 > self.shared.machines.len();
+        let serves = match self.shared.overlap {
+            // Any two nodes may be the majority of a partition.
+            Some(_) => well + 1 >= self.shared.machines.len(),
+            None => well * 2 > self.shared.machines.len(),
+        };
         match self.outage {
             None if !serves => self.outage = Some(now),
             Some(since) if serves => {
@@ -198,19 +202,7 @@ impl Nemesis {
         let now = sim.elapsed();
         self.watch(sim, now);
         self.watch_quorum(now);
-        let mut over = Vec::new();
-        let mut active = Vec::new();
-        for (until, undo) in self.active.drain(..) {
-            if until <= now {
-                over.push(undo);
-            } else {
-                active.push((until, undo));
-            }
-        }
-        self.active = active;
-        for undo in over {
-            self.undo(sim, undo);
-        }
+        self.end_faults(sim, now);
         if faults && now >= self.next_at {
             if !self.next_at.is_zero() {
                 self.fault(sim, now);
@@ -220,12 +212,25 @@ impl Nemesis {
         }
     }
 
+    /// Ends the faults that last no longer than `by`. A machine that is held down stays so.
+    fn end_faults(&mut self, sim: &mut Sim<'_>, by: Duration) {
+        for (until, undo) in std::mem::take(&mut self.active) {
+            match undo {
+                Undo::Start(node) if self.machine(node).is_held_down() => {
+                    let until = self.hampered.entry(node).or_default();
+                    *until = (sim.elapsed() + RECOVERY).max(*until);
+                    self.active.push((Duration::ZERO, undo));
+                }
+                undo if until <= by => self.undo(sim, undo),
+                undo => self.active.push((until, undo)),
+            }
+        }
+    }
+
     /// Ends every fault.
     pub(super) fn heal(&mut self, sim: &mut Sim<'_>) {
         tracing::info!("all faults end");
-        for (_, undo) in std::mem::take(&mut self.active) {
-            self.undo(sim, undo);
-        }
+        self.end_faults(sim, Duration::MAX);
         for machine in &self.shared.machines.clone() {
             machine.vfs.cancel_faults();
         }
@@ -253,6 +258,13 @@ impl Nemesis {
                 let until = now + self.ms(100, 3_000);
                 self.note(FaultKind::PowerLoss, step.unwrap_or(kind), &[node], now, until);
                 self.active.push((until, Undo::Start(node)));
+            } else if machine.is_held_down() {
+                let mode = if self.rng.random() {
+                    Crash::Process
+                } else {
+                    self.power_loss()
+                };
+                self.crash(sim, "held down", &[node], mode, now, Duration::ZERO);
             } else if let Some(why) = machine.ended() {
                 self.take_down(sim, node, Crash::Process);
                 self.give_up_damage(node, &why);
@@ -353,6 +365,8 @@ impl Nemesis {
                 self.count("wall clock jump", 1);
                 self.note(FaultKind::Clock, "wall clock jump", &[node], now, now);
             }
+            // The operator changes the members there.
+            94.. if self.shared.overlap.is_some() => {}
             88..94 => {
                 let to = self.any_node();
                 self.count("leadership transfer", 1);
@@ -570,6 +584,8 @@ impl Nemesis {
                 machine.disk.set_slow_ms(slow_ms);
                 self.begin("slow disk", &[node], now, lasts, Undo::FastDisk(node));
             }
+            // While a restored or recovered cluster adds its nodes, one of them may hold the only copy.
+            _ if self.shared.data_loss.at.get().is_some() => {}
             8 => self.flip_bit(sim, now),
             _ => self.wipe(sim, now),
         }

@@ -6,6 +6,7 @@ mod convert;
 pub(super) mod growth;
 mod lifecycle;
 mod messages;
+pub(super) mod overlap;
 mod plan;
 mod quiet;
 
@@ -19,7 +20,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::client::{Client, SimBroker};
-use self::plan::QUEUES;
+use self::plan::{OVERLAP_QUEUES, QUEUES};
+use super::data_loss::DataLoss;
 use super::machine::Machine;
 use crate::oracle::history::{History, Promises, Record};
 use crate::workload::{self, Role, lane_name};
@@ -59,6 +61,8 @@ pub(super) struct Shared {
     pub(super) seed: u64,
     pub(super) steps: super::steps::Steps,
     pub(super) splits: Option<growth::SplitFaults>,
+    pub(super) overlap: Option<overlap::Overlap>,
+    pub(super) data_loss: DataLoss,
     /// A client is causing the faults. The load goes on until it is done, without random ones.
     pub(super) scripted: std::cell::Cell<bool>,
     /// Share of answers that get lost on their way to the client, in thousandths.
@@ -87,6 +91,19 @@ impl Shared {
         self.history.borrow_mut().add(record);
     }
 
+    /// Adds what the replicas have applied so far to the history.
+    pub(super) fn read_journals(&self) {
+        for machine in &self.machines {
+            let read = machine.read_journals(&mut self.history.borrow_mut().journals);
+            read.unwrap_or_else(|why| self.note_odd(why));
+        }
+    }
+
+    async fn healed(&self) {
+        // The sender outlives the clients.
+        drop(self.phase.clone().wait_for(|phase| *phase == Phase::Healed).await);
+    }
+
     fn count(&self, what: &'static str) {
         *self.counts.borrow_mut().entry(what).or_default() += 1;
     }
@@ -110,11 +127,19 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     let client = connector(Rc::clone(&shared));
     shared.record(Record::Promises(PROMISES));
     let mut first = client();
-    for plan in QUEUES {
+    let queues = if shared.overlap.is_some() {
+        &QUEUES[..OVERLAP_QUEUES]
+    } else {
+        QUEUES
+    };
+    for plan in queues {
         workload::prepare(&mut first, plan).await?;
     }
+    if shared.overlap.is_some() {
+        overlap::prepare(&mut first).await?;
+    }
     let mut clients = JoinSet::new();
-    for plan in QUEUES {
+    for plan in queues {
         for (late, delay) in [(false, Duration::ZERO), (true, LATE)] {
             for role in Role::all(plan, late) {
                 let client = client();
@@ -126,18 +151,31 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
         }
     }
     for _ in 0..lifecycle::CLIENTS {
-        clients.spawn_local(lifecycle::under_faults(client()));
+        let (shared, client) = (Rc::clone(&shared), client.clone());
+        clients.spawn_local(async move {
+            shared
+                .data_loss
+                .restart_after(async || lifecycle::under_faults(client()).await)
+                .await;
+        });
     }
-    let message_queues = tokio::task::spawn_local(messages::run(client.clone()));
+    let message_queues = tokio::task::spawn_local({
+        let (shared, client) = (Rc::clone(&shared), client.clone());
+        async move {
+            shared
+                .data_loss
+                .restart_after(async || messages::run(&client).await)
+                .await
+        }
+    });
     loaded.set(true);
     if let Some(faults) = shared.splits {
         growth::run(client().broker, faults).await?;
     }
-    let mut phase = shared.phase.clone();
-    phase
-        .wait_for(|phase| *phase == Phase::Healed)
-        .await
-        .map_err(|_| "the run was given up".to_owned())?;
+    if let Some(overlap) = &shared.overlap {
+        Box::pin(overlap.run(&client)).await?;
+    }
+    shared.healed().await;
     if let Some(node) = shared.missing.get() {
         put_back(&mut first.broker, node).await?;
     }
@@ -147,7 +185,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
         .await
         .map_err(|_| "the clients did not end".to_owned())?;
     let mut drains = JoinSet::new();
-    for plan in QUEUES {
+    for plan in queues {
         for group in plan.groups {
             drains.spawn_local(workload::drain(client(), plan, group, FAILURES_MAX));
         }
@@ -158,10 +196,12 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     }
     message_queues.await.map_err(|error| error.to_string())?;
     let mut last = client();
-    for plan in QUEUES {
+    for plan in queues {
         workload::check_drained(&mut last, plan, FAILURES_MAX).await?;
     }
-    quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
+    if shared.overlap.is_none() {
+        quiet::lease_ends(&mut last.broker, &mut first.broker).await?;
+    }
     quiet::note_leftovers(&mut last.broker).await?;
     compare_digests(&mut last.broker).await
 }
@@ -229,26 +269,26 @@ async fn prove_liveness(client: &mut SimBroker) -> Result<(), String> {
 
 /// Asks all nodes for their digests until they have applied the same entries.
 async fn compare_digests(client: &mut SimBroker) -> Result<(), String> {
+    let copies_min = match client.shared.overlap {
+        Some(_) => overlap::REPLICAS.into(),
+        None => client.nodes().len(),
+    };
     let mut last = String::new();
     for _ in 0..DIGEST_ROUNDS_MAX {
-        let mut seen = Vec::new();
+        let (mut indexes, mut all): (BTreeMap<String, Vec<u64>>, _) = (BTreeMap::new(), true);
         for node in client.nodes() {
-            match client.digests_of(node).await {
-                Some(digests) => seen.push(digests),
-                None => break,
+            let digests = client.digests_of(node).await;
+            all &= digests.is_some();
+            for (group, index, _) in digests.into_iter().flatten() {
+                indexes.entry(group).or_default().push(index);
             }
         }
-        let indexes = |digests: &Vec<(String, u64, String)>| -> Vec<(String, u64)> {
-            digests
-                .iter()
-                .map(|(group, index, _)| (group.clone(), *index))
-                .collect()
-        };
-        let all = seen.len() == client.nodes().len();
-        if all && seen.iter().all(|digests| indexes(digests) == indexes(&seen[0])) {
+        let agree =
+            |copies: &Vec<u64>| copies.len() >= copies_min && copies.iter().all(|index| *index == copies[0]);
+        if all && indexes.values().all(agree) {
             return Ok(());
         }
-        last = format!("{:?}", seen.iter().map(indexes).collect::<Vec<_>>());
+        last = format!("{indexes:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Err(format!(

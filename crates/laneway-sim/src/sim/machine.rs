@@ -33,6 +33,9 @@ const WAL_SEGMENTS_MAX: u32 = 6;
 /// Most bytes of log that a node needs once nothing goes on. A segment with one large message is longer than others.
 pub(super) const WAL_BYTES_MAX: u64 = 2 * WAL_SEGMENT_BYTES * (WAL_SEGMENTS_MAX as u64 + 1);
 
+/// No run grows beyond this.
+const PARTITIONS_MAX: u16 = 32;
+
 const DATA_DIR: &str = "/data";
 
 /// Between two looks at whether the node has failed.
@@ -64,6 +67,10 @@ pub(super) struct Machine {
     pub(super) drift_ppm: Cell<i64>,
     pub(super) disk: Arc<DiskPace>,
     pub(super) process: RefCell<Process>,
+    /// Its peer port, which differs from the other nodes' files once the machine was replaced.
+    pub(super) port: Cell<u16>,
+    /// The machine stays down while a clone of this exists.
+    hold: Rc<()>,
     jobs: RefCell<Option<mpsc::UnboundedSender<Job>>>,
     nodes: u16,
     pub(super) partitions: u16,
@@ -100,6 +107,8 @@ impl Machine {
             drift_ppm: Cell::new(0),
             disk: Arc::new(DiskPace::new(seed)),
             process: RefCell::new(Process::Down),
+            port: Cell::new(PEER_PORT),
+            hold: Rc::default(),
             jobs: RefCell::new(None),
             nodes,
             partitions,
@@ -120,6 +129,19 @@ impl Machine {
         *self.process.borrow() == Process::Up
     }
 
+    /// Has the machine taken down, and kept down until the result is dropped.
+    pub(super) fn hold_down(&self) -> Rc<()> {
+        Rc::clone(&self.hold)
+    }
+
+    pub(super) fn is_held_down(&self) -> bool {
+        Rc::strong_count(&self.hold) > 1
+    }
+
+    pub(super) fn address(&self) -> String {
+        format!("{}:{}", host_name(self.node), self.port.get())
+    }
+
     /// Why its process ended by itself, if it did.
     pub(super) fn ended(&self) -> Option<String> {
         match &*self.process.borrow() {
@@ -137,7 +159,7 @@ impl Machine {
     /// Adds what its replicas applied, over all its processes.
     pub(super) fn read_journals(&self, into: &mut Journals) -> Result<(), String> {
         let source = host_name(self.node);
-        for partition in 0..self.partitions {
+        for partition in 0..PARTITIONS_MAX {
             let vfs = Arc::new(self.journals.clone());
             let journal = read_journal(vfs, Path::new(DATA_DIR), PartitionId(partition));
             let journal = journal.map_err(|error| format!("journal of {source}: {error}"))?;
@@ -173,16 +195,17 @@ impl Machine {
         std::future::pending().await
     }
 
-    fn options(&self) -> NodeOptions {
+    pub(super) fn options(&self) -> NodeOptions {
         let mut options = NodeOptions::new(DATA_DIR.into());
         let address = |node: u16| (node, format!("{}:{PEER_PORT}", host_name(node)));
-        let addresses: BTreeMap<u16, String> = (1..=self.nodes).map(address).collect();
+        let mut addresses: BTreeMap<u16, String> = (1..=self.nodes).map(address).collect();
+        addresses.insert(self.node, self.address());
         options.node = self.node;
         options.cluster = "sim".to_owned();
         options.partitions = self.partitions;
         options.peers = Some(PeerNetOptions {
             addresses,
-            listen: format!("0.0.0.0:{PEER_PORT}"),
+            listen: format!("0.0.0.0:{}", self.port.get()),
             fingerprint: 1,
             takeover_ms: 1_000,
         });

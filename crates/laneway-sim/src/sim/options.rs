@@ -25,6 +25,14 @@ pub struct RunOptions {
     pub show: Option<tracing::Level>,
 }
 
+/// What the operator does besides the faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Plain,
+    Splits,
+    Overlap,
+}
+
 /// What was drawn from the seed before the run began.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Settings {
@@ -43,10 +51,11 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(options: &RunOptions) -> (Self, StdRng) {
+    pub(super) fn draw(options: &RunOptions, mode: Mode) -> (Self, StdRng) {
         let mut rng = StdRng::seed_from_u64(options.seed);
         let five = rng.random_range(0..4) == 0;
-        let nodes = options.nodes.unwrap_or(if five { 5 } else { 3 });
+        let fewest = if mode == Mode::Overlap { 4 } else { 3 };
+        let nodes = options.nodes.unwrap_or(if five { 5 } else { fewest });
         let settings = Self {
             nodes,
             partitions: rng.random_range(1..=3),

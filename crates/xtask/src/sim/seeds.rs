@@ -14,10 +14,11 @@ pub(super) struct Seed {
     pub(super) seed: u64,
     pub(super) nodes: Option<u16>,
     pub(super) seconds: u64,
+    pub(super) overlap: bool,
 }
 
 impl Seed {
-    /// As the simulation's command line.
+    /// As the simulation's command line, without its mode.
     pub(super) fn words(&self) -> Vec<String> {
         let mut words = vec!["--seed".to_owned(), self.seed.to_string()];
         if let Some(nodes) = self.nodes {
@@ -29,7 +30,8 @@ impl Seed {
 
     /// The command that runs it again.
     pub(super) fn replay(&self) -> String {
-        format!("cargo xtask sim {}", self.words().join(" "))
+        let mode = if self.overlap { " --overlap" } else { "" };
+        format!("cargo xtask sim {}{mode}", self.words().join(" "))
     }
 }
 
@@ -38,7 +40,7 @@ pub(super) fn read() -> Result<Vec<Seed>> {
     parse(&repo::read(Path::new(FILE))?)
 }
 
-/// A line is `SEED [nodes=N] [seconds=T] [# why]`.
+/// A line is `SEED [overlap] [nodes=N] [seconds=T] [# why]`.
 fn parse(text: &str) -> Result<Vec<Seed>> {
     let mut seeds = Vec::new();
     for (line, number) in text.lines().zip(1..) {
@@ -49,7 +51,7 @@ fn parse(text: &str) -> Result<Vec<Seed>> {
         match seed(words) {
             Some(seed) => seeds.push(seed),
             None => bail!(
-                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
+                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
             ),
         }
     }
@@ -62,9 +64,11 @@ fn seed(words: &str) -> Option<Seed> {
         seed: words.next()?.parse().ok()?,
         nodes: None,
         seconds: 60,
+        overlap: false,
     };
     for word in words {
-        match word.split_once('=')? {
+        match word.split_once('=').unwrap_or((word, "")) {
+            ("overlap", "") => seed.overlap = true,
             ("nodes", nodes @ ("3" | "5")) => seed.nodes = Some(nodes.parse().ok()?),
             ("seconds", seconds) => seed.seconds = seconds.parse().ok()?,
             _ => return None,
@@ -80,12 +84,19 @@ mod tests {
     #[test]
     fn seeds_are_read_with_their_options_and_reasons() {
         let seeds = parse("# first\n\n7\n8 nodes=5 seconds=20 # lost a push\n").unwrap();
-        let seed = |seed, nodes, seconds| Seed { seed, nodes, seconds };
+        let seed = |seed, nodes, seconds| Seed {
+            seed,
+            nodes,
+            seconds,
+            overlap: false,
+        };
         assert_eq!(seeds, [seed(7, None, 60), seed(8, Some(5), 20)]);
         assert_eq!(
             seeds[1].replay(),
             "cargo xtask sim --seed 8 --nodes 5 --seconds 20"
         );
+        let replay = parse("9 overlap seconds=30").unwrap()[0].replay();
+        assert_eq!(replay, "cargo xtask sim --seed 9 --seconds 30 --overlap");
     }
 
     #[test]

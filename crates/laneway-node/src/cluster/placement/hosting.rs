@@ -4,7 +4,9 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
+use laneway_raft::node_number;
 use laneway_replica::Replicas;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{CALL_TIMEOUT, Cluster};
 use crate::api::RequestError;
-use crate::routing::{AtLeader, Verb};
+use crate::routing::{AtLeader, Confirm, Verb};
 
 /// Replicas that are copied to one node at a time.
 const INCOMING_MAX: usize = 2;
@@ -20,9 +22,9 @@ const INCOMING_MAX: usize = 2;
 /// A copy whose leader has been silent for this long no longer counts.
 const INCOMING_TTL: Duration = Duration::from_secs(5);
 
-const DROP_ROUND: Duration = Duration::from_secs(1);
+const ROUND: Duration = Duration::from_secs(1);
 
-/// A leader asks a node to open a replica, and repeats it until that replica has caught up.
+/// Asks a node to open a replica. A leader repeats it until that replica has caught up, and a voter until there is a leader.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct OpenReplica {
     pub(super) partition: PartitionId,
@@ -59,7 +61,7 @@ impl Cluster {
         request.partition == PartitionId::CATALOG || peers.call(node, CALL_TIMEOUT, body).await.is_ok()
     }
 
-    /// Asks a joining node to open a partition that a split created. It joins the catalog last, so it cannot know of that partition.
+    /// Asks a joining node to open a partition that a split created. Its catalog may not list that partition yet.
     pub(crate) async fn announce_partition(&self, node: u16, partition: PartitionId) {
         let initial = self.router.standing.identity().partitions;
         if partition.0 >= initial {
@@ -89,20 +91,60 @@ impl Cluster {
             if !(is_member || is_assigned && has_room) {
                 return Err("this node cannot take the replica yet".to_owned());
             }
-            incoming.insert(partition, Instant::now());
+            if is_assigned {
+                incoming.insert(partition, Instant::now());
+            }
         }
-        self.replicas
-            .open_empty(partition)
-            .await
-            .map_err(|error| error.to_string())?;
+        let opened = if is_member && Box::pin(self.cannot_apply_split(partition)).await {
+            self.replicas.open_without_fork(partition).await
+        } else {
+            self.replicas.open_empty(partition).await
+        };
+        opened.map_err(|error| error.to_string())?;
         Ok(Vec::new())
+    }
+
+    /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete it.
+    async fn cannot_apply_split(&self, child: PartitionId) -> bool {
+        let us = self.router.standing.identity().node;
+        let is_hosted = |id| self.replicas.partition(id).is_some();
+        let Some(layout) = self.router.layout().filter(|_| !is_hosted(child)) else {
+            return false;
+        };
+        let Some(source) = self.router.slots().lineage(child).find(|id| is_hosted(*id)) else {
+            return false;
+        };
+        let confirmed = self.router.at_group_by(Instant::now(), source, Confirm);
+        layout.excludes(source, us) && confirmed.await.is_err()
+    }
+
+    /// Asks the other voters of each leaderless partition to open their replicas. Runs until aborted.
+    ///
+    /// A node that missed a split is a voter of the new partition without knowing it, and the election may need its vote.
+    /// The layout cannot tell it so, because that may already assign the partition elsewhere.
+    pub(super) async fn open_missing_voters(&self) {
+        let us = self.router.standing.identity().raft_id();
+        loop {
+            tokio::time::sleep(ROUND).await;
+            for partition in self.hosted_groups() {
+                let Some(group) = self.replicas.group(partition) else {
+                    continue;
+                };
+                let mut voters = group.members().voters;
+                if voters.remove(&us) && self.router.why_unavailable(partition).is_some() {
+                    let is_member = true;
+                    let open = |voter| self.open_at(node_number(voter), OpenReplica { partition, is_member });
+                    join_all(voters.into_iter().filter(|voter| self.is_heard(*voter)).map(open)).await;
+                }
+            }
+        }
     }
 
     /// Runs until aborted.
     pub(super) async fn drop_moved_replicas(&self) {
         let us = self.router.standing.identity();
         loop {
-            tokio::time::sleep(DROP_ROUND).await;
+            tokio::time::sleep(ROUND).await;
             for partition in self.replicas.partitions() {
                 let id = partition.id;
                 let is_removed = || async {

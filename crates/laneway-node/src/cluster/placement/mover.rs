@@ -179,7 +179,13 @@ pub(super) fn next_voters(
 ) -> BTreeSet<u64> {
     let mut next = voters | &(wanted & in_sync);
     let mut unwanted: Vec<_> = voters.difference(wanted).collect();
-    unwanted.sort_by_key(|id| (in_sync.contains(id), **id == leader));
+    // A node's former data directory goes first: with two votes, that node's loss would cost the quorum.
+    let is_replaced = |id: u64| {
+        (wanted & in_sync)
+            .iter()
+            .any(|new| node_number(*new) == node_number(id))
+    };
+    unwanted.sort_by_key(|id| (!is_replaced(**id), in_sync.contains(id), **id == leader));
     for id in unwanted {
         let copies = if in_sync.contains(id) {
             next.intersection(in_sync).count()

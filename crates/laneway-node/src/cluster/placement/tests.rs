@@ -275,3 +275,12 @@ fn voters_change_without_losing_a_current_copy() {
         );
     }
 }
+
+#[test]
+fn new_data_directory_takes_the_vote_of_the_former_one() {
+    let [leader, down, former, new, copying] = [(1, 0), (2, 0), (3, 0), (3, 1), (4, 0)]
+        .map(|(node, generation)| laneway_raft::node_id(node, generation));
+    let (voters, wanted) = ([leader, down, former].into(), [leader, new, copying].into());
+    let next = next_voters(&voters, &wanted, 3, &[leader, new].into(), leader);
+    assert_eq!(next, [leader, down, new].into());
+}

@@ -22,7 +22,7 @@ use crate::options::NodeOptions;
 pub(super) const FOLDER_PREFIX: &str = "damaged-";
 
 /// What is moved: all that belongs to the data generation.
-pub(super) const DATA: [&str; 12] = [
+pub(super) const DATA: [&str; 13] = [
     "identity",
     "wal",
     "partitions",
@@ -31,6 +31,7 @@ pub(super) const DATA: [&str; 12] = [
     crate::level_file::LEVEL_FILE,
     crate::cluster::regrow::FILE,
     crate::cluster::recovery::fence::FILE,
+    crate::cluster::restored::FILE,
     laneway_replica::journal::FOLDER,
     super::condemned::FILE,
     // Last: without them a start that finds the rest half moved would not know that the others have everything.

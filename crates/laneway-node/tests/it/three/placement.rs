@@ -16,7 +16,7 @@ pub(super) async fn until<T, E: std::fmt::Debug>(mut check: impl AsyncFnMut() ->
 }
 
 impl Cluster {
-    async fn change_placement(&self, change: PlacementChange) {
+    pub(super) async fn change_placement(&self, change: PlacementChange) {
         until(async || self.node(0).change_placement(change.clone(), false).await).await;
     }
 
@@ -71,7 +71,7 @@ fn held_by(now: &Placement, node: u16) -> usize {
         .count()
 }
 
-async fn push_to_lane(node: &Node, lane: usize) {
+pub(super) async fn push_to_lane(node: &Node, lane: usize) {
     let request = || PushRequest {
         request_id: None,
         items: vec![item("q", &lane.to_string(), "id", &lane.to_string())],

@@ -7,6 +7,7 @@ use laneway_core::ids::PartitionId;
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Queue};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{Outcome, Reply, StoreChange};
+use laneway_core::slots::Split;
 use laneway_core::time::Stamps;
 
 use super::{Choices, MessageModel};
@@ -35,6 +36,26 @@ impl Lockstep {
     pub fn delete_queue(&mut self, delete: DeleteQueue) {
         self.model.delete_queue(delete.queue, delete.version);
         self.machine.apply(Command::DeleteQueue(delete));
+    }
+
+    /// Whether a redrive's batch keeps the partition from being split.
+    pub(crate) fn holds_batch(&self) -> bool {
+        self.model.holds_batch()
+    }
+
+    /// Splits both, before the split's entry begins, and returns the new partition.
+    pub(crate) fn split(&mut self, split: Split) -> Result<Self, String> {
+        let mut machine = PartitionMachine::new(split.child, Limits::default());
+        for (key, row) in self.machine.child_rows(split) {
+            machine.load_row(key, Some(row));
+        }
+        machine.finish_load().map_err(|error| error.to_string())?;
+        self.machine.apply(Command::Split(split));
+        let slots = split.table();
+        let model = self
+            .model
+            .split_off(|position| slots.owner(position.lane.slot()) == split.child);
+        Ok(Self { machine, model })
     }
 
     /// Applies the command to both, and returns the reply that they agree on.

@@ -11,7 +11,7 @@ use laneway_core::messages::{
 
 use super::MessageModel;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Redrive {
     pub(super) task: ActiveRedrive,
     pub(super) counts: RedriveCounts,
@@ -46,6 +46,38 @@ fn running<'a>(
 }
 
 impl MessageModel {
+    pub(super) fn holds_batch(&self) -> bool {
+        self.redrives.values().any(|redrive| !redrive.held.is_empty())
+    }
+
+    /// Moves the messages of some slots to a new partition, with their share of each redrive.
+    pub(super) fn split_off(&mut self, moves: impl Fn(Position) -> bool) -> Self {
+        let mut child = self.clone();
+        child.messages.retain(|message| moves(message.position));
+        self.messages.retain(|message| !moves(message.position));
+        for (kept, moved) in self.redrives.values_mut().zip(child.redrives.values_mut()) {
+            kept.pending.retain(|position| !moves(*position));
+            moved
+                .pending
+                .retain(|position| child.messages.iter().any(|message| message.position == *position));
+            let share = (moved.pending.len() as u64).min(kept.counts.remaining);
+            kept.counts.total -= share;
+            kept.counts.remaining -= share;
+            moved.counts = RedriveCounts {
+                total: share,
+                remaining: share,
+                ..RedriveCounts::default()
+            };
+        }
+        for (_, reply) in child.replies.values_mut() {
+            // A repeated purge adds up the counts of both halves.
+            if let MessageReply::Purged(count) = reply {
+                *count = 0;
+            }
+        }
+        child
+    }
+
     pub(super) fn dead_letter_queue(&self, queue: &Queue) -> Option<QueueId> {
         let id = queue.settings.dead_letter.as_ref()?.queue.queue_id();
         self.queues.contains_key(&id).then_some(id)

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
+use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::reply::DeadLetter;
 
-use super::super::history::{DeadLetterSeen, History, Op, Outcome, Reply};
+use super::super::history::{DeadLetterSeen, History, Op, Outcome, Position, Reply};
+use crate::model::Model;
 
 /// The part of a listing that one partition gave.
 #[derive(Debug)]
@@ -14,7 +15,8 @@ pub(super) struct Listing<'a> {
     /// The state was read when the entry with this index was the last one applied.
     pub(super) index: u64,
     pub(super) queue: &'a str,
-    rows: Vec<&'a DeadLetterSeen>,
+    /// Those of all partitions.
+    rows: &'a [DeadLetterSeen],
 }
 
 /// What tells one row from another; whether it is the message's own payload is compared elsewhere.
@@ -30,18 +32,17 @@ pub(super) fn listings(history: &History) -> BTreeMap<u16, Vec<Listing<'_>>> {
             continue;
         };
         for position in &operation.positions {
-            if position.partition == PartitionId::CATALOG {
+            // A listing that meets a split starts over.
+            let is_later =
+                |other: &Position| other.partition == position.partition && other.index > position.index;
+            if position.partition == PartitionId::CATALOG || operation.positions.iter().any(is_later) {
                 continue;
             }
-            let own = |row: &&DeadLetterSeen| {
-                let id: Result<DeadLetterId, _> = row.id.parse();
-                id.is_ok_and(|id| id.partition() == position.partition)
-            };
             listings.entry(position.partition.0).or_default().push(Listing {
                 op,
                 index: position.index,
                 queue,
-                rows: rows.iter().filter(own).collect(),
+                rows,
             });
         }
     }
@@ -53,13 +54,13 @@ pub(super) fn listings(history: &History) -> BTreeMap<u16, Vec<Listing<'_>>> {
 
 impl Listing<'_> {
     /// Compares with the model's rows; `queues` are those that have the listing's name.
-    pub(super) fn compare<'m>(
-        &self,
-        rows: impl Iterator<Item = &'m DeadLetter>,
-        queues: &BTreeSet<QueueId>,
-    ) -> Result<(), String> {
-        let told: BTreeSet<Row> = self.rows.iter().map(|row| row_seen(row)).collect();
-        let of_queue = rows.filter(|row| queues.contains(&row.queue));
+    pub(super) fn compare(&self, model: &Model, queues: &BTreeSet<QueueId>) -> Result<(), String> {
+        let is_own = |row: &&DeadLetterSeen| {
+            let ids = row.id.parse().ok().zip(row.lane_id.parse().ok());
+            ids.is_some_and(|(id, lane)| model.would_hold(id, lane))
+        };
+        let told: BTreeSet<Row> = self.rows.iter().filter(is_own).map(row_seen).collect();
+        let of_queue = model.dead_letters().filter(|row| queues.contains(&row.queue));
         let should: BTreeSet<Row> = of_queue.map(row_of).collect();
         if told == should {
             return Ok(());

@@ -21,12 +21,29 @@ const SIZE: Size = Size {
     redrive_rate: 15,
 };
 
+/// A redrive should be running for much of the time in which other operations are.
+const OVERLAP_SCENARIOS: [Scenario; 4] = [
+    Scenario::FifoRedrive,
+    Scenario::Redrive,
+    Scenario::FifoRedrive,
+    Scenario::Fifo,
+];
+const OVERLAP_SIZE: Size = Size {
+    messages: 24,
+    redrive_rate: 4,
+    ..SIZE
+};
+
 /// Runs the scenarios in turn, from a random one on, until the faults are over.
 pub(super) async fn run(mut connect: impl FnMut() -> Client) {
     let mut client = connect();
     let first = client.rng.random_range(0..Scenario::ALL.len());
-    for scenario in Scenario::ALL.into_iter().cycle().skip(first) {
-        match scenario.run(SIZE, &mut connect).await {
+    let (scenarios, size) = match client.broker.shared.overlap {
+        Some(_) => (OVERLAP_SCENARIOS, OVERLAP_SIZE),
+        None => (Scenario::ALL, SIZE),
+    };
+    for scenario in scenarios.into_iter().cycle().skip(first) {
+        match scenario.run(size, &mut connect).await {
             Ok(_) => client.broker.shared.count(scenario.name()),
             Err(why) => client
                 .broker

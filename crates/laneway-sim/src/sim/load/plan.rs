@@ -10,6 +10,9 @@ const BASE: QueuePlan = QueuePlan {
     ..QueuePlan::BASE
 };
 
+/// Runs with overlapping operations use only the first queues, because their larger clusters cost more.
+pub(super) const OVERLAP_QUEUES: usize = 4;
+
 pub(super) const QUEUES: &[QueuePlan] = &[
     QueuePlan {
         name: "orders",
@@ -31,6 +34,31 @@ pub(super) const QUEUES: &[QueuePlan] = &[
                 ..GroupPlan::BASE
             },
         ],
+        ..BASE
+    },
+    QueuePlan {
+        name: "sent",
+        lanes: 4,
+        producers: 1,
+        groups: &[GroupPlan {
+            name: "couriers",
+            consumers: 2,
+            forwards: Some(Forwards {
+                queue: "arrived",
+                lanes: FORWARD_LANES,
+            }),
+            ..GroupPlan::BASE
+        }],
+        ..BASE
+    },
+    QueuePlan {
+        name: "arrived",
+        lanes: FORWARD_LANES,
+        groups: &[GroupPlan {
+            name: "readers",
+            consumers: 1,
+            ..GroupPlan::BASE
+        }],
         ..BASE
     },
     QueuePlan {
@@ -68,31 +96,6 @@ pub(super) const QUEUES: &[QueuePlan] = &[
             fails: true,
             consumers: 2,
             sought: true,
-            ..GroupPlan::BASE
-        }],
-        ..BASE
-    },
-    QueuePlan {
-        name: "sent",
-        lanes: 4,
-        producers: 1,
-        groups: &[GroupPlan {
-            name: "couriers",
-            consumers: 2,
-            forwards: Some(Forwards {
-                queue: "arrived",
-                lanes: FORWARD_LANES,
-            }),
-            ..GroupPlan::BASE
-        }],
-        ..BASE
-    },
-    QueuePlan {
-        name: "arrived",
-        lanes: FORWARD_LANES,
-        groups: &[GroupPlan {
-            name: "readers",
-            consumers: 1,
             ..GroupPlan::BASE
         }],
         ..BASE

@@ -1,0 +1,34 @@
+//! Finds out which other cluster a peer belongs to, from its rejection of a handshake.
+
+use tokio::time::timeout;
+
+use super::Peers;
+use super::handshake::{Class, HandshakeError, Refused};
+use super::link::{CONNECT_MAX, Reason};
+
+/// A cluster with the same name and configuration as this node's, and another id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForeignCluster {
+    pub id: u64,
+    /// See [`super::PeerService::is_undecided`].
+    pub is_undecided: bool,
+}
+
+impl Peers {
+    /// Dials `node` anew, so the result is no older than the call. `None` if the node does not respond, or rejects this one
+    /// for another reason, or accepts it.
+    #[doc(hidden)]
+    pub async fn foreign_cluster(&self, node: u16) -> Option<ForeignCluster> {
+        let link = self.inner.link((node, Class::Bulk)).ok()?;
+        let dialed = timeout(CONNECT_MAX, self.inner.dial(&link.address, Class::Bulk, node)).await;
+        let Ok(Err(Reason::Handshake(HandshakeError::RefusedThere(refused)))) = dialed else {
+            return None;
+        };
+        let (id, is_undecided) = match refused {
+            Refused::OtherClusterId { ours, .. } => (ours, false),
+            Refused::Undecided { cluster_id } => (cluster_id, true),
+            _ => return None,
+        };
+        Some(ForeignCluster { id, is_undecided })
+    }
+}

@@ -1,0 +1,114 @@
+//! Splits: lanes go with their slots, and both halves keep everything else.
+
+use laneway_core::command::{Bundle, Command, Push};
+use laneway_core::ids::{DeadLetterId, LaneId, Slot};
+use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::reply::StoreChange;
+use laneway_core::slots::{SlotTable, Split, SplitReply};
+
+use super::Model;
+
+impl Model {
+    /// `Ok` if the split would move slots now.
+    pub(crate) fn check_split(&self, split: Split) -> Result<(), SplitReply> {
+        if split.table().parent(split.child) != Some(self.partition) {
+            Err(SplitReply::NotParent)
+        } else if self
+            .slots
+            .as_ref()
+            .is_some_and(|slots| slots.count() >= split.count())
+        {
+            Err(SplitReply::Done)
+        } else if self.has_prepared_part() {
+            Err(SplitReply::TransactionOpen)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn split(&mut self, split: Split) -> SplitReply {
+        if let Err(reply) = self.check_split(split) {
+            return reply;
+        }
+        let dropped = self.keep_own_slots(split).into_iter();
+        self.changes
+            .extend(dropped.map(|lane| StoreChange::LaneDropped { lane }));
+        SplitReply::Done
+    }
+
+    /// The partition that the split creates. It starts from the state before the split's entry.
+    pub(crate) fn child(&self, split: Split) -> Self {
+        let mut child = Self {
+            partition: split.child,
+            open: Vec::new(),
+            ..self.clone()
+        };
+        child.keep_own_slots(split);
+        child
+    }
+
+    /// Returns the lanes that belong to the other half.
+    fn keep_own_slots(&mut self, split: Split) -> Vec<LaneId> {
+        let (slots, partition) = (self.slots.insert(split.table()), self.partition);
+        let stays = |lane: LaneId| slots.owner(lane.slot()) == partition;
+        self.dead_letters.retain(|row| stays(row.lane));
+        self.lanes
+            .extract_if(.., |lane| !stays(lane.id))
+            .map(|lane| lane.id)
+            .collect()
+    }
+
+    /// Whether such a dead letter would be in this partition now.
+    pub(crate) fn would_hold(&self, id: DeadLetterId, lane: LaneId) -> bool {
+        match &self.slots {
+            Some(slots) => slots.owner(lane.slot()) == self.partition,
+            None => id.partition() == self.partition,
+        }
+    }
+
+    /// Whether a command names a slot that a split gave away.
+    pub(crate) fn is_misrouted(&self, command: &Command) -> bool {
+        let is_elsewhere = |slots: &SlotTable| {
+            named_slots(command)
+                .into_iter()
+                .any(|slot| slots.owner(slot) != self.partition)
+        };
+        self.slots.as_ref().is_some_and(is_elsewhere)
+    }
+}
+
+/// The slots that a command must find here. Other commands act on whichever rows there are.
+fn named_slots(command: &Command) -> Vec<Slot> {
+    let of_push = |push: &Push| Slot::of(push.queue, &push.lane);
+    let of_bundle = |bundle: &Bundle| {
+        let acks = bundle.acks.iter().map(|ack| ack.lane.slot());
+        bundle.pushes.iter().map(of_push).chain(acks).collect()
+    };
+    match command {
+        Command::Push(push) => vec![of_push(push)],
+        Command::Ack(ack) => vec![ack.lane.slot()],
+        Command::Nack(nack) | Command::NackV2(nack) => vec![nack.ack.lane.slot()],
+        Command::Seek(seek) => seek.lane.iter().map(|lane| lane.slot()).collect(),
+        Command::Bundle(bundle) => of_bundle(bundle),
+        Command::BundleV2(bundle) => of_bundle(&bundle.command),
+        Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
+        Command::PrepareBundleV2(prepare) => of_bundle(&prepare.command.bundle),
+        Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
+            Operation::Send(send) => send.lanes.iter().map(|lane| lane.slot).collect(),
+            Operation::Import(import) | Operation::ImportUnexpired(import) => {
+                import.messages.iter().map(|copy| copy.slot).collect()
+            }
+            Operation::Settle(settle) => settle
+                .receipts
+                .iter()
+                .map(|(receipt, _)| receipt.position.lane.slot())
+                .collect(),
+            Operation::Transfer(transfers) => transfers
+                .iter()
+                .map(|moved| moved.receipt.position.lane.slot())
+                .collect(),
+            _ => Vec::new(),
+        },
+        _ => Vec::new(),
+    }
+}
