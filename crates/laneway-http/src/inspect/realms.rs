@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use laneway_node::access::Denied;
 use laneway_wire::inspect as wire;
 
 use super::{page, scope, unsettled};
@@ -15,6 +16,12 @@ use crate::queues::call::Call;
 
 pub(crate) async fn subscriptions(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["queue", "limit", "offset"]).await?;
+    if !call.caller().in_default_project() {
+        return Err(Denied::Project.into());
+    }
+    if call.caller().has_patterns() {
+        return Err(Denied::Unscoped.into());
+    }
     let realm = scope(&call)?
         .name
         .ok_or_else(|| ApiError::bad_request("queue is required, with the name of the realm"))?;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use laneway_client::{Client, ClientError, MissingPartitions};
+use laneway_core::ids::LaneId;
+use laneway_core::slots::SlotTable;
 use laneway_rig::write_cluster;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
@@ -155,20 +157,16 @@ impl Cluster {
     }
 }
 
-/// The lanes of `orders` that can still be read, found by requests that each need only their lane's partition.
-async fn readable_lanes(http: &Http, lanes: &Value) -> BTreeSet<String> {
-    let mut reads = tokio::task::JoinSet::new();
-    for lane in items(lanes) {
-        let name = lane["name"].as_str().unwrap().to_owned();
-        let path = format!("/api/v1/messages/{}/none", lane["id"].as_str().unwrap());
-        let read = request(&http.url, &path).timeout(Duration::from_secs(10)).send();
-        reads.spawn(async move {
-            read.await
-                .is_ok_and(|response| response.status() == 404)
-                .then_some(name)
-        });
-    }
-    reads.join_all().await.into_iter().flatten().collect()
+/// The names of the lanes that the slot table puts outside these partitions.
+fn lanes_outside(lanes: &Value, missing: &[&str]) -> BTreeSet<String> {
+    let table = SlotTable::new(4, 4);
+    let is_left = |lane: &&Value| {
+        let id: LaneId = lane["id"].as_str().unwrap().parse().unwrap();
+        !missing.contains(&&*table.owner(id.slot()).to_string())
+    };
+    let left = items(lanes).iter().filter(is_left);
+    left.map(|lane| lane["name"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 async fn check_listings(http: &Http, missing: &[&str], lanes: usize) {
@@ -263,7 +261,7 @@ async fn kill_and_check(cluster: &mut Cluster, dead: [u16; 2]) -> usize {
         .map(|lane| lane["name"].as_str().unwrap().to_owned());
     let lanes: BTreeSet<_> = names.collect();
     assert!((1..LANES).contains(&lanes.len()));
-    assert_eq!(lanes, readable_lanes(&http, &whole["partitions"]).await);
+    assert_eq!(lanes, lanes_outside(&whole["partitions"], &missing));
     for node in cluster.nodes.keys() {
         check_listings(&cluster.http(*node), &missing, lanes.len()).await;
         check_cluster_view(&cluster.http(*node), cluster, dead).await;
