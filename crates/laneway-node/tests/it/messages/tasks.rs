@@ -23,16 +23,20 @@ async fn start_task(node: &Node, queue: &str, action: Action, rate: u32) -> Task
     let new = NewTask {
         action,
         filter: Filter::default(),
-        rate: NonZeroU32::new(rate).unwrap(),
+        rate: NonZeroU32::new(rate).expect("a positive rate"),
         dry_run: false,
         expect_count: None,
     };
-    let source = node.inspector().dead_letter_source(scope).await.unwrap();
+    let source = node
+        .inspector()
+        .dead_letter_source(scope)
+        .await
+        .expect("the queue exists");
     let service = node.dead_letter_service();
     service
         .start_task(source, new, TaskOptions::default())
         .await
-        .unwrap()
+        .expect("the task starts")
 }
 
 /// Waits for as long as the task makes progress.
@@ -131,7 +135,8 @@ async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_message_
     let dir = tempfile::tempdir().unwrap();
     let node = support::start(dir.path()).await;
     let (q, _) = Client::with_dlq(&node, "q", QueueType::Standard, 1).await;
-    for letters in [10_000, 100_000] {
+    // Failing 100,000 messages takes minutes in a debug build.
+    for letters in [1_000, 10_000] {
         fail(&q, (0..letters).map(numbered), 100).await;
         assert_eq!(discard_cost(&node, "dlq", letters).await, 200);
     }
