@@ -194,7 +194,7 @@ fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
 async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response {
     let mut queue = with_counts(call, &[queue]).await.remove(0);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
-    queue.approximate.take_if(|_| counts_are_partial());
+    queue.settings.approximate.take_if(|_| counts_are_partial());
     json::response(status, &queue)
 }
 

@@ -329,6 +329,7 @@ impl Foundation {
             Arc::clone(&quotas),
         ));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
+        let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key, quotas),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
@@ -338,11 +339,7 @@ impl Foundation {
             inspector,
             messages,
             lanes,
-            cluster: Arc::new(Cluster::new(
-                Arc::clone(&router),
-                self.options.peers,
-                self.clock_guard,
-            )),
+            cluster: Arc::new(cluster),
             replicas,
             router,
             waiters,

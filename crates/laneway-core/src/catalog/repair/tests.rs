@@ -49,6 +49,9 @@ fn propagate(catalog: &CatalogMachine, partition: &mut PartitionMachine) {
             CatalogChange::DeleteQueue(delete) => Command::DeleteQueue(delete),
             CatalogChange::DeleteGroup(delete) => Command::DeleteGroup(delete),
             CatalogChange::PutControls(queue, row) => Command::Controls(ControlCommand::Put(queue, row)),
+            CatalogChange::PutParking(queue, row) => {
+                Command::Controls(ControlCommand::PutParking(queue, row))
+            }
             CatalogChange::PutMessageQueue(queue) => Command::Messages(MessageCommand::PutQueue(queue)),
             CatalogChange::RegisterGroup { queue, group } => Command::RegisterGroup(RegisterGroup {
                 queue,

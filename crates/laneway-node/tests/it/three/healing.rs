@@ -7,7 +7,7 @@ use laneway_node::{PlacementChange, backup};
 
 use super::placement::{push_to_lane, until};
 use super::*;
-use crate::support::fill_backlog;
+use crate::support::{fill_backlog, small};
 
 const LANES: usize = 16;
 

@@ -12,7 +12,7 @@ use super::{Message, MessageModel};
 /// Messages of one group that can have been received together.
 const BATCH_MAX: usize = 100;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Stop {
     pub(super) parked: Option<Parked>,
     /// The messages that are left of those that the group had when it last resumed.

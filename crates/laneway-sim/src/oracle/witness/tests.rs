@@ -28,7 +28,7 @@ fn push() -> Command {
         rider: Some(QueueRow {
             id: QUEUE,
             name: "q".to_owned(),
-            settings: QueueSettings::default(),
+            settings: QueueSettings::configured(),
             version: CatalogVersion(1),
             listed: true,
             created: WallTime(0),
