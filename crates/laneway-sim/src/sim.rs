@@ -129,7 +129,10 @@ struct Run<'o> {
 impl Run<'_> {
     fn simulate(&mut self) -> Result<Duration, String> {
         let latency = Duration::from_millis(self.settings.latency_ms_max);
+        // Longer steps cost less, and blur the timing of leases, which the other modes check.
+        let step_ms = if self.shared.overlap.is_some() { 5 } else { 1 };
         let mut sim = turmoil::Builder::new()
+            .tick_duration(Duration::from_millis(step_ms))
             .epoch(std::time::UNIX_EPOCH + Duration::from_micros(clock::EPOCH_US))
             .simulation_duration(Duration::from_secs(100_000))
             .rng_seed(self.options.seed)

@@ -130,7 +130,9 @@ pub(super) async fn find_hosted(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(|error| StartError::Io("listing the partitions", error))?,
     };
-    let on_file: Vec<u16> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    // Tombstones count too. A corrupt one must be found now, or its replica could never return.
+    let number = |name: &String| name.trim_end_matches(".dropped").parse().ok();
+    let on_file: Vec<u16> = names.iter().filter_map(number).collect();
     let exists =
         |id: &PartitionId| id.0 < initial || on_file.contains(&id.0) || context.wal.last(*id).is_some();
     let mut hosted = Vec::new();

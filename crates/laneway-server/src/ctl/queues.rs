@@ -177,7 +177,7 @@ impl QueueCommand {
                 if kind.is_none() && queue_type.is_none() {
                     note(&format!(
                         "{} is a message queue, for queue send and queue receive; push and pop need one created with --kind lane",
-                        queue.name
+                        queue.settings.name
                     ));
                 }
                 settings::show(client, &queue, json).await

@@ -100,6 +100,8 @@ impl Cluster {
         } else {
             self.replicas.open_empty(partition).await
         };
+        let opened =
+            opened.inspect_err(|error| tracing::debug!(%partition, %error, "cannot open a replica yet"));
         opened.map_err(|error| error.to_string())?;
         Ok(Vec::new())
     }

@@ -242,3 +242,14 @@ async fn interrupted_discard_of_restored_data_is_finished_at_the_next_start() {
     cluster.start_together().await;
     cluster.assert_whole(LANES).await;
 }
+
+#[tokio::test]
+async fn corrupt_tombstone_of_a_later_partition_is_found_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = Node::start(small(dir.path())).await.unwrap();
+    node.shutdown().await;
+    std::fs::create_dir_all(dir.path().join("partitions")).unwrap();
+    std::fs::write(dir.path().join("partitions/0007.dropped"), "not a tombstone").unwrap();
+    let error = Node::start(small(dir.path())).await.unwrap_err().to_string();
+    assert!(error.contains("0007.dropped"), "{error}");
+}

@@ -66,7 +66,11 @@ impl SubscriptionCommand {
     pub(super) fn queue(&self) -> &str {
         match self {
             Self::Create { queue, .. } | Self::List { queue } => queue,
-            Self::Get(which) | Self::Pause(which) | Self::Resume(which) | Self::Delete(which) => &which.queue,
+            Self::Get(which)
+            | Self::Pause(which)
+            | Self::Resume(which)
+            | Self::Retry(which)
+            | Self::Delete(which) => &which.queue,
         }
     }
 

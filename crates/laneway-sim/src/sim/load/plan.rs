@@ -11,7 +11,7 @@ const BASE: QueuePlan = QueuePlan {
 };
 
 /// Runs with overlapping operations use only the first queues, because their larger clusters cost more.
-pub(super) const OVERLAP_QUEUES: usize = 4;
+pub(super) const OVERLAP_QUEUES: usize = 3;
 
 pub(super) const QUEUES: &[QueuePlan] = &[
     QueuePlan {
