@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{CLOCK_OFF_MAX_US, Clock};
+use super::{CLOCK_OFF_MAX_US, Clock, SETTLE_MAX_US};
 
 /// Clocks that are no further apart agree: what is asked over a network is not known any better. In µs.
 const AGREE_WITHIN_US: i64 = 1_000_000;
@@ -20,6 +20,8 @@ const ROUND_TRIP_MAX_US: u64 = 500_000;
 #[derive(Debug)]
 pub struct ClusterClock {
     own: Arc<dyn Clock>,
+    /// The own monotonic time at the start.
+    started: u64,
     others: AtomicUsize,
     /// How far each other node's wall clock is ahead of the own monotonic one, which nobody sets, in µs.
     offsets: Mutex<BTreeMap<u16, i64>>,
@@ -34,6 +36,7 @@ impl ClusterClock {
     /// Of a cluster with so many other nodes.
     pub(crate) fn new(own: Arc<dyn Clock>, others: usize) -> Self {
         Self {
+            started: own.monotonic_us(),
             own,
             others: others.into(),
             offsets: Mutex::default(),
@@ -88,7 +91,9 @@ impl ClusterClock {
         };
         let agree = clocks[clocks.len() - 1] - clocks[0] <= AGREE_WITHIN_US;
         let quorum = clocks.len() > self.others.load(Ordering::Relaxed).div_ceil(2);
-        let settled = offsets.len() >= self.others.load(Ordering::Relaxed) || quorum && agree;
+        // During an outage no quorum responds. A leader that waited for one could hand over before its stamps have caught up.
+        let has_waited = now.saturating_sub(self.started) > SETTLE_MAX_US;
+        let settled = offsets.len() >= self.others.load(Ordering::Relaxed) || agree && (quorum || has_waited);
         let median_offset = if correction == 0 {
             0
         } else {
@@ -223,6 +228,17 @@ mod tests {
         assert!(clock(10 * HOUR, 2, &[10 * HOUR]).is_settled());
         assert!(!clock(10 * HOUR, 4, &[10 * HOUR]).is_settled());
         assert!(!clock(10 * HOUR, 2, &[10 * HOUR]).has_heard_all());
+    }
+
+    #[test]
+    fn minority_that_agrees_is_enough_after_a_wait() {
+        for (other, is_settled) in [(10 * HOUR, true), (11 * HOUR, false)] {
+            let hand = Arc::new(HandClock::default());
+            let clock = ClusterClock::new(Arc::<HandClock>::clone(&hand), 3);
+            hand.set(SETTLE_MAX_US + 1, 10 * HOUR);
+            clock.heard(2, other, SETTLE_MAX_US + 1);
+            assert_eq!(clock.is_settled(), is_settled);
+        }
     }
 
     #[test]
