@@ -29,6 +29,12 @@ tables! {
     DEAD_LETTER_TASKS = 60,
     /// The quotas of projects.
     QUOTAS = 75,
+    /// The Raft ids that a recovery declared lost.
+    FENCED = 85,
+    /// What cancelling a change of the placement must put back.
+    PLACEMENT_UNDO = 95,
+    /// How far a growth's splits have been sent.
+    SPLITS_SENT = 96,
     /// The members of the cluster, and where replicas are placed.
     LAYOUT = 200,
     /// The partition count.

@@ -13,10 +13,10 @@ use laneway_storage::codec;
 use super::{Growth, Obstacle, conflict};
 use crate::api::RequestError;
 use crate::cluster::operation::{Operation, OperationId};
-use crate::registry::{Table, Write};
+use crate::registry::{Table, Write, tables};
 
 /// Holds under key 0 the partition count that the splits sent so far lead to. Absent until the first growth at feature level 3.
-const SENT_TABLE: Table = Table(96);
+const SENT_TABLE: Table = tables::SPLITS_SENT;
 
 impl Growth {
     /// The running growth, as this node's replica of the catalog has it.

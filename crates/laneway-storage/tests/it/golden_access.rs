@@ -36,7 +36,7 @@ fn access_commands_and_rows_are_golden() {
 #[test]
 fn access_commands_and_rows_of_level_3_are_golden() {
     let commands = [AccessCommand::LimitPerProject].into_iter();
-    check(commands.chain(records(&AuditAction::ALL[8..11])).collect(), 2);
+    check(commands.chain(records(&AuditAction::ALL[8..12])).collect(), 2);
 }
 
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {

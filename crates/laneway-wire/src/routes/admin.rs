@@ -69,7 +69,7 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
         doc("Add or remove a node, or transfer leadership")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();
     post "/admin/v1/cluster/recover" => admin::recovery::recover, Cluster, "cluster",
-        doc("Recover the groups that lost their quorum, which can lose data (local callers only)")
+        doc("Recover the groups that lost their quorum, which can lose data")
             .body::<RecoverRequest>().json::<RecoverResponse>();
 } } }
 

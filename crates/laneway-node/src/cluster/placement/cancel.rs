@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Table, Write};
+use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use crate::routing::layout::{KnownLayout, Layout};
 use crate::routing::{AtLeader, unexpected};
 
 /// Holds one [`Stored`] per node under its number, and one for the replication factor under 0.
-const TABLE: Table = Table(95);
+const TABLE: Table = tables::PLACEMENT_UNDO;
 
 #[derive(Serialize, Deserialize)]
 enum Stored {

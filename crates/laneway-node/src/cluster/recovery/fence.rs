@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::PartitionId;
-use laneway_core::registry::{Table, Write};
+use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::{FeatureLevel, Peers, run_blocking};
 use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
@@ -24,7 +24,7 @@ use crate::routing::membership::lost_reason;
 pub(crate) const FILE: &str = "fenced";
 
 /// The keys are the Raft ids.
-const TABLE: Table = Table(85);
+const TABLE: Table = tables::FENCED;
 
 const ROUND: Duration = Duration::from_millis(250);
 
