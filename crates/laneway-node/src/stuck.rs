@@ -52,6 +52,8 @@ pub struct Head {
     pub attempts: u32,
     pub error: Option<String>,
     pub failed: Option<WallTime>,
+    /// The message that `error` is about, if that is a later one of the head's batch.
+    pub(crate) failed_later: Option<Offset>,
     /// When the backoff or delay ends.
     pub available: Option<WallTime>,
     /// The lease's id, or the nonce of the receipt.

@@ -173,7 +173,7 @@ impl PartitionMachine {
         }
     }
 
-    fn failures_of(&self, lane: LaneId, group: GroupNumber) -> Option<&Failures> {
+    pub(super) fn failures_of(&self, lane: LaneId, group: GroupNumber) -> Option<&Failures> {
         self.lane_failures(lane)?.get(self.name_of_group(lane, group))
     }
 

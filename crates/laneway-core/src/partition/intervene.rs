@@ -35,7 +35,7 @@ impl PartitionMachine {
         }
         let (retries_used, effects) = (state.retries_used, &mut outcome.effects);
         let result = match action {
-            LaneAction::Retry => self.retry_now(lane, group, effects),
+            LaneAction::Retry => self.retry_now(lane, group, offset, effects),
             LaneAction::Resume(payload) => {
                 let correction = payload.map(|payload| Correction { offset, payload });
                 self.resume_if_parked(lane, group, correction, effects)
@@ -82,13 +82,29 @@ impl PartitionMachine {
         self.refresh(lane, group, effects);
     }
 
-    fn retry_now(&mut self, lane: LaneId, group: GroupNumber, effects: &mut Vec<Effect>) -> Intervened {
+    fn retry_now(
+        &mut self,
+        lane: LaneId,
+        group: GroupNumber,
+        head: Offset,
+        effects: &mut Vec<Effect>,
+    ) -> Intervened {
         let lease = self.tables.lanes[&lane].groups[group.at()].live_lease(self.now());
         if self.is_parked(lane, group) {
-            Intervened::Parked
-        } else if lease.is_some() {
-            Intervened::Leased
-        } else if self.end_backoff(lane, group) {
+            return Intervened::Parked;
+        }
+        if lease.is_some() {
+            return Intervened::Leased;
+        }
+        // If a later message of the batch failed, those before it go one at a time, so that it becomes the head.
+        let nack = self
+            .failures_of(lane, group)
+            .and_then(|failures| failures.nack.as_ref());
+        let later = nack.map(|nack| nack.offset).filter(|failed| *failed > head);
+        if let Some(failed) = later {
+            self.isolate(lane, group, self.first_unsettled(lane, group)..failed.plus(1));
+        }
+        if self.end_backoff(lane, group) || later.is_some() {
             self.refresh(lane, group, effects);
             Intervened::Done
         } else {

@@ -14,6 +14,7 @@ use laneway_wire::inspect::ErrorGroup;
 use laneway_wire::stuck as wire;
 
 use super::{kind_name, page};
+use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
@@ -86,7 +87,10 @@ pub(crate) async fn resume_all(gateway: Gateway, request: Request) -> Result<Res
     } else {
         inspector.resume_parked(scope, filter).await?
     };
-    Ok(json::response(StatusCode::OK, &body))
+    Ok(unless_dry_run(
+        body.dry_run,
+        json::response(StatusCode::OK, &body),
+    ))
 }
 
 pub(crate) async fn head(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -158,7 +162,7 @@ pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Respons
         .await?;
     let mut body = wire::DeletedMessages::default();
     (body.deleted, body.pending, body.dry_run) = (deleted.messages, deleted.pending, dry_run);
-    Ok(json::response(StatusCode::OK, &body))
+    Ok(unless_dry_run(dry_run, json::response(StatusCode::OK, &body)))
 }
 
 pub(crate) async fn retry_subscription(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -197,7 +201,7 @@ async fn act(call: &Call, action: HeadAction) -> Result<Response, ApiError> {
     let (found, done) = inspector.act_on_head(scope, selector, action, dry_run).await?;
     let mut body = wire::HeadResult::default();
     (body.done, body.dry_run, body.head) = (done, dry_run, to_wire(found));
-    Ok(json::response(StatusCode::OK, &body))
+    Ok(unless_dry_run(dry_run, json::response(StatusCode::OK, &body)))
 }
 
 async fn read_action(gateway: Gateway, request: Request) -> Result<Call, ApiError> {

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::DeadLetterId;
+use laneway_node::access::Permission;
 use laneway_node::internal::{Audience, DeadLetterScope, Page};
 use laneway_node::{DeadLetterFilter, DeadLetterInfo, DeadLetterRef, Destination, FeatureLevel, ReplayReply};
 use laneway_wire::dead_letters::ReplayOptions;
@@ -113,6 +114,9 @@ async fn replayed(
     let (destination, audience) = destination(&received.bytes)?;
     if let Some(queue) = &destination.queue {
         caller(&parts.extensions).check_queue(queue)?;
+    }
+    if destination.payload.is_some() {
+        caller(&parts.extensions).check(Permission::Send)?;
     }
     let request_id = request_id(&parts.headers)?;
     let Some(letter) = letter else { return Ok(None) };

@@ -71,6 +71,7 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
         attempts: message.receive_count(),
         error: error.map(str::to_owned),
         failed: parked.map(|parked| parked.at),
+        failed_later: None,
         available,
         lease: lease_expires.map(|_| message.receipt().nonce.into()),
         lease_expires,

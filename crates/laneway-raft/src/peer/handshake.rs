@@ -199,7 +199,7 @@ impl fmt::Display for Refused {
             ),
             Self::OtherClusterId { ours, theirs } => write!(
                 f,
-                "its data belongs to cluster id {theirs:016x}, this is {ours:016x}: it has the data directory of another cluster; correct its peer addresses, or start it with an empty directory"
+                "the connecting node's data belongs to cluster id {theirs:016x}, and the rejecting node's to {ours:016x}: one has the data directory of another cluster; correct its peer addresses, or start it with an empty directory"
             ),
             Self::OtherFingerprint { ours, theirs } => write!(
                 f,

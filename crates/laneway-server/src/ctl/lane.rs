@@ -118,6 +118,13 @@ impl LaneCommand {
     }
 
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
+        if let Self::List { filter, .. }
+        | Self::Parked { filter, .. }
+        | Self::Resume(ResumeArgs { filter, .. }) = self
+            && let Some(queue) = &filter.queue
+        {
+            super::queues::require_lanes(client, queue).await?;
+        }
         let (args, action) = match self {
             Self::List {
                 filter,

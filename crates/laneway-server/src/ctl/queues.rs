@@ -17,7 +17,7 @@ use laneway_client::wire::controls::PurgeLanesRequest;
 use laneway_client::wire::queues::{QueueRequest, QueueType, WithOnExhausted};
 
 use self::lookup::{AnyQueue, Kind, reject_lane_queue};
-pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue};
+pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue, require_lanes};
 use self::messages::MessageCommand;
 use self::redrive::RedriveCommand;
 use self::settings::Settings;
@@ -108,7 +108,9 @@ impl QueueCommand {
     /// Fails with the right command if this one is only for the other kind of queue.
     pub(super) async fn check_kind(&self, client: &Client) -> Result<()> {
         let (queue, advice) = match self {
-            Self::Lanes(args) => return reject_message_queue(client, &args.queue, "queue peek").await,
+            Self::Lanes(args) => {
+                return reject_message_queue(client, &args.queue, "lane list, or queue peek").await;
+            }
             Self::Send(args) => (args.queue.as_str(), "use laneway ctl push"),
             Self::Message(command) => command.for_lane_queue(),
             Self::Redrive(command) => command.for_lane_queue(),

@@ -34,7 +34,7 @@ fn command_for_the_other_kind_names_the_right_one() {
         ("pop pay", "ctl queue receive"),
         ("tail pay", "ctl queue peek"),
         ("ack a t --queue pay", "ctl queue ack"),
-        ("queue lanes pay", "ctl queue peek"),
+        ("queue lanes pay", "ctl lane list, or queue peek"),
         ("group list --queue pay", "no consumer groups"),
         ("group seek g --queue pay --to end", "no consumer groups"),
         ("dlq purge --queue pay", "ctl queue purge"),

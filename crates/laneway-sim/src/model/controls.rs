@@ -28,6 +28,17 @@ impl Group {
             .is_some_and(|parking| parking.parked.is_some())
     }
 
+    /// Has the messages from `first` to `last` delivered one at a time.
+    fn isolate(&mut self, first: Offset, last: Offset) {
+        let old = self.failures.expiries;
+        self.failures.expiries = Some(Expiries {
+            offset: old.map_or(first, |old| old.offset),
+            count: old.map_or(0, |old| old.count),
+            batch_end: old.map_or(last, |old| old.batch_end).max(last.plus(1)),
+            exhausted: old.is_some_and(|old| old.exhausted),
+        });
+    }
+
     fn backoff_end(&self, queue: &Queue) -> WallTime {
         let delay_us = queue.controls.delay_ms(self.retries_used) * 1000;
         let nack = self.failures.nack.as_ref();
@@ -137,10 +148,16 @@ impl Model {
             LaneAction::Retry if group.live_lease(self.stamps.lease).is_some() => {
                 return Ok(Intervened::Leased);
             }
-            LaneAction::Retry if group.backoff_end(queue) <= self.stamps.wall => {
-                return Ok(Intervened::Unneeded);
+            LaneAction::Retry => {
+                let is_waiting = group.backoff_end(queue) > self.stamps.wall;
+                let group = &mut self.lanes[lane_at].groups[group_at];
+                match &group.failures.nack {
+                    Some(nack) if nack.offset > offset => group.isolate(first, nack.offset),
+                    _ if is_waiting => {}
+                    _ => return Ok(Intervened::Unneeded),
+                }
+                group.failures.nack.take_if(|_| is_waiting);
             }
-            LaneAction::Retry => self.lanes[lane_at].groups[group_at].failures.nack = None,
             LaneAction::Resume(_) if !group.is_parked() => return Ok(Intervened::Unneeded),
             LaneAction::Resume(payload) => {
                 self.resume(
@@ -212,14 +229,8 @@ impl Model {
                 at,
             });
         } else {
-            let old = group.failures.expiries;
             group.retries_used = 0;
-            group.failures.expiries = Some(Expiries {
-                offset: old.map_or(first, |old| old.offset),
-                count: old.map_or(0, |old| old.count),
-                batch_end: old.map_or(offset, |old| old.batch_end).max(offset.plus(1)),
-                exhausted: false,
-            });
+            group.isolate(first, offset);
         }
     }
 

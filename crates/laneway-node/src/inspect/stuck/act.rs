@@ -81,6 +81,14 @@ impl Inspector {
                 *payload = self.stored_correction(&queue, std::mem::take(payload))?;
             }
             let found = self.find_head(&queue, selector, false).await?;
+            if let (HeadAction::Skip | HeadAction::DeadLetter, Some(failed)) =
+                (&action, found.head.failed_later)
+            {
+                return Err(conflict(&format!(
+                    "the failed message is at offset {}, behind unacknowledged ones: retry the lane, which delivers those one at a time until it is the head",
+                    failed.0
+                )));
+            }
             let done = match &queue.row {
                 Some(_) if found.head.offset != found.head.first => return Err(head_moved()),
                 Some(row) if action == HeadAction::DeadLetter && row.settings.dead_letter.is_none() => {

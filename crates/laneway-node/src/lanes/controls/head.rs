@@ -41,10 +41,9 @@ pub(crate) fn describe(running: &Running, lane: LaneId, group: &str) -> Option<(
         return None;
     }
     let failures = machine.failures(lane, group);
-    let failed_end = failures.and_then(|failures| {
-        let nacked = failures.nack.as_ref().map(|nack| nack.offset.plus(1));
-        nacked.max(failures.expiries.map(|expiries| expiries.batch_end))
-    });
+    let nacked = failures.and_then(|failures| Some(failures.nack.as_ref()?.offset));
+    let expired_end = failures.and_then(|failures| Some(failures.expiries?.batch_end));
+    let failed_end = nacked.map(|offset| offset.plus(1)).max(expired_end);
     let batch_end = cursor.lease.map(|lease| lease.batch_end).or(failed_end);
     let head = Head {
         queue: view.queue,
@@ -59,6 +58,7 @@ pub(crate) fn describe(running: &Running, lane: LaneId, group: &str) -> Option<(
         attempts: parked.map_or(report.deliveries, |parked| parked.attempts),
         error: report.error,
         failed: report.failed,
+        failed_later: nacked.filter(|failed| *failed > first && parked.is_none()),
         available: report.available,
         lease: report.lease.map(|lease| lease.id.0),
         lease_expires: report.lease.and_then(|lease| lease.expires),
@@ -99,7 +99,11 @@ impl Lanes {
     pub(crate) async fn read_head(&self, head: &mut Head, with_payload: bool) -> Result<(), RequestError> {
         let (lane, group) = (head.lane, head.group.clone().unwrap_or_default());
         if self.replicas.catalog.machine().conflates(head.queue, &group) {
-            head.offset = head.newest;
+            (head.offset, head.failed_later) = (head.newest, None);
+        }
+        if let Some(Offset(failed)) = head.failed_later {
+            let error = head.error.take().unwrap_or_default();
+            head.error = Some(format!("offset {failed}, later in the batch, failed: {error}"));
         }
         let offset = head.offset;
         let header = self.router.at_slot(lane.slot(), ReadHeader(lane, offset)).await?;

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
+use laneway_client::Client;
 use laneway_client::wire::recovery::{RecoverRequest, RecoverResponse, RecoverySource};
-use laneway_client::{Client, ClientError};
 
 use super::{ANSWER_WAIT, number};
 use crate::ctl::table::{Table, masked};
@@ -24,16 +24,8 @@ pub(in crate::ctl) struct RecoverArgs {
 impl RecoverArgs {
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let client = client.clone().with_answer_wait(ANSWER_WAIT);
-        let planned = match client
-            .recover_cluster(&RecoverRequest::dry_run(self.lost.clone()))
-            .await
-        {
-            Err(ClientError::Refused(refusal)) if refusal.code == "no_leader" => bail!(
-                "{}; an API key cannot be checked while the catalog has no quorum: use --master-key-file",
-                refusal.message
-            ),
-            planned => planned?,
-        };
+        let dry_run = RecoverRequest::dry_run(self.lost.clone());
+        let planned = client.recover_cluster(&dry_run).await?;
         if self.dry_run || planned.groups.is_empty() {
             return shown(json, &planned, report);
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use laneway_client::wire::QueueList;
-use laneway_client::wire::queues::{Queue, QueueCounts};
+use laneway_client::wire::queues::{Queue, QueueCounts, QueueType};
 use laneway_client::{Client, ClientError, LaneQuery};
 use laneway_node::messages::DEFAULT_PROJECT;
 use serde::Serialize;
@@ -81,6 +81,22 @@ pub(super) async fn reject_lane_queue(client: &Client, name: &str, advice: &str)
         bail!("{name:?} is a lane queue: {advice}");
     }
     Ok(())
+}
+
+/// Stops a listing of lanes that would be empty because the name is mistyped, or is that of a standard queue.
+pub(crate) async fn require_lanes(client: &Client, name: &str) -> Result<()> {
+    let is_missing =
+        |error: &ClientError| matches!(error, ClientError::Refused(refusal) if refusal.status == 404);
+    if !client.controls(name).await.is_err_and(|error| is_missing(&error)) {
+        return Ok(());
+    }
+    match client.message_queue(name).get().await {
+        Ok(queue) if queue.kind == QueueType::Standard => bail!(
+            "{name:?} is a standard queue, which has no lanes: see its messages with laneway ctl queue peek, and act on one with laneway ctl message"
+        ),
+        Err(error) if is_missing(&error) => bail!("there is no queue {name:?}: see laneway ctl queue list"),
+        _ => Ok(()),
+    }
 }
 
 /// The message queue of this name, unless a lane queue has the name too or the caller cannot tell.

@@ -110,6 +110,14 @@ impl Settings {
                 "--max-message-bytes, --content-dedup, --dedup-scope and --backoff are for message queues"
             ));
         }
+        // The controls go in a second request. If the broker rejected that, the options would already have changed.
+        if self.retry_delay.max(self.max_retry_delay) > Some(86_400_000)
+            || self.lease_expiry_limit > Some(1_000)
+        {
+            bail!(Exit::Usage(
+                "retry delays may be at most 1 day, and --lease-expiry-limit at most 1000"
+            ));
+        }
         let int = |value: Option<u32>| value.map(|value| Int(value.into()));
         let given = |value| int(value).map_or(Given::Absent, Given::Value);
         let options = QueueOptionsPatch {

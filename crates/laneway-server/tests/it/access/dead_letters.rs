@@ -204,9 +204,10 @@ async fn an_edit_needs_the_right_to_send_and_must_fit_its_queue_and_quota() {
     };
     let replayer = json!({"name": "r", "permissions": ["queues.redrives.start"]});
     let replayer = admin.expect(201, &format!("POST /v1/keys {replayer}")).await;
-    Http::new(&admin.url, replayer["token"].as_str().unwrap())
-        .expect(403, &edit("x"))
-        .await;
+    let replayer = Http::new(&admin.url, replayer["token"].as_str().unwrap());
+    for line in [&edit("x"), r#"POST /api/v1/dlq/1/replay {"payload":1}"#] {
+        replayer.expect(403, line).await;
+    }
     cluster
         .key("operator", json!({"queues": ["dead"]}))
         .await

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{CONTROLS, column, create_parking_queue, ctl, fail, pick, pop, push, start};
+use super::{CONTROLS, ack, column, create_parking_queue, ctl, fail, pick, pop, push, start};
 use crate::broker::{Broker, occurrences, output};
 use crate::http::Http;
 
@@ -169,4 +169,39 @@ async fn backup_keeps_the_option_parked_lanes_and_corrections() {
     ctl(&http, "lane resume q --all --search timeout", 0, "resumed 1");
     http.expect(200, &pop("a", "g", 1)).await;
     http.expect(204, &pop("b", "g", 1)).await;
+}
+
+#[tokio::test]
+async fn healthy_head_is_not_removed_for_the_failure_of_a_later_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, http) = start(&dir, &[]).await;
+    push(&http, &["a"], 0..3).await;
+    ctl(&http, "queue update q --retry-delay 1h", 0, "");
+    let popped = http.until(200, "", &pop("a", "g", 3)).await;
+    let settle = async |message, status| {
+        let mut ack = ack(message, status, "second");
+        ack["consumerGroup"] = json!("g");
+        http.expect(200, &format!("POST /api/v1/ack {ack}")).await;
+    };
+    settle(&popped["messages"][1], "failed").await;
+    ctl(&http, "lane list q", 0, "offset 1, later in the batch");
+    ctl(&http, "lane skip q a", 1, "the failed message is at offset 1");
+    ctl(&http, "lane dead-letter q a", 1, "retry the lane");
+
+    ctl(&http, "lane retry q a", 0, "ended the backoff");
+    let popped = http.expect(200, &pop("a", "g", 3)).await;
+    assert_eq!(column(&popped["messages"], "transactionId"), json!(["t0"]));
+    settle(&popped["messages"][0], "completed").await;
+    ctl(&http, "lane skip q a", 0, "skipped message t1");
+}
+
+#[tokio::test]
+async fn mistakes_are_rejected_and_change_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, http) = start(&dir, &[]).await;
+    ctl(&http, "queue create q --kind lane --retry-delay 9d", 2, "1 day");
+    ctl(&http, "lane list q", 1, "there is no queue");
+    ctl(&http, "lane resume --all q --yes", 1, "there is no queue");
+    ctl(&http, "queue create s", 0, "");
+    ctl(&http, "lane list s", 1, "standard queue");
 }
