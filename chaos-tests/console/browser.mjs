@@ -7,6 +7,10 @@ import { delimiter, join } from 'node:path';
 
 import { TIMEOUT_MS } from './cluster.mjs';
 
+export const MARKUP = `<img src=x onerror=alert(1)><b id='injected'>&amp;`;
+
+/** @typedef {Record<string, string | boolean | {value: string}>} Fields Texts, checkboxes and choices, by their labels. */
+
 const load = createRequire(import.meta.url);
 const DESKTOP = { width: 1280, height: 800 };
 const PHONE = { width: 375, height: 740 };
@@ -32,6 +36,42 @@ export class Tab {
     return this;
   }
 
+  /**
+   * @param {string} name
+   * @param {() => Promise<void>} run
+   */
+  async scenario(name, run) {
+    try {
+      await run();
+    } catch (error) {
+      console.error(`FAILED ${name} at ${this.page.url()}\n${await this.page.innerText('body')}`, this.errors);
+      throw error;
+    }
+    console.log(`ok ${name}`);
+  }
+
+  /**
+   * Opens the overview, and counts the clicks that the page gets during `run`.
+   * @param {() => Promise<void>} run
+   */
+  async withinThreeClicks(run) {
+    await this.open('overview');
+    await this.page.evaluate('window.clicks = 0; addEventListener("click", () => clicks++, true)');
+    await run();
+    const clicks = await this.page.evaluate('clicks');
+    assert.ok(clicks >= 1 && clicks <= 3, `${clicks} clicks`);
+  }
+
+  /**
+   * Follows one of a queue's badges under "Needs attention".
+   * @param {string} queue
+   * @param {string} reason
+   */
+  async attend(queue, reason) {
+    await this.page.locator('[data-key=attention] li', { hasText: queue }).getByRole('link', { name: reason }).click();
+    await this.loaded();
+  }
+
   /** @param {string} view */
   async open(view) {
     await this.page.goto(`${this.url}/console/${view}`);
@@ -39,7 +79,7 @@ export class Tab {
   }
 
   loaded() {
-    return this.page.locator('#app[aria-busy=false] main:not(:has(#failure))').waitFor();
+    return this.page.locator('body:not([aria-busy]) #app[aria-busy=false] main:not(:has(#failure))').waitFor();
   }
 
   /** @param {string} token */
@@ -66,13 +106,23 @@ export class Tab {
    * Opens a dialog, checks its question, fills it in and submits it.
    * @param {string} button
    * @param {string} question
-   * @param {Record<string, string>} [fields]
+   * @param {Fields} [fields]
    */
   async confirm(button, question, fields = {}) {
     await this.click('button', button);
     await this.sees(question, 'dialog');
+    await this.submit(fields);
+  }
+
+  /** @param {Fields} [fields] */
+  async submit(fields = {}) {
     const dialog = this.page.locator('dialog');
-    for (const [label, value] of Object.entries(fields)) await dialog.getByLabel(label).fill(value);
+    for (const [label, value] of Object.entries(fields)) {
+      const field = dialog.locator('label').filter({ hasText: label }).locator('input, textarea, select');
+      if (typeof value === 'string') await field.fill(value);
+      else if (typeof value === 'boolean') await field.setChecked(value);
+      else await field.selectOption(value);
+    }
     await dialog.locator('[type=submit]').click();
     await dialog.waitFor({ state: 'hidden' });
     await this.loaded();

@@ -1,7 +1,7 @@
 // Three real nodes with API keys and the tyo-mq port, in a temporary directory.
 
 import assert from 'node:assert/strict';
-import { execFileSync, spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { randomBytes, randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -9,6 +9,7 @@ import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
 
 export const TIMEOUT_MS = 90_000;
 
@@ -29,10 +30,10 @@ export async function until(condition) {
   throw new Error(`never true: ${condition}`, { cause });
 }
 
-let nextPort = randomInt(10_000, 30_000);
+let nextPort = Number(process.env.FIRST_PORT) || randomInt(10_000, 30_000);
 
 /** It is below the ephemeral range, so no outgoing connection takes it before the node does. */
-function freeAddress() {
+export function freeAddress() {
   return until(async () => {
     const port = nextPort++;
     const server = createServer().listen(port, '127.0.0.1');
@@ -48,6 +49,7 @@ export class Cluster {
   addresses = [];
   /** @type {import('node:child_process').ChildProcess[]} */
   processes = [];
+  binary = '';
   url = '';
   token = '';
 
@@ -69,15 +71,22 @@ export class Cluster {
         http.api_keys = true
         tyo.listen = "${tyo}"
         storage.wal_segment_bytes = "8MiB"
+        webhooks.allow = ["127.0.0.1"]
         limits.leader_wait_ms = "30s"`;
       writeFileSync(file(`${index + 1}.toml`), settings);
       return spawn(binary, ['serve', '--config', file(`${index + 1}.toml`)], { stdio: ['ignore', log, log] });
     });
     for (const { http } of this.addresses) await until(async () => (await fetch(`http://${http}/readyz`)).ok);
     this.url = `http://${this.addresses[0].http}`;
-    const create = ['ctl', '--url', this.url, '--master-key-file', file('master.key'), 'keys', 'create', 'ops', '--role', 'admin'];
-    this.token = await until(() => execFileSync(binary, create, { encoding: 'utf8', stdio: 'pipe' }).trim());
+    this.binary = binary;
+    this.token = await until(() => this.ctl('keys', 'create', 'ops', '--role', 'admin'));
     return this;
+  }
+
+  /** @param {string[]} words */
+  async ctl(...words) {
+    const options = ['--url', this.url, '--master-key-file', join(this.directory, 'master.key')];
+    return (await promisify(execFile)(this.binary, ['ctl', ...options, ...words])).stdout.trim();
   }
 
   /**
@@ -86,11 +95,11 @@ export class Cluster {
    * @param {unknown} [body]
    * @returns {Promise<any>}
    */
-  async api(path, body) {
+  async api(path, body, method = body ? 'POST' : 'GET', project = 'default') {
     const id = randomBytes(12).toString('hex');
-    const headers = { authorization: `Bearer ${this.token}`, 'idempotency-key': id, 'x-laneway-request-id': id };
+    const headers = { authorization: `Bearer ${this.token}`, 'idempotency-key': id, 'x-laneway-request-id': id, 'laneway-project': project };
     const { ok, text } = await until(async () => {
-      const response = await fetch(this.url + path, { method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body) });
+      const response = await fetch(this.url + path, { method, headers, body: JSON.stringify(body) });
       const text = await response.text();
       assert.ok(response.status < 429, `${path}: ${text}`);
       return { ok: response.ok, text };

@@ -2,35 +2,21 @@
 
 import assert from 'node:assert/strict';
 
-import { Tab } from './browser.mjs';
+import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
+import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
+import { outages } from './outages.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
-
-const MARKUP = `<img src=x onerror=alert(1)><b id='injected'>&amp;`;
 
 const cluster = await new Cluster().start(process.argv[2]);
 const tab = await new Tab().launch(cluster.url);
 const { page } = tab;
 
-/**
- * @param {string} name
- * @param {() => Promise<void>} run
- */
-async function scenario(name, run) {
-  try {
-    await run();
-  } catch (error) {
-    console.error(`FAILED ${name} at ${page.url()}\n${await page.innerText('body')}`, tab.errors);
-    throw error;
-  }
-  console.log(`ok ${name}`);
-}
-
 const orders = (/** @type {number} */ count) => Array.from({ length: count }, (_, order) => ({ order, note: MARKUP }));
 const untilDead = (/** @type {string} */ query, /** @type {number} */ count) =>
   until(async () => (await cluster.api(`/v1/dead-letters?${query}`)).deadLetters === count);
 
-await scenario('sign in', async () => {
+await tab.scenario('sign in', async () => {
   await tab.open('');
   await tab.signIn('wrong');
   await tab.sees('invalid or revoked');
@@ -46,7 +32,7 @@ const workers = {
   realm: await realmWorker(cluster),
 };
 
-await scenario('failures of every kind show without a reload', async () => {
+await tab.scenario('failures of every kind show without a reload', async () => {
   for (const worker of Object.values(workers)) await worker.fail(orders(6));
   await until(async () => (await page.getByRole('link', { name: '6 dead letters' }).count()) === 3);
   await tab.audit('overview');
@@ -56,7 +42,7 @@ await scenario('failures of every kind show without a reload', async () => {
 });
 
 for (const [kind, worker] of Object.entries(workers)) {
-  await scenario(`${kind}: find, replay, consume and discard`, async () => {
+  await tab.scenario(`${kind}: find, replay, consume and discard`, async () => {
     const shown = async () => JSON.parse(await page.locator('pre').first().textContent());
     await tab.click('link', 'Dead letters');
     await tab.click('link', worker.error);
@@ -70,6 +56,7 @@ for (const [kind, worker] of Object.entries(workers)) {
     await tab.confirm('Discard', 'Discard 1 dead letter of');
     for (const row of [1, 2]) await page.locator('[name=selected]').nth(row).check();
     await tab.confirm('Replay selected', 'Replay 2 dead letters of');
+    await untilDead(`kind=${kind}`, 2);
     await tab.confirm('Replay all', 'Replay 2 dead letters of');
     assert.deepEqual(new Set([replayed, discarded, ...(await collect(4, worker.consume))]), new Set(orders(6)));
     await untilDead(`kind=${kind}`, 0);
@@ -78,13 +65,13 @@ for (const [kind, worker] of Object.entries(workers)) {
 }
 
 for (const [worker, query] of new Map([[workers.message, 'kind=message&queue=emails-dlq'], [workers.lane, 'kind=lane&queue=orders']])) {
-  await scenario(`follow and cancel a redrive: ${query}`, async () => {
+  await tab.scenario(`follow and cancel a task: ${query}`, async () => {
     await worker.fail(orders(100));
     await untilDead(query, 100);
     await tab.open(`dead-letters?${query}`);
     await tab.confirm('Replay all', 'Replay 100 dead letters of', { 'Messages per second': '1' });
     await tab.sees(/[1-9]\d* of 100/);
-    if (worker === workers.lane) await tab.audit('redrive');
+    if (worker === workers.lane) await tab.audit('tasks');
     await tab.click('button', 'Cancel');
     await tab.sees('Cancelled');
     await tab.confirm('Discard all', 'This cannot be undone');
@@ -92,7 +79,7 @@ for (const [worker, query] of new Map([[workers.message, 'kind=message&queue=ema
   });
 }
 
-await scenario('a stuck lane says why, and its group can skip ahead', async () => {
+await tab.scenario('a stuck lane says why, and its group can skip ahead', async () => {
   const worker = await laneWorker(cluster, 'payments', 'gateway timeout after 30s', 5);
   await worker.fail([{ invoice: 4711 }]);
   const { leaseId } = await until(async () => (await worker.pop())[0]);
@@ -116,7 +103,7 @@ await scenario('a stuck lane says why, and its group can skip ahead', async () =
 await cluster.api('/api/v1/configure', { queue: 'test-lane', options: {} });
 await cluster.api('/v1/queues', { name: 'test-message' });
 for (const [kind, field] of [['lane', 'Payload'], ['message', 'Body']]) {
-  await scenario(`${kind}: send, peek, pause, purge and configure`, async () => {
+  await tab.scenario(`${kind}: send, peek, pause, purge and configure`, async () => {
     const payload = '[123456789012345678901234567890]';
     await tab.open(`queue?queue=test-${kind}&tab=messages`);
     await tab.confirm('Send message', 'Send a test message', { [field]: payload });
@@ -135,7 +122,7 @@ for (const [kind, field] of [['lane', 'Payload'], ['message', 'Body']]) {
   });
 }
 
-await scenario('markup in names and errors stays text', async () => {
+await tab.scenario('markup in names and errors stays text', async () => {
   const worker = await laneWorker(cluster, `a/b "${MARKUP}`, `${MARKUP}\u202e`);
   await worker.fail(orders(1));
   await tab.open('dead-letters');
@@ -149,8 +136,40 @@ await scenario('markup in names and errors stays text', async () => {
   assert.deepEqual(await collect(1, worker.consume), orders(1));
 });
 
-await scenario('limited keys see only their queues, and read-only keys no controls', async () => {
+await stuckLanes(cluster, tab);
+await blockedGroups(cluster, tab);
+await parkedLanes(cluster, tab);
+await webhooks(cluster, tab);
+
+await tab.scenario('a realm shows its charts and subscriptions', async () => {
+  await tab.open('queue?kind=realm&queue=default');
+  await tab.sees('Event reading from sensor');
+  await page.getByRole('img', { name: 'Backlog over time' }).waitFor();
+  await tab.audit('realm');
+});
+
+await tab.scenario('an admin works in another project', async () => {
+  await cluster.api('/v1/queues', { name: 'test-message' }, 'POST', 'depot');
+  await tab.open('queues');
+  await tab.click('link', 'Projects');
+  await tab.audit('projects');
+  await tab.click('link', 'depot');
+  await tab.click('link', 'test-message');
+  await tab.sees('Project depot', 'header');
+  await tab.click('button', 'Pause');
+  await tab.sees('Paused.');
+  await tab.audit('project');
+  const isPaused = async (/** @type {string} */ project) => (await cluster.api('/v1/queues/name:test-message', undefined, 'GET', project)).paused;
+  assert.deepEqual([await isPaused('depot'), await isPaused('default')], [true, false]);
+  await page.getByRole('link', { name: 'Project depot' }).click();
+  await tab.click('link', 'default');
+  await tab.sees('shipments');
+});
+
+await tab.scenario('limited keys see only their queues, and read-only keys no controls', async () => {
   await workers.realm.fail(orders(1));
+  const parked = await laneWorker(cluster, 'ledger', 'still invalid');
+  await parked.fail(orders(1));
   /** @param {object} spec */
   const signInAs = async (spec) => {
     const { token } = await cluster.api('/v1/keys', { roles: ['read-only'], ...spec });
@@ -165,33 +184,18 @@ await scenario('limited keys see only their queues, and read-only keys no contro
   await tab.sees(/^\s*1 queue\s*$/);
   const headers = await signInAs({ name: 'viewer' });
   const tabs = ['groups', 'settings'].map((name) => `queue?kind=lane&queue=orders&tab=${name}`);
-  for (const view of ['dead-letters', 'letters?kind=realm&queue=default', 'queue?kind=message&queue=emails', ...tabs]) {
+  for (const view of ['dead-letters', 'letters?kind=realm&queue=default', 'queue?queue=shipments-dlq', 'queue?queue=notifications&tab=webhooks', ...tabs]) {
     await tab.open(view);
     await tab.sees('Read-only', 'header');
     assert.equal(await page.locator('main button, main [type=checkbox]').count(), 0, view);
   }
+  await tab.open('queue?queue=ledger&tab=stuck');
+  await tab.sees(parked.error);
+  assert.deepEqual(await page.locator('main button').allInnerTexts(), ['Show payload']);
   for (const path of ['/v1/dead-letters/replay', '/v1/dead-letters/discard', '/api/v1/resources/queues/orders/pause']) {
     assert.equal((await fetch(cluster.url + path, { method: 'POST', headers })).status, 403);
   }
 });
 
-await scenario('a killed node shows as down', async () => {
-  await tab.open('cluster');
-  await tab.sees(/^Up$/, '[aria-label="Node 3"]');
-  const killed = Date.now();
-  cluster.processes[2].kill('SIGKILL');
-  await tab.sees(/^Down$/, '[aria-label="Node 3"]');
-  console.log(`the kill showed after ${Date.now() - killed} ms`);
-  await tab.audit('cluster');
-  await tab.click('link', 'Overview');
-  await tab.sees('2 of 3 nodes up');
-});
-
-assert.deepEqual(tab.errors, []);
-
-// This comes last, because the browser logs each failed request as an error.
-await scenario('losing the serving node marks the view as stale', async () => {
-  cluster.processes[0].kill('SIGKILL');
-  await tab.sees('may be out of date', 'body');
-});
+await outages(cluster, tab);
 process.exit(0);

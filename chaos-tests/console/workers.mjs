@@ -32,10 +32,10 @@ export async function collect(count, take) {
 export async function laneWorker(cluster, queue, error, retryLimit = 0) {
   await cluster.api('/api/v1/configure', { queue, options: { retryLimit, leaseTime: 3600 } });
   /** @returns {Promise<any[]>} */
-  const pop = async () =>
-    (await cluster.api(`/api/v1/pop/queue/${encodeURIComponent(queue)}?consumerGroup=billing&subscriptionMode=all&batch=100&partitions=100`)).messages;
-  const settle = async (/** @type {string} */ status) => {
-    const messages = await pop();
+  const pop = async (batch = 100) =>
+    (await cluster.api(`/api/v1/pop/queue/${encodeURIComponent(queue)}?consumerGroup=billing&subscriptionMode=all&batch=${batch}&partitions=100`)).messages;
+  const settle = async (/** @type {string} */ status, batch = 100) => {
+    const messages = await pop(batch);
     const acknowledgments = messages.map(({ transactionId, partitionId, leaseId }) => ({ transactionId, partitionId, leaseId, status, error }));
     if (messages.length) await cluster.api('/api/v1/ack/batch', { consumerGroup: 'billing', acknowledgments });
     return messages.map((message) => message.data);
@@ -45,7 +45,42 @@ export async function laneWorker(cluster, queue, error, retryLimit = 0) {
     await cluster.api('/api/v1/push', { items: payloads.map((payload) => ({ queue, partition: `customer-${lanes++}`, payload })) });
     await collect(payloads.length, () => settle('failed'));
   };
-  return { error, fail, pop, consume: () => settle('completed') };
+  return {
+    error,
+    fail,
+    pop,
+    consume: () => settle('completed'),
+    push: (/** @type {string} */ partition, /** @type {unknown[]} */ payloads) =>
+      cluster.api('/api/v1/push', { items: payloads.map((payload) => ({ queue, partition, payload })) }),
+    failHeads: (/** @type {number} */ count) => collect(count, () => settle('failed', 1)),
+  };
+}
+
+/**
+ * Works on one group of a FIFO queue that allows two receives.
+ * @param {Cluster} cluster
+ * @param {string} name
+ * @param {string} error
+ */
+export async function fifoWorker(cluster, name, error) {
+  const path = `/v1/queues/name:${name}`;
+  const fifo = { type: 'fifo', contentBasedDeduplication: true, visibilityTimeout: 3600 };
+  await cluster.api('/v1/queues', { ...fifo, name: `${name}-dlq` });
+  await cluster.api('/v1/queues', { ...fifo, name, redrive: { deadLetterQueue: `name:${name}-dlq`, maxReceiveCount: 2 } });
+  const receive = async () => (await cluster.api(`${path}/receive`, { maxMessages: 1 })).messages[0];
+  return {
+    error,
+    send: (/** @type {string[]} */ bodies) => cluster.api(`${path}/messages`, { messages: bodies.map((body) => ({ body, groupId: 'acme' })) }),
+    async failHead(delay = 900) {
+      const { receipt } = await until(receive);
+      await cluster.api(`${path}/nack`, { receipts: [{ receipt, error, delay }] });
+    },
+    async consume() {
+      const message = await receive();
+      if (message) await cluster.api(`${path}/ack`, { receipts: [message.receipt] });
+      return message ? [message.body] : [];
+    },
+  };
 }
 
 /**

@@ -1,21 +1,26 @@
 // Confirms the changes that a view offers, and sends them to the public API.
 
 import { all } from './dom.mjs';
-import { navigate, refresh } from './navigation.mjs';
+import { bodyOf, fill } from './form.mjs';
+import { navigate, refresh, shownProject } from './navigation.mjs';
 import { messageOf, request } from './session.mjs';
 
 /**
  * @typedef {object} Call
  * @property {string} path
  * @property {string} [method] POST by default.
- * @property {Record<string, unknown>} [body] Form fields are added to it, at the dotted path in their name.
+ * @property {Record<string, unknown>} [body]
+ *
+ * @typedef {object} Preview
+ * @property {Record<string, string>} [copy] Fields of the action's body, each with the field of this response that it is set to.
+ * @property {string} [ifNull] What to say instead if one of those is null.
  *
  * @typedef {object} Details
  * @property {string} done What to say after success.
  * @property {string} [then] The view to open afterwards.
  * @property {boolean} [selection] Applies to the checked dead letters.
- * @property {number} [total] The number of dead letters, if it may take several requests.
- * @property {Call & {sum: string[]}} [count] Where to get the number of messages to confirm.
+ * @property {Call & Preview} [preview] A read or dry run whose response fills the dialog.
+ * @property {Call} [next] Sent once the action has succeeded.
  *
  * @typedef {Call & Details} Action
  */
@@ -26,7 +31,6 @@ export const [dialog] = all('dialog', HTMLDialogElement);
 const [toast] = all('#toast', HTMLElement);
 let toastTimer = 0;
 
-// Removing the form also stops a run of batches.
 dialog.addEventListener('close', () => dialog.open || dialog.replaceChildren());
 
 export function selectedIds() {
@@ -38,12 +42,16 @@ export async function start(button) {
   /** @type {Action} */
   const action = JSON.parse(button.dataset.action ?? '');
   const template = button.querySelector('template');
+  document.body.ariaBusy = 'true';
   try {
     if (template) return await confirm(action, document.importNode(template.content, true));
     await send(action);
-    await finish(action, action.done);
+    await finish(action);
   } catch (error) {
     say(messageOf(error), 'bad');
+    refresh();
+  } finally {
+    document.body.ariaBusy = null;
   }
 }
 
@@ -53,17 +61,20 @@ export async function start(button) {
  */
 async function confirm(action, content) {
   const [form] = all('form', HTMLFormElement, content);
-  const [amount] = all('[data-fill]', HTMLElement, form);
-  if (action.selection) {
-    action.body = { ids: selectedIds() };
-    amount.textContent = plural(selectedIds().length, 'dead letter');
-  } else if (action.count) {
-    const counts = await send(action.count);
-    const count = action.count.sum.reduce((sum, path) => sum + valueAt(counts, path.split('.')), 0);
-    if (Number.isNaN(count)) throw new Error('The messages cannot be counted now');
-    amount.textContent = plural(count, 'message');
+  const { preview } = action;
+  const { href } = location;
+  const selection = action.selection ? { ids: selectedIds() } : {};
+  /** @type {Record<string, unknown>} */
+  const body = { ...action.body, ...selection };
+  const response = preview && (await send({ ...preview, body: { ...preview.body, ...selection } }));
+  // A slow preview must not open its dialog over another view, or replace one that the user is reading.
+  if (location.href !== href || dialog.open) return;
+  for (const [field, source] of Object.entries(preview?.copy ?? {})) {
+    if (response[source] === null) throw new Error(preview?.ifNull);
+    body[field] = response[source];
   }
-  form.addEventListener('submit', () => submit(action, form));
+  fill(form, body, response);
+  form.addEventListener('submit', () => submit({ ...action, body }, form));
   dialog.replaceChildren(form);
   dialog.showModal();
 }
@@ -78,36 +89,15 @@ async function submit(action, form) {
   button.disabled = true;
   alert.hidden = true;
   try {
-    let outcome = action.done;
-    if (action.total || action.body?.ids) outcome = await sendBatches(action, form);
-    else await send(action, bodyOf(action, form));
+    await send(action, bodyOf(form, action.body ?? {}));
     if (form.isConnected) dialog.close();
-    await finish(action, outcome);
+    if (action.next) await send(action.next);
+    await finish(action);
   } catch (error) {
-    if (!form.isConnected) say(messageOf(error), 'bad');
+    if (!form.isConnected || !dialog.open) say(messageOf(error), 'bad');
     alert.textContent = messageOf(error);
     alert.hidden = button.disabled = false;
   }
-}
-
-/**
- * @param {Action} action
- * @param {HTMLFormElement} form
- */
-async function sendBatches(action, form) {
-  const [progress] = all('progress', HTMLProgressElement, form);
-  progress.max = action.total ?? 1;
-  progress.hidden = !action.total;
-  let [done, skipped, cursor] = [0, 0, null];
-  do {
-    progress.value = done + skipped;
-    const batch = await send(action, JSON.stringify({ ...action.body, cursor }));
-    done += batch.done;
-    skipped += batch.skipped;
-    cursor = batch.nextCursor;
-  } while (cursor && form.isConnected);
-  const note = skipped ? ` Skipped ${skipped}: in flight, already gone, or without a source queue.` : '';
-  return `${cursor ? 'Stopped. ' : ''}${action.done} ${plural(done, 'dead letter')}.${note}`;
 }
 
 /**
@@ -117,54 +107,20 @@ async function sendBatches(action, form) {
  */
 async function send(call, body = JSON.stringify(call.body ?? {})) {
   const { method = 'POST', path } = call;
-  const result = await (await request(`..${path}`, { method, body: method === 'GET' ? null : body })).json();
-  // A push or send reports a rejected message inside a successful response.
+  const response = await request(`..${path}`, shownProject(), { method, body: method === 'GET' ? null : body });
+  const result = response.status === 204 ? {} : await response.json();
+  // Some routes report inside a successful response that they did nothing.
   const item = (result.messages ?? result)[0];
   if (item?.error) throw new Error(item.error.message ?? item.error);
   if (item?.duplicate) throw new Error('The queue ignored this message as a duplicate');
+  if (result.done === false) throw new Error('Nothing was done, because the message’s state has changed');
+  if (result.done === 0) throw new Error('Nothing was done, because the dead letter is in flight or already gone');
   return result;
 }
 
-/**
- * @param {Action} action
- * @param {HTMLFormElement} form
- */
-function bodyOf(action, form) {
-  const body = structuredClone(action.body ?? {});
-  // A JSON payload is inserted as typed, because parsing would round its large numbers.
-  const placeholder = `json-${Math.random()}`;
-  let json = '';
-  const fields = /** @type {const} */ (['input', 'textarea', 'select']).flatMap((tag) => [...form.querySelectorAll(tag)]);
-  for (const field of fields) {
-    if (!field.value) continue;
-    /** @type {string | number} */
-    let value = field.value;
-    if (field.type === 'number') value = Number(value);
-    if (field.type === 'datetime-local') value = new Date(value).toISOString();
-    if ('json' in field.dataset) {
-      JSON.parse(field.value);
-      [json, value] = [field.value, placeholder];
-    }
-    const path = field.name.split('.');
-    valueAt(body, path.slice(0, -1))[path[path.length - 1]] = value;
-  }
-  return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
-}
-
-/**
- * @param {any} object
- * @param {string[]} path
- */
-function valueAt(object, path) {
-  return path.reduce((value, name) => value?.[name], object);
-}
-
-/**
- * @param {Action} action
- * @param {string} outcome
- */
-function finish(action, outcome) {
-  say(outcome, 'good');
+/** @param {Action} action */
+function finish(action) {
+  say(action.done, 'good');
   return action.then ? navigate(action.then) : refresh();
 }
 
@@ -177,12 +133,4 @@ function say(text, tone) {
   toast.className = `notice ${tone}`;
   clearTimeout(toastTimer);
   toastTimer = window.setTimeout(() => (toast.textContent = toast.className = ''), TOAST_MS);
-}
-
-/**
- * @param {number} count
- * @param {string} noun
- */
-function plural(count, noun) {
-  return `${count.toLocaleString('en')} ${noun}${count === 1 ? '' : 's'}`;
 }

@@ -20,6 +20,9 @@ const commands = {
   live: () => root.toggleAttribute('data-frozen'),
   signOut() {
     setToken('');
+    const url = new URL(location.href);
+    url.searchParams.delete('project');
+    history.replaceState(null, '', url);
     location.reload();
   },
   theme() {
@@ -96,7 +99,10 @@ document.addEventListener('keydown', (event) => {
 });
 
 document.addEventListener('viewshown', showSelection);
-addEventListener('popstate', refresh);
+addEventListener('popstate', () => {
+  dialog.close();
+  refresh();
+});
 
 root.dataset.theme = localStorage.getItem(THEME_KEY) ?? '';
 refresh();

@@ -15,9 +15,23 @@ let timer = 0;
 let shownUrl = '';
 let previousLoadMs = 0;
 
-/** @param {string | URL} url */
-export async function navigate(url) {
+/** @param {string} url */
+function projectOf(url) {
+  return new URL(url).searchParams.get('project') ?? '';
+}
+
+/** The project of the view on the screen, which differs from the address bar's while the next view loads. */
+export function shownProject() {
+  return projectOf(shownUrl);
+}
+
+/** @param {string} target It stays in the current project unless it has a `project` parameter, which may be empty. */
+export async function navigate(target) {
   const { pathname } = location;
+  const url = new URL(target, location.href);
+  const project = url.searchParams.get('project') ?? shownProject();
+  if (project) url.searchParams.set('project', project);
+  else url.searchParams.delete('project');
   history.pushState(null, '', url);
   await refresh();
   scrollTo(0, 0);
@@ -43,7 +57,7 @@ async function load() {
   let intervalMs = RETRY_MS;
   try {
     const url = `views/${location.pathname.split('/').at(-1)}${location.search}`;
-    const response = await request(url, { signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]) });
+    const response = await request(url, projectOf(location.href), { signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]) });
     const html = await response.text();
     if (app.ariaBusy === 'true' || !('frozen' in root.dataset)) show(html);
     intervalMs = Number(all('main', HTMLElement)[0].dataset.refreshMs);

@@ -14,11 +14,13 @@ export function hasToken() {
 /**
  * Fetches with the token, and throws the server's message if the request fails.
  * @param {string} url
+ * @param {string} project The project to work in; the empty string means the user's own.
  * @param {RequestInit} options
  */
-export async function request(url, options) {
+export async function request(url, project, options) {
   const headers = new Headers({ 'content-type': 'application/json' });
   if (hasToken()) headers.set('authorization', `Bearer ${sessionStorage.getItem(KEY)}`);
+  if (project) headers.set('laneway-project', encodeURIComponent(project));
   const response = await fetch(url, { ...options, headers }).catch(() => {
     throw new Error('The node did not respond');
   });

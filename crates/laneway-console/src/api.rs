@@ -1,6 +1,7 @@
 //! Turns API responses into template values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use minijinja::Value;
 use serde_json::value::RawValue;
@@ -18,7 +19,61 @@ pub(crate) struct Failure {
     pub(crate) message: String,
 }
 
-pub(crate) fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
+type Responses = BTreeMap<String, Result<Value, Failure>>;
+
+/// The API calls of one render. Each target is requested once.
+pub(crate) struct Api<F> {
+    request: F,
+    responses: Mutex<Responses>,
+}
+
+impl<F: Fn(&str) -> Option<ApiResponse>> Api<F> {
+    pub(crate) fn new(request: F) -> Self {
+        Self {
+            request,
+            responses: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn get(&self, target: &str) -> Result<Value, Failure> {
+        self.responses()
+            .entry(target.to_owned())
+            .or_insert_with(|| read((self.request)(target)))
+            .clone()
+    }
+
+    /// The partitions that some response so far has left out: by number, and then the catalog.
+    pub(crate) fn missing_partitions(&self) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for response in self.responses().values().flatten() {
+            for name in list(response, "missingPartitions") {
+                let name = name.to_string();
+                names.insert((name.len(), name));
+            }
+        }
+        names.into_iter().map(|(_, name)| name).collect()
+    }
+
+    pub(crate) fn is_catalog_down(&self) -> bool {
+        let status = self.get("/api/v1/raft/status").unwrap_or_default();
+        let catalog = list(&status, "groups").into_iter().next().unwrap_or_default();
+        catalog
+            .get_attr("trouble")
+            .is_ok_and(|text| text.as_str().is_some())
+    }
+
+    fn responses(&self) -> MutexGuard<'_, Responses> {
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The items of a field, or none if it is absent.
+fn list(object: &Value, field: &str) -> Vec<Value> {
+    let items = object.get_attr(field).and_then(|items| items.try_iter());
+    items.map(Iterator::collect).unwrap_or_default()
+}
+
+fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
     let failure = |status, message: &str| Failure {
         status,
         message: message.to_owned(),
@@ -67,6 +122,20 @@ fn convert(raw: &RawValue) -> serde_json::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_partitions_of_all_responses_are_merged() {
+        let api = Api::new(|body: &str| {
+            Some(ApiResponse {
+                status: 200,
+                body: body.into(),
+            })
+        });
+        api.get("{}").unwrap();
+        api.get(r#"{"missingPartitions":["10","catalog"]}"#).unwrap();
+        api.get(r#"{"missingPartitions":["2","10"]}"#).unwrap();
+        assert_eq!(api.missing_partitions(), ["2", "10", "catalog"]);
+    }
 
     #[test]
     fn payloads_are_not_parsed() {

@@ -8,7 +8,7 @@ use plotters::prelude::{
 const SIZE: (u32, u32) = (300, 140);
 
 /// Longer series are averaged, because a denser line is unreadable at this size.
-const POINTS_MAX: usize = 75;
+const POINTS_MAX: f64 = 75.0;
 
 /// The style sheet selects by these colours and replaces them with the theme's.
 const SERIES_COLORS: [RGBColor; 2] = [RGBColor(0, 0, 1), RGBColor(0, 0, 2)];
@@ -77,8 +77,10 @@ fn plot(
         .y_label_formatter(&|y| format!("{y:.0}{y_suffix}"))
         .draw()?;
     for (points, color) in series.iter().zip(SERIES_COLORS) {
+        // Recent points are closer together than old ones, so they are grouped by time and not by count.
+        let interval = |x: f64| (x / span * POINTS_MAX).ceil();
         let scaled = points
-            .chunks(points.len() / POINTS_MAX + 1)
+            .chunk_by(|a, b| interval(a.0) >= interval(b.0))
             .map(mean)
             .map(|(x, y)| (x / x_unit, y / y_unit));
         chart

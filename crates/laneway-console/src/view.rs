@@ -3,22 +3,24 @@
 //! - `view`, `query` and `me`: its name, the URL's parameters and the response of `/v1/me`.
 //! - `api(target)`: the response of a GET. A failure replaces the view with an error page.
 //! - `try_api(target)`: the same, but a failure gives `none`.
+//! - `missing_partitions()`: the partitions that the responses so far have left out.
 
 use std::error::Error as _;
 use std::sync::{Arc, LazyLock};
 
 use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context};
 
-use crate::api::{self, ApiResponse, Failure};
+use crate::api::{Api, ApiResponse, Failure};
 use crate::{chart, files, format};
 
-const VIEWS: [&str; 6] = [
+const VIEWS: [&str; 7] = [
     "overview",
     "queues",
     "queue",
     "dead-letters",
     "letters",
     "cluster",
+    "projects",
 ];
 
 static ENVIRONMENT: LazyLock<Environment<'static>> = LazyLock::new(environment);
@@ -44,14 +46,21 @@ impl View {
         query: &str,
         get: impl Fn(&str) -> Option<ApiResponse> + Send + Sync + 'static,
     ) -> Result<String, RenderError> {
-        let get = Arc::new(move |target: &str| api::read(get(target)));
-        let (me, try_get) = (get("/v1/me"), Arc::clone(&get));
+        let api = Arc::new(Api::new(get));
+        // Without the catalog, an API key works only on the routes for the cluster's status.
+        let me = if self.0 == "cluster" && api.is_catalog_down() {
+            Ok(Value::UNDEFINED)
+        } else {
+            api.get("/v1/me")
+        };
+        let (required, optional) = (Arc::clone(&api), Arc::clone(&api));
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
             me => me.clone().ok(),
-            api => Value::from_function(move |target: &str| get(target).map_err(|failure| Error::from(ErrorKind::InvalidOperation).with_source(failure))),
-            try_api => Value::from_function(move |target: &str| try_get(target).ok()),
+            api => Value::from_function(move |target: &str| required.get(target).map_err(|failure| Error::from(ErrorKind::InvalidOperation).with_source(failure))),
+            try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
+            missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
             Ok(Ok(html)) => return Ok(html),

@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use laneway_console::{ApiResponse, CONTENT_SECURITY_POLICY, HTML, Resource, View};
+use laneway_wire::limits::PROJECT_HEADER;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -15,13 +16,14 @@ use crate::error::ApiError;
 use crate::gateway::Gateway;
 
 /// What the guard needs to decide as it would for a direct request.
-const FORWARDED_HEADERS: [&str; 6] = [
+const FORWARDED_HEADERS: [&str; 7] = [
     "authorization",
     "host",
     "origin",
     "referer",
     "sec-fetch-site",
     "user-agent",
+    PROJECT_HEADER,
 ];
 
 /// Each render occupies a thread of the blocking pool, which disk reads share.

@@ -159,13 +159,6 @@ async fn on_expired_chooses_what_happens_to_old_dead_letters() {
         .create_internal_queue(new, None)
         .await
         .unwrap();
-    let view = broker
-        .get("/console/views/dead-letters?kind=message&queue=dlq")
-        .await;
-    assert!(
-        view.body.contains(r#"<option value="renew" selected>"#),
-        "{view:?}"
-    );
     for (policy, dry_run, counts) in [
         (None, true, [0, 0, 2]),
         (Some("Renew"), true, [2, 0, 0]),

@@ -1,0 +1,61 @@
+// Fills a dialog's form, and reads a request body from it. A field's name is its dotted path in the body.
+
+import { all } from './dom.mjs';
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {Record<string, unknown>} body
+ * @param {unknown} preview The response that has the numbers to confirm.
+ */
+export function fill(form, body, preview) {
+  for (const field of all('[data-prefill]', HTMLTextAreaElement, form)) field.value = valueAt(body, pathOf(field.name));
+  for (const element of all('[data-sum]', HTMLElement, form)) {
+    const { sum = '', noun } = element.dataset;
+    const count = sum.split(' ').reduce((total, path) => total + valueAt(preview, pathOf(path)), 0);
+    if (Number.isNaN(count)) throw new Error('The messages cannot be counted now');
+    element.textContent = `${count.toLocaleString('en')} ${noun}${count === 1 ? '' : 's'}`;
+  }
+}
+
+/**
+ * The JSON text of `base` with the form's fields added.
+ * @param {HTMLFormElement} form
+ * @param {Record<string, unknown>} base
+ */
+export function bodyOf(form, base) {
+  const body = structuredClone(base);
+  // A JSON payload is inserted as typed, because parsing would round its large numbers.
+  const placeholder = `json-${Math.random()}`;
+  let json = '';
+  const fields = /** @type {const} */ (['input', 'textarea', 'select']).flatMap((tag) => [...form.querySelectorAll(tag)]);
+  for (const field of fields) {
+    if (!field.value) continue;
+    const path = pathOf(field.name);
+    /** @type {string | number | boolean} */
+    let value = field.value;
+    // A text area turns CRLF into LF.
+    if (String(valueAt(base, path)).includes('\r\n')) value = field.value.replaceAll('\n', '\r\n');
+    if (field.type === 'checkbox') value = field.matches(':checked');
+    if (field.type === 'number') value = Number(field.value);
+    if (field.type === 'datetime-local') value = new Date(field.value).toISOString();
+    if ('json' in field.dataset) {
+      JSON.parse(field.value);
+      [json, value] = [field.value, placeholder];
+    }
+    valueAt(body, path.slice(0, -1))[path[path.length - 1]] = value;
+  }
+  return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
+}
+
+/** @param {string} name Its parts are percent-encoded, so that one can contain a dot. */
+function pathOf(name) {
+  return name.split('.').map(decodeURIComponent);
+}
+
+/**
+ * @param {any} object
+ * @param {string[]} path
+ */
+function valueAt(object, path) {
+  return path.reduce((value, name) => value?.[name], object);
+}
