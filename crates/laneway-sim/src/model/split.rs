@@ -1,6 +1,7 @@
 //! Splits: lanes go with their slots, and both halves keep everything else.
 
 use laneway_core::command::{Bundle, Command, Push};
+use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::StoreChange;
@@ -89,6 +90,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::Ack(ack) => vec![ack.lane.slot()],
         Command::Nack(nack) | Command::NackV2(nack) => vec![nack.ack.lane.slot()],
         Command::Seek(seek) => seek.lane.iter().map(|lane| lane.slot()).collect(),
+        Command::Controls(ControlCommand::Intervene(intervention)) => vec![intervention.lane.slot()],
         Command::Bundle(bundle) => of_bundle(bundle),
         Command::BundleV2(bundle) => of_bundle(&bundle.command),
         Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
@@ -107,6 +109,7 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 .iter()
                 .map(|moved| moved.receipt.position.lane.slot())
                 .collect(),
+            Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             _ => Vec::new(),
         },
         _ => Vec::new(),
