@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{join4, try_join};
+use futures_util::future::{join5, try_join};
 use laneway_node::messages::{DEFAULT_PROJECT, PageRequest};
 use laneway_node::{Node, NodeState, PlacementChange, RequestError};
 use rand::Rng;
@@ -32,7 +32,7 @@ const OPERATIONS_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 
 /// What the report counts. A campaign fails if one of them never happens.
-const OPERATIONS: [&str; 9] = [
+const OPERATIONS: [&str; 11] = [
     "growth",
     "node removed",
     "node drained",
@@ -42,6 +42,8 @@ const OPERATIONS: [&str; 9] = [
     "restore",
     "restore on every node",
     "offline recovery",
+    "online recovery",
+    "operation cancelled",
 ];
 
 #[derive(Debug)]
@@ -113,11 +115,12 @@ impl Overlap {
     }
 
     async fn operate_until(&self, connect: impl Fn() -> Client, end: impl Future<Output = ()>) {
-        let operations = join4(
+        let operations = join5(
             operations::grow(connect()),
             operations::cause_outages(connect()),
             self.change_members(connect()),
             self.take_backups(connect()),
+            self.cancel_operations(connect()),
         );
         tokio::select! {
             biased;

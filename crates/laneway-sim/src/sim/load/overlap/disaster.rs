@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_node::backup::{OfflineError, Recovery};
-use laneway_node::internal::restore_on;
+use laneway_node::internal::{RecoveryReport, restore_on};
+use laneway_node::{Node, RequestError};
 use laneway_storage::vfs::Crash;
 use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::sleep;
 
 use super::ledger::Loss;
-use super::{Client, LIVENESS_MAX, Machine, Overlap, hold_down, until};
+use super::{Client, LIVENESS_MAX, Machine, OPERATIONS_MAX, Overlap, hold_down, until};
 use crate::sim::load::{Shared, now_us};
 use crate::sim::net::PEER_PORT;
 
@@ -23,8 +24,34 @@ impl Overlap {
         let mut machines = shared.machines.clone();
         machines.shuffle(&mut client.rng);
         shared.data_loss.is_pending.send_replace(true);
-        self.start_anew(client, &machines).await?;
+        if client.rng.random_bool(0.5) {
+            // The victim's files may be damaged, so it must be among the lost.
+            machines.sort_by_key(|machine| machine.node != self.victim);
+            self.recover_online(client, &machines[..2]).await?;
+        } else {
+            self.start_anew(client, &machines).await?;
+        }
         shared.data_loss.is_pending.send_replace(false);
+        Ok(())
+    }
+
+    /// Empties the `lost` machines, and recovers their groups while the others run and the faults go on.
+    async fn recover_online(&self, client: &mut Client, lost: &[Rc<Machine>]) -> Result<(), String> {
+        let shared = Rc::clone(&client.broker.shared);
+        let _held = take_down(&shared, lost).await;
+        lost.iter().for_each(|machine| machine.vfs.wipe());
+        self.ledger.allow(Loss::EndOfEachLane);
+        let limit = Duration::from_secs(self.seconds) + OPERATIONS_MAX;
+        let report = until("the online recovery", limit, async || {
+            let nodes = lost.iter().map(|machine| machine.node).collect();
+            let recover = async |node: Node| recover_members(&node, nodes).await;
+            client.broker.ask(recover).await
+        })
+        .await?;
+        tracing::info!(?lost, ?report, "the online recovery returned");
+        if !report.groups.is_empty() {
+            shared.count("online recovery");
+        }
         Ok(())
     }
 
@@ -105,6 +132,21 @@ impl Overlap {
             return Ok(true);
         }
         Ok(false)
+    }
+}
+
+/// Leaves out the lost nodes that turn out to have been removed already.
+async fn recover_members(node: &Node, mut lost: Vec<u16>) -> Result<RecoveryReport, RequestError> {
+    loop {
+        let error = match node.recover_cluster(&lost, false).await {
+            Ok(report) => return Ok(report),
+            Err(error) => error,
+        };
+        let is_removed = |lost: &u16| error.message.contains(&format!("node {lost} is not a member"));
+        match lost.iter().position(is_removed) {
+            Some(at) => lost.remove(at),
+            None => return Err(error),
+        };
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::future::poll_fn;
 
-use laneway_node::{ErrorClass, PlacementChange};
+use laneway_node::internal::OperationId;
+use laneway_node::{ErrorClass, Node, PlacementChange};
 use rand::Rng;
+use rand::seq::IndexedRandom;
 
 use super::{Client, Machine, Overlap, REPLICAS, SimBroker, hold_down};
 use crate::sim::net::PEER_PORT;
@@ -122,6 +124,25 @@ impl Overlap {
         drop(held);
         while announce_address(&mut client.broker, &machine).await.is_err() {
             client.pause(200..=1_000).await;
+        }
+    }
+
+    pub(super) async fn cancel_operations(&self, mut client: Client) {
+        loop {
+            client.pause(1_000..=8_000).await;
+            let listed = client.broker.ask(async |node| Ok(node.operations().await));
+            let mut running = listed.await.unwrap_or_default();
+            // A new cluster must add all its nodes without an operator.
+            running.retain(|operation| {
+                !(self.is_new_cluster.get() && matches!(operation.id, OperationId::AddNode(_)))
+            });
+            let Some(id) = running.choose(&mut client.rng).map(|operation| operation.id) else {
+                continue;
+            };
+            let cancel = async move |node: Node| node.cancel_operation(id).await;
+            if client.broker.ask(cancel).await.is_ok() {
+                client.broker.shared.count("operation cancelled");
+            }
         }
     }
 
