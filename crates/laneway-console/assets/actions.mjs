@@ -114,7 +114,7 @@ async function send(call, body = JSON.stringify(call.body ?? {})) {
   if (item?.error) throw new Error(item.error.message ?? item.error);
   if (item?.duplicate) throw new Error('The queue ignored this message as a duplicate');
   if (result.done === false) throw new Error('Nothing was done, because the message’s state has changed');
-  if (result.done === 0) throw new Error('Nothing was done, because the dead letter is in flight or already gone');
+  if (result.done === 0) throw new Error('Nothing was done, because the dead letter is in flight, or it or its source is gone');
   return result;
 }
 
