@@ -176,7 +176,14 @@ async fn undelivered_messages_are_not_counted() {
     let mut cancelled = Box::pin(q.api.receive(&q.queue, up_to(5), None));
     while q.counts().await.visible > 0 {
         assert!(futures_util::FutureExt::now_or_never(&mut cancelled).is_none());
-        q.api.update_queue(&q.queue, QueuePatch::default()).await.unwrap();
+        // Each change waits for a sync of the shared log, so afterwards that poll's command has been applied.
+        for days in [2, 3] {
+            let patch = QueuePatch {
+                retention_seconds: Some(days * 86_400),
+                ..QueuePatch::default()
+            };
+            q.api.update_queue(&q.queue, patch).await.unwrap();
+        }
     }
     drop(cancelled);
     eventually(async || (q.counts().await.visible == 3).then_some(())).await;
