@@ -375,7 +375,7 @@ impl Node {
         &'a self,
         lost_nodes: &'a [u16],
         dry_run: bool,
-    ) -> BoxFuture<'a, Result<crate::internal::RecoveryReport, RequestError>> {
+    ) -> BoxFuture<'a, Result<crate::cluster::recovery::RecoveryReport, RequestError>> {
         Box::pin(self.inner.cluster.recover(lost_nodes, dry_run))
     }
 
