@@ -38,15 +38,26 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// Lists that span all kinds of queue, and show a key only its own.
-const FILTERED: [&str; 4] = [
+const FILTERED: [&str; 7] = [
     "GET /v1/overview",
     "GET /v1/overview/queues",
     "GET /v1/dead-letters",
     "GET /v1/dead-letters/tasks",
+    "GET /v1/lanes/stuck",
+    "GET /v1/lanes/parked",
+    "POST /v1/lanes/parked/resume",
 ];
 
 /// These need a queue in the query.
-const BY_QUERY: [&str; 10] = [
+const BY_QUERY: [&str; 18] = [
+    "GET /v1/lanes/head?queue=$Q&lane=Default",
+    "POST /v1/lanes/retry?queue=$Q&lane=Default",
+    "POST /v1/lanes/release?queue=$Q&lane=Default",
+    "POST /v1/lanes/dead-letter?queue=$Q&lane=Default",
+    "POST /v1/lanes/skip?queue=$Q&lane=Default",
+    "POST /v1/lanes/resume?queue=$Q&lane=Default",
+    r#"POST /v1/lanes/resume-corrected?queue=$Q&lane=Default&offset=3 {"payload":"1"}"#,
+    "POST /v1/messages/delete?queue=$Q&lane=Default&offset=3",
     "POST /v1/dead-letters/messages/x/replay?queue=$Q",
     "POST /v1/dead-letters/tasks/replay?queue=$Q",
     "POST /v1/dead-letters/tasks/discard?queue=$Q",
