@@ -143,7 +143,8 @@ mod tests {
             assert!(document.pointer(pointer).is_some(), "{reference}");
         }
         let send = &document["paths"]["/v1/queues/{id}/messages"]["post"];
-        assert_eq!(send["parameters"][1]["name"], "Idempotency-Key");
+        let headers = [1, 2].map(|at| &send["parameters"][at]["name"]);
+        assert_eq!(headers, ["Laneway-Project", "Idempotency-Key"]);
         assert!(send["responses"]["default"].to_string().contains("ErrorResponse"));
         let push = &document["components"]["schemas"]["PushItem"];
         assert_eq!(push["required"], json!(["queue", "payload"]), "{push}");

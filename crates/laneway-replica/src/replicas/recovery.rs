@@ -11,9 +11,9 @@ use laneway_core::time::WallTime;
 use laneway_raft::internal::{ForcedEntries, force_membership, sole_voter_checkpoint};
 use laneway_raft::run_blocking;
 use laneway_storage::checkpoint::CheckpointStore;
-use laneway_storage::codec;
 use laneway_storage::snapshot::Generation;
 use laneway_storage::wal::LogPosition;
+use laneway_storage::{codec, failpoint};
 use tokio::time::{Instant, sleep};
 
 use super::Replicas;
@@ -150,5 +150,6 @@ fn write_empty(context: &ReplicaContext, id: PartitionId, split: Option<Split>, 
     vfs.remove_dir_all(&context.dir)?;
     vfs.rename(&staging, &context.dir)?;
     vfs.sync_dir(&context.data_dir.join("partitions"))?;
+    failpoint::hit("replica-names-synced");
     Ok(context.wal.restart_behind(id, applied)?)
 }

@@ -138,27 +138,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     if shared.overlap.is_some() {
         overlap::prepare(&mut first).await?;
     }
-    let mut clients = JoinSet::new();
-    for plan in queues {
-        for (late, delay) in [(false, Duration::ZERO), (true, LATE)] {
-            for role in Role::all(plan, late) {
-                let client = client();
-                clients.spawn_local(async move {
-                    tokio::time::sleep(delay).await;
-                    role.run(client, plan).await;
-                });
-            }
-        }
-    }
-    for _ in 0..lifecycle::CLIENTS {
-        let (shared, client) = (Rc::clone(&shared), client.clone());
-        clients.spawn_local(async move {
-            shared
-                .data_loss
-                .restart_after(async || lifecycle::under_faults(client()).await)
-                .await;
-        });
-    }
+    let mut clients = spawn_clients(&shared, &client, queues);
     let message_queues = tokio::task::spawn_local({
         let (shared, client) = (Rc::clone(&shared), client.clone());
         async move {
@@ -204,6 +184,36 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     }
     quiet::note_leftovers(&mut last.broker).await?;
     compare_digests(&mut last.broker).await
+}
+
+/// Starts the clients of the lane queues.
+fn spawn_clients(
+    shared: &Rc<Shared>,
+    client: &(impl Fn() -> Client + Clone + 'static),
+    queues: &'static [workload::QueuePlan],
+) -> JoinSet<()> {
+    let mut clients = JoinSet::new();
+    for plan in queues {
+        for (late, delay) in [(false, Duration::ZERO), (true, LATE)] {
+            for role in Role::all(plan, late) {
+                let client = client();
+                clients.spawn_local(async move {
+                    tokio::time::sleep(delay).await;
+                    role.run(client, plan).await;
+                });
+            }
+        }
+    }
+    for _ in 0..lifecycle::CLIENTS {
+        let (shared, client) = (Rc::clone(shared), client.clone());
+        clients.spawn_local(async move {
+            shared
+                .data_loss
+                .restart_after(async || lifecycle::under_faults(client()).await)
+                .await;
+        });
+    }
+    clients
 }
 
 /// Makes clients, each with a new number.
