@@ -258,7 +258,7 @@ impl PartitionMachine {
         if state.live_lease(stamps.lease).is_some() || self.allowed_from(id, lane, group)? > stamps.wall {
             return None;
         }
-        let from = state.cursor.max(lane.head);
+        let from = self.next_own(id, lane, group);
         let end = self.holds(lane.queue).ripe_end(lane, stamps.wall);
         (from < end).then_some((from, end))
     }

@@ -11,7 +11,7 @@ use super::checkpoint::LoadError;
 use super::index::GroupNumber;
 use super::tables::{Tables, beyond};
 use crate::ids::{LaneId, Offset};
-use crate::rows::RowKey;
+use crate::rows::{LaneRow, RowKey};
 
 impl PartitionMachine {
     /// Addresses the next message of a lane. Call it before the append, which makes the lane ready for its readers.
@@ -31,21 +31,28 @@ impl PartitionMachine {
             .map_or(end, |(offset, _)| offset)
     }
 
+    /// The first stored message that `group` has not settled and that is not for another group.
+    pub(super) fn next_own(&self, id: LaneId, lane: &LaneRow, group: GroupNumber) -> Offset {
+        let from = lane.groups[group.at()].cursor.max(lane.head);
+        if self.tables.addressees.is_empty() {
+            return from;
+        }
+        let foreign = (from.0..)
+            .zip(self.addressed(id, group, from..lane.tail))
+            .take_while(|(next, (offset, is_own))| offset.0 == *next && !is_own);
+        from.plus(foreign.count() as u64)
+    }
+
     /// Moves the cursor of a group without a lease past the messages of other groups that come next.
     pub(super) fn skip_foreign(&mut self, id: LaneId, group: GroupNumber) {
         if self.tables.addressees.is_empty() {
             return;
         }
         let lane = &self.tables.lanes[&id];
-        let state = &lane.groups[group.at()];
-        let from = state.cursor.max(lane.head);
-        let skipped = (from.0..)
-            .zip(self.addressed(id, group, from..lane.tail))
-            .take_while(|(next, (offset, is_own))| offset.0 == *next && !is_own)
-            .count() as u64;
-        if skipped > 0 && state.lease.is_none() {
+        let (state, next) = (&lane.groups[group.at()], self.next_own(id, lane, group));
+        if next > state.cursor.max(lane.head) && state.lease.is_none() {
             let state = &mut self.lane_mut(id).groups[group.at()];
-            state.cursor = from.plus(skipped);
+            state.cursor = next;
             state.retries_used = 0;
         }
     }

@@ -15,7 +15,10 @@ impl Lane {
         settings: &QueueSettings,
         now: WallTime,
     ) -> (Offset, Offset) {
-        let start = group.cursor.max(self.head);
+        let mut start = group.cursor.max(self.head);
+        while self.is_foreign(start, group) {
+            start = start.plus(1);
+        }
         let nothing = (start, start);
         if self.quiet_at(settings).is_some_and(|at| now < at) || group.allowed_from.is_none_or(|at| now < at)
         {

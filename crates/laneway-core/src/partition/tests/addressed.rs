@@ -88,6 +88,30 @@ fn a_leased_group_skips_the_replay_when_it_acks() {
 }
 
 #[test]
+fn a_lapsed_lease_does_not_make_a_foreign_replay_claimable() {
+    let mut driver = Driver::new();
+    driver.register(OTHER, GroupStart::Beginning);
+    let lane = driver.push("a", 1);
+    driver.claim_with(Claim {
+        group: OTHER.to_owned(),
+        ..claim_by(5)
+    });
+    fail_and_replay(&mut driver, lane);
+    driver.apply(Command::Trim(Trim {
+        queue: QUEUE,
+        completed_only: false,
+        lanes: vec![(lane, Offset(1))],
+    }));
+    let lapsed = Stamps {
+        lease: driver.machine.next_lease_deadline().unwrap(),
+        ..driver.machine.stamps()
+    };
+    assert!(!driver.machine.claimable(QUEUE, OTHER, Some(lane), lapsed));
+    driver.push("a", 1);
+    assert!(driver.machine.claimable(QUEUE, OTHER, Some(lane), lapsed));
+}
+
+#[test]
 fn a_replay_for_a_deleted_group_is_rejected() {
     let mut driver = Driver::new();
     let lane = driver.push("a", 1);
