@@ -1,6 +1,7 @@
 //! Opens the replicas that move to this node, and deletes those that moved away.
 
-use std::sync::PoisonError;
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,11 +80,7 @@ impl Cluster {
             .layout
             .is_some_and(|layout| !layout.excludes(partition, us));
         {
-            let mut incoming = self
-                .placement
-                .incoming
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut incoming = self.incoming();
             incoming.retain(|id, asked| {
                 *id != partition && asked.elapsed() < INCOMING_TTL && !self.router.is_local(*id)
             });
@@ -100,10 +97,20 @@ impl Cluster {
         } else {
             self.replicas.open_empty(partition).await
         };
-        let opened =
-            opened.inspect_err(|error| tracing::debug!(%partition, %error, "cannot open a replica yet"));
-        opened.map_err(|error| error.to_string())?;
+        if let Err(error) = opened {
+            // It may be waiting for its parent, whose copy needs the room.
+            self.incoming().remove(&partition);
+            tracing::debug!(%partition, %error, "cannot open a replica yet");
+            return Err(error.to_string());
+        }
         Ok(Vec::new())
+    }
+
+    fn incoming(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Instant>> {
+        self.placement
+            .incoming
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete it.
