@@ -135,17 +135,20 @@ impl Router {
 
     /// Whether at most half of the group's voters respond to this node. False if they are not known here.
     fn lacks_quorum(&self, group: PartitionId) -> bool {
-        let members = self.replicas.group(group).map(|replica| replica.members().voters);
-        let mut voters: BTreeSet<u16> = members.into_iter().flatten().map(node_number).collect();
-        if voters.is_empty()
-            && let Some(layout) = self.layout()
-            && let Some(assignment) = layout.assignments.get(&group)
-        {
-            voters.clone_from(&assignment.voters);
-        }
         let us = self.standing.identity().node;
-        let up = voters.iter().filter(|node| **node == us || self.responds(**node));
-        !voters.is_empty() && up.count() <= voters.len() / 2
+        let is_minority_up = |voters: &BTreeSet<u16>| {
+            let up = voters.iter().filter(|node| **node == us || self.responds(**node));
+            !voters.is_empty() && up.count() <= voters.len() / 2
+        };
+        let members = self.replicas.group(group).map(|replica| replica.members().voters);
+        let voters = members.into_iter().flatten().map(node_number).collect();
+        // A replica that has moved away may never learn of its removal, so its voters can be out of date.
+        let layout = self.layout();
+        let assigned = layout.as_ref().and_then(|layout| layout.assignments.get(&group));
+        is_minority_up(&voters)
+            || assigned.is_some_and(|assigned| {
+                (voters.is_empty() || !assigned.voters.contains(&us)) && is_minority_up(&assigned.voters)
+            })
     }
 
     /// Whether a peer is connected and has responded to a recent ping.

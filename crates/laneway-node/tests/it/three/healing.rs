@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
+use laneway_node::internal::with_partial_reads;
 use laneway_node::{PlacementChange, backup};
 
 use super::placement::{push_to_lane, until};
 use super::*;
 use crate::support::{fill_backlog, small};
+use crate::test_util::grow;
 
 const LANES: usize = 16;
 
@@ -21,14 +23,6 @@ fn configure(replicas: Option<u16>, rebuild_after_seconds: Option<u32>) -> Place
         rebuild_after_seconds,
         move_bytes_per_second: None,
     }
-}
-
-async fn grow(node: &Node, partitions: u16) {
-    until(async || match node.growth().grow(partitions, false).await {
-        Ok(status) if status.partitions == partitions => Ok(()),
-        other => Err(other),
-    })
-    .await;
 }
 
 /// Waits until all groups have leaders and these voters pass `wanted`. Returns the voters of each group.
@@ -115,6 +109,23 @@ async fn missed_child_gets_a_leader_while_its_parent_has_no_quorum() {
     split.cluster.start_node(at(split.missed)).await;
     split.child_serves().await;
     split.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listing_does_not_wait_for_the_voters_of_a_replica_that_moved_away() {
+    let mut cluster = Cluster::start_with(|options| options.limits.leader_wait_ms = 600_000).await;
+    push_to_lane(cluster.node(0), 0).await;
+    cluster.stop_node(0).await;
+    let node = cluster.node(1);
+    until(async || node.change_placement(configure(Some(2), None), false).await).await;
+    voters_where(node, |voters| voters[..4].iter().all(|group| *group == [2, 3])).await;
+    cluster.stop_node(2).await;
+    // Its replicas still list all three nodes as voters, and two of those run.
+    cluster.start_node(0).await;
+    let listing = tokio::time::timeout(6 * SOON, with_partial_reads(cluster.node(0).queues()));
+    let error = listing.await.unwrap().0.unwrap_err();
+    assert!(error.message.contains("no partition can be read"), "{error}");
+    cluster.stop().await;
 }
 
 /// Three stopped nodes, of which the given ones hold a backup of a cluster that grew from four partitions to eight.
