@@ -9,16 +9,32 @@ pub(crate) mod tasks;
 
 use laneway_node::inspect::{Depth, Kind, Scope};
 use laneway_node::internal::Unsettled;
+use laneway_node::triage::ErrorGroup;
 use laneway_wire::inspect as wire;
 
 use crate::error::ApiError;
 use crate::queues::call::Call;
+use crate::stamp;
 
 fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Lane => "lane",
         Kind::Message => "message",
         Kind::Realm => "realm",
+    }
+}
+
+/// An error group of dead letters or parked lanes, from its queue's kind and name and its key.
+fn error_group((kind, queue, key, group): (Kind, String, u64, ErrorGroup)) -> wire::ErrorGroup {
+    wire::ErrorGroup {
+        id: format!("{key:016x}"),
+        kind: kind_name(kind).to_owned(),
+        queue,
+        origin: group.origin,
+        error: group.error,
+        count: group.count,
+        first_failed_at: stamp::micros(group.first),
+        last_failed_at: stamp::micros(group.last),
     }
 }
 

@@ -33,6 +33,12 @@ pub const REQUIRE_COMPLETE_HEADER: &str = "laneway-require-complete";
 /// Maximum number of list items in a request body, unless the route has a limit of its own.
 pub const ITEMS_MAX: usize = 262_144;
 
+/// Longest retry backoff of a lane queue, in milliseconds: one day.
+pub const RETRY_BACKOFF_MS_MAX: u32 = 86_400_000;
+
+/// Largest `leaseExpiryLimit` of a lane queue.
+pub const LEASE_EXPIRY_LIMIT_MAX: u32 = 1_000;
+
 /// Most positions of one [`POSITION_HEADER`], the newest ones.
 pub const POSITIONS_MAX: usize = 1024;
 

@@ -16,7 +16,7 @@ use laneway_wire::dead_letters::{LetterReplay, ReplayedLetter};
 use laneway_wire::inspect::{self as wire, RESOLVE_MAX};
 use serde_json::value::RawValue;
 
-use super::{kind_name, page, scope};
+use super::{error_group, kind_name, page, scope};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -48,18 +48,7 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
         ungrouped: found.total - all().map(|group| group.count).sum::<u64>(),
         truncated: found.truncated,
         last_failed_at: found.last_failed.map(stamp::micros),
-        groups: page(&call, found.groups)?
-            .map(|(kind, queue, key, group)| wire::ErrorGroup {
-                id: format!("{key:016x}"),
-                kind: kind_name(kind).to_owned(),
-                queue,
-                origin: group.origin,
-                error: group.error,
-                count: group.count,
-                first_failed_at: stamp::micros(group.first),
-                last_failed_at: stamp::micros(group.last),
-            })
-            .collect(),
+        groups: page(&call, found.groups)?.map(error_group).collect(),
     };
     Ok(json::response(StatusCode::OK, &body))
 }

@@ -10,10 +10,9 @@ use laneway_node::inspect::{Kind, Scope};
 use laneway_node::internal::{HeadAction, HeadState, Located, Selector, StuckFilter};
 use laneway_node::messages::ErrorCode;
 use laneway_wire::input::boolean;
-use laneway_wire::inspect::ErrorGroup;
 use laneway_wire::stuck as wire;
 
-use super::{kind_name, page};
+use super::{error_group, kind_name, page};
 use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -60,18 +59,7 @@ pub(crate) async fn parked(gateway: Gateway, request: Request) -> Result<Respons
     (body.total, body.parked_lanes) = (found.groups.len(), found.lanes);
     body.ungrouped = found.lanes - found.groups.iter().map(|(.., group)| group.count).sum::<u64>();
     body.last_failed_at = found.last_parked.map(stamp::micros);
-    body.groups = page(&call, found.groups)?
-        .map(|(kind, queue, key, group)| ErrorGroup {
-            id: format!("{key:016x}"),
-            kind: kind_name(kind).to_owned(),
-            queue,
-            origin: group.origin,
-            error: group.error,
-            count: group.count,
-            first_failed_at: stamp::micros(group.first),
-            last_failed_at: stamp::micros(group.last),
-        })
-        .collect();
+    body.groups = page(&call, found.groups)?.map(error_group).collect();
     Ok(json::response(StatusCode::OK, &body))
 }
 

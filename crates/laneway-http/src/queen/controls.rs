@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::controls::{Controls, ControlsPatch};
+use laneway_wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
 use laneway_wire::queues::{OnExhausted, WithOnExhausted};
 use laneway_wire::{Int, controls as wire};
 use serde::Deserialize;
@@ -18,7 +19,7 @@ use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{Segments, check_names};
 
-const BACKOFF_MS: RangeInclusive<u64> = 0..=24 * 3_600_000;
+const BACKOFF_MS: RangeInclusive<u64> = 0..=RETRY_BACKOFF_MS_MAX as u64;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,7 +38,11 @@ pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response
         paused: body.paused,
         backoff_ms: within("retryBackoffMs", body.retry_backoff_ms, BACKOFF_MS)?,
         backoff_ms_max: within("retryBackoffMaxMs", body.retry_backoff_max_ms, BACKOFF_MS)?,
-        lease_expiry_limit: within("leaseExpiryLimit", body.lease_expiry_limit, 0..=1_000)?,
+        lease_expiry_limit: within(
+            "leaseExpiryLimit",
+            body.lease_expiry_limit,
+            0..=LEASE_EXPIRY_LIMIT_MAX,
+        )?,
     };
     // This comes first, because it is the part that the feature level may reject.
     if let Some(option) = on_exhausted {

@@ -7,6 +7,7 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use laneway_client::Client;
 use laneway_client::wire::controls::ControlsPatch;
+use laneway_client::wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
 use laneway_client::wire::queues::{
     Backoff, DedupScope, OnExhausted, Queue, QueueRequest, QueueType, RedrivePolicy, RetryPolicy,
     WithOnExhausted,
@@ -73,7 +74,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "COUNT")]
     retry_limit: Option<u32>,
     /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=1000))]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(LEASE_EXPIRY_LIMIT_MAX)))]
     lease_expiry_limit: Option<u32>,
     /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its retries.
     #[arg(long, value_name = "ACTION")]
@@ -111,8 +112,8 @@ impl Settings {
             ));
         }
         // The controls go in a second request. If the broker rejected that, the options would already have changed.
-        if self.retry_delay.max(self.max_retry_delay) > Some(86_400_000)
-            || self.lease_expiry_limit > Some(1_000)
+        if self.retry_delay.max(self.max_retry_delay) > Some(RETRY_BACKOFF_MS_MAX)
+            || self.lease_expiry_limit > Some(LEASE_EXPIRY_LIMIT_MAX)
         {
             bail!(Exit::Usage(
                 "retry delays may be at most 1 day, and --lease-expiry-limit at most 1000"
