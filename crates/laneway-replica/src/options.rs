@@ -31,6 +31,9 @@ pub struct NodeSettings {
     /// Begins the names of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
     #[doc(hidden)]
     pub attribute_prefix: String,
+    /// While the catalog's leader cannot be reached, accepts the API keys of this node's replica, which may lack a revocation.
+    #[doc(hidden)]
+    pub trust_local_keys: bool,
 }
 
 impl Default for NodeSettings {
@@ -46,6 +49,7 @@ impl Default for NodeSettings {
             replicas: None,
             zone: None,
             attribute_prefix: "laneway.".to_owned(),
+            trust_local_keys: false,
         }
     }
 }

@@ -31,7 +31,8 @@ const PATTERNS_MAX: usize = 32;
 const PATTERN_BYTES_MAX: usize = 256;
 
 impl Access {
-    /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no leader.
+    /// The holder of `token`, or `None` if the token is invalid or revoked. Fails if the catalog has no leader, unless
+    /// the node is set to trust its own replica then.
     pub async fn authenticate(&self, token: &str) -> Result<Option<Principal>, RequestError> {
         let now = WallTime(self.router.replicas.clock.own_wall_us());
         let id = match self
@@ -102,13 +103,25 @@ impl Access {
     }
 
     async fn read_key(&self, id: ApiKeyId) -> Result<Option<ApiKey>, RequestError> {
+        let replicas = &self.router.replicas;
+        let trusted = || {
+            let key = || replicas.catalog.machine().api_key(id).cloned();
+            replicas.settings.trust_local_keys.then(key).flatten()
+        };
+        if self.router.why_unavailable(PartitionId::CATALOG).is_some()
+            && let Some(key) = trusted()
+        {
+            return Ok(Some(key));
+        }
         let request = ListKeys {
             project: None,
             first: id,
             limit: 1,
         };
-        let key = self.router.at_group(PartitionId::CATALOG, request).await?.pop();
-        Ok(key.filter(|key| key.id == id))
+        match self.router.at_group(PartitionId::CATALOG, request).await {
+            Ok(mut keys) => Ok(keys.pop().filter(|key| key.id == id)),
+            Err(error) => trusted().map(Some).ok_or(error),
+        }
     }
 
     fn knows_key(&self, id: ApiKeyId) -> bool {

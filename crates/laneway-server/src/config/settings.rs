@@ -48,6 +48,11 @@ pub(super) struct RawSettings {
     ///
     /// Unit: path. Default: `""`.
     pub master_key_file: String,
+    /// While the catalog's leader cannot be reached, accept the API keys that this node knows instead of responding with 503. Healthy
+    /// partitions then keep serving, but a node that is cut off from the catalog can miss a revocation.
+    ///
+    /// Unit: boolean. Default: `false`.
+    pub trust_local_keys: bool,
     /// Largest forward jump of the system clock, downtime included, that needs no confirmation. 0 accepts any.
     ///
     /// Unit: ms, from 0. Default: `259200000`.
@@ -181,6 +186,7 @@ impl Default for RawSettings {
             log_level: String::new(),
             zone: String::new(),
             master_key_file: String::new(),
+            trust_local_keys: false,
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             feature_level_max: 0,
             limits: RawLimitSettings::default(),

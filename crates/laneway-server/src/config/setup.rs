@@ -144,6 +144,7 @@ fn node_settings(
             ));
         }
     }
+    settings.trust_local_keys = raw.trust_local_keys;
     if !raw.zone.is_empty() {
         check::name("zone", &raw.zone, checker)?;
         settings.zone = Some(raw.zone.clone());

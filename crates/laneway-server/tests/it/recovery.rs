@@ -191,7 +191,7 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
     let dir = temporary.path();
     std::fs::write(dir.join("master.key"), "07".repeat(32)).unwrap();
     let cluster = "partitions = 4\nreplicas = 3\ngeneration_takeover_ms = 1000\n";
-    let node = "listen = '127.0.0.1:0'\nmaster_key_file = 'master.key'\nhttp.api_keys = true\n";
+    let node = "listen = '127.0.0.1:0'\nmaster_key_file = 'master.key'\nhttp.api_keys = true\ntrust_local_keys = true\n";
     write_cluster(dir, &[1, 2, 3, 4], cluster, node).unwrap();
     let mut brokers: BTreeMap<_, _> = (1..=4).map(|node| (node, Broker::node(dir, node))).collect();
     let now = WallTime(0).plus_seconds(UNIX_EPOCH.elapsed().unwrap().as_secs());
@@ -203,7 +203,10 @@ async fn two_of_four_nodes_are_lost_for_good_while_the_other_partitions_serve() 
         Http::new(&brokers[&voters[0]].url, &token),
         [voters[1], voters[2]],
     );
-    let load = Load::start(&http);
+    let key = http
+        .expect(201, r#"POST /v1/keys {"name":"load","roles":["admin"]}"#)
+        .await;
+    let load = Load::start(&Http::new(&http.url, key["token"].as_str().unwrap()));
     load.advance(LANES, 3).await;
     let before_loss = load.acknowledged();
     load.advance(LANES, 10).await;
