@@ -226,7 +226,7 @@ impl Group {
             });
         }
 
-        let (log, purged) = LogStore::new(wal, options.partition, vote, committed);
+        let (mut log, purged) = LogStore::new(wal, options.partition, vote, committed);
         let unsynced = Arc::downgrade(&log.unsynced());
         let (machine, named) = Machine::new(
             fsm.clone(),
@@ -236,6 +236,7 @@ impl Group {
             snapshots.clone(),
         );
         let timers = Timers::new(options, peers.as_ref());
+        log.appended = timers.appended.clone();
         let network = PeerNetwork::new(
             options.partition,
             peers.clone(),

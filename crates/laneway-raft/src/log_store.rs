@@ -27,6 +27,8 @@ pub(crate) struct LogStore {
     reader: LogReader,
     committed: Option<LogId>,
     purged: watch::Sender<Option<u64>>,
+    /// Is sent the index of each append's last entry.
+    pub(crate) appended: watch::Sender<Option<u64>>,
 }
 
 /// Reads them back.
@@ -59,6 +61,7 @@ impl LogStore {
                 reader,
                 committed,
                 purged,
+                appended: watch::Sender::default(),
             },
             purged_seen,
         )
@@ -125,8 +128,10 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(format::wal_entry).collect();
+        let entries: Vec<_> = entries.into_iter().map(format::wal_entry).collect();
+        let last = entries.last().map(|entry| entry.index);
         self.reader.unsynced.append(entries, callback);
+        self.appended.send_replace(last);
         Ok(())
     }
 

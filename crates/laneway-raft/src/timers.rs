@@ -37,6 +37,8 @@ pub(crate) struct Timers {
     floor: Option<LogId>,
     state: Mutex<State>,
     pub(crate) pacing: Pacing,
+    /// The index of the entry that was last appended to the log, if known.
+    pub(crate) appended: watch::Sender<Option<u64>>,
     pub(crate) cadence: Arc<Cadence>,
     quiet: watch::Sender<bool>,
 }
@@ -96,6 +98,7 @@ impl Timers {
             floor,
             state,
             pacing: Pacing::default(),
+            appended: watch::Sender::default(),
             cadence: peers.map(Peers::cadence).unwrap_or_default(),
             quiet: watch::Sender::new(false),
         })

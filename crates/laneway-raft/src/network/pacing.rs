@@ -92,6 +92,9 @@ pub(super) struct Paced<S> {
     gate: Gate,
     /// Built by openraft and not sent yet.
     delayed: Option<Request>,
+    /// The index of the log's last entry, and that of the last one sent.
+    appended: watch::Receiver<Option<u64>>,
+    sent: Option<u64>,
 }
 
 /// Holds back the appends that may wait.
@@ -123,15 +126,21 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
             requests: requests.fuse(),
             gate,
             delayed: None,
+            appended: timers.appended.subscribe(),
+            sent: None,
         }
     }
 
     /// The next append to send. Cancel safe.
     ///
-    /// One without entries is not delayed behind others `in_flight`, because the pipeline holds their response back for it.
+    /// Behind others `in_flight`, one without entries delays their commit, because the pipeline holds their response back for it.
+    /// So openraft is asked for none until there are new entries, and if it builds one all the same, that is sent at once.
     pub(super) async fn next(&mut self, in_flight: bool) -> Option<Request> {
         if self.delayed.is_none() {
             if in_flight {
+                let has_news = |last: &Option<u64>| last.is_none() || *last > self.sent;
+                // The sender outlives the stream.
+                drop(self.appended.wait_for(has_news).await);
                 self.gate.wait(true).await;
             }
             self.delayed = Some(self.requests.next().await?);
@@ -157,6 +166,8 @@ impl<S: Stream<Item = Request> + Unpin> Paced<S> {
             }
         }
         let request = self.delayed.take()?;
+        let last = request.entries.last().map(|entry| entry.log_id);
+        self.sent = last.or(request.prev_log_id).map(|id| id.index);
         self.gate.record_sent(&request);
         Some(request)
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Cluster, ms};
 use crate::cluster::raft_id;
-use crate::harness::{Replica, bodies};
+use crate::harness::{Replica, bodies, body};
 
 /// After 200 commits in a row, with node 3 as the slower follower.
 async fn busy() -> (Cluster, u64) {
@@ -54,6 +54,19 @@ async fn announced_commit_is_not_delayed() {
     for node in [2, 3] {
         assert_eq!(cluster.node(node).machine.seen().bodies(), bodies(0..200));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overlapping_entries_each_commit_in_one_round_trip() {
+    let cluster = Cluster::start(ms(20)).await;
+    let leader = cluster.node(1);
+    let term = leader.term().await;
+    leader.group.propose(term, 0, body(0));
+    sleep(ms(15)).await;
+    let proposed = Instant::now();
+    // The first commits 15 ms before this one. An append with only that news would make it wait for another response.
+    leader.apply(term, 1..2).await;
+    assert!(proposed.elapsed() < ms(50), "{:?}", proposed.elapsed());
 }
 
 /// Node 1 holds enough other groups for its idle ones to go quiet.
