@@ -1,5 +1,7 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+pub use laneway_replica::internal::PipelineFaults;
+
 pub use crate::backup::restore::restore_on;
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};

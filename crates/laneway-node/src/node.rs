@@ -99,6 +99,17 @@ impl Node {
         start::start_node(options, NodeSettings::default(), seams).await
     }
 
+    /// Like [`Node::start_on`], with further settings.
+    #[cfg(any(test, feature = "test-util"))]
+    #[doc(hidden)]
+    pub async fn start_on_with(
+        options: NodeOptions,
+        settings: NodeSettings,
+        seams: Seams,
+    ) -> Result<(Self, Recovered), StartError> {
+        start::start_node(options, settings, seams).await
+    }
+
     /// API keys and the audit trail.
     pub fn access(&self) -> &Access {
         &self.inner.access

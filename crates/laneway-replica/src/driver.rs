@@ -6,6 +6,7 @@
 
 mod apply;
 mod checkpoint;
+mod depth;
 mod handle;
 mod leadership;
 mod open;
@@ -24,7 +25,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use crate::clock::{ClusterClock, TimeKeeper};
+use crate::internal::PipelineFaults;
 use crate::open_error::OpenError;
+use crate::options::NodeSettings;
 use crate::position::At;
 use crate::replica::ReplicaContext;
 use crate::stores::{Stores, StoresCut};
@@ -32,6 +35,7 @@ use crate::stores::{Stores, StoresCut};
 pub use apply::LogPosition;
 pub(crate) use apply::apply_entries;
 pub(crate) use checkpoint::{CheckpointMsg, CheckpointPart, Machine};
+pub(crate) use depth::Depth;
 pub(crate) use handle::{Common, Handle, Link};
 pub(crate) use open::{Recovery, Start, recover};
 pub(crate) use proposals::Proposal;
@@ -51,8 +55,8 @@ pub(crate) trait Replica: Sized + Send + 'static {
     /// Actor messages that only this kind of replica has.
     type Msg: Send;
 
-    /// Entries that may be proposed and not yet applied.
-    const ENTRIES_IN_FLIGHT_MAX: usize;
+    /// How many entries may be proposed and not yet applied. Raft may reject any of them and accept the next.
+    fn depth(settings: &NodeSettings) -> Depth;
 
     /// Loads the replica as of its checkpoint, by calling [`Recovery::load`] and then [`Recovery::finish`]. Blocking.
     fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError>;
@@ -122,6 +126,8 @@ pub(crate) enum Msg<R: Replica> {
     Request(R::Request, Caller<R>),
     /// Propose the queued requests.
     Flush,
+    /// The gap behind the newest entry in flight may have passed.
+    GapPassed,
     Raft(FsmMsg),
     GroupOpened(Group),
     Checkpoint(CheckpointMsg<R::Machine>),
@@ -150,9 +156,13 @@ pub(crate) struct Driver<R: Replica> {
     internal_queued: usize,
     /// A [`Msg::Flush`] is in the mailbox.
     flush_scheduled: bool,
+    /// A [`Msg::GapPassed`] is to come.
+    gap_timer_armed: bool,
     /// Oldest first.
     in_flight: Vec<Proposal<R>>,
-    /// A proposal failed. Nothing more is proposed until all others in flight are resolved.
+    depth: Depth,
+    faults: Option<Arc<dyn PipelineFaults>>,
+    /// Nothing more is proposed until all entries in flight are resolved.
     draining: bool,
     next_proposal: u64,
 
@@ -185,7 +195,10 @@ impl<R: Replica> Driver<R> {
             queue: VecDeque::new(),
             internal_queued: 0,
             flush_scheduled: false,
-            in_flight: Vec::with_capacity(R::ENTRIES_IN_FLIGHT_MAX),
+            gap_timer_armed: false,
+            in_flight: Vec::new(),
+            depth: R::depth(&context.settings),
+            faults: context.settings.pipeline_faults.clone(),
             draining: false,
             // Random, so that an entry which an earlier process left in the log is not mistaken for a new proposal.
             next_proposal: rand::random::<u64>() >> 1,
@@ -241,7 +254,12 @@ impl<R: Replica> Actor for ReplicaActor<R> {
                 if !replica.postpone_flush().await {
                     replica.driver().flush_scheduled = false;
                     replica.flush();
+                    replica.driver().schedule_flush();
                 }
+            }
+            Msg::GapPassed => {
+                replica.driver().gap_timer_armed = false;
+                replica.driver().schedule_flush();
             }
             Msg::Raft(message) => offload(message.bytes(), || on_raft(replica, message)),
             Msg::GroupOpened(group) => open::group_opened(replica, group),

@@ -6,7 +6,7 @@
 //!
 //! **Invariants.** Only an actor changes its machine. No handler waits for a commit. No reply, not even a rejection, rests on
 //! uncommitted state. A timeout before proposing is a definite rejection; after it, the outcome is unknown and reported as such.
-//! A plan of one term never enters another.
+//! A plan of one term never enters another, and no plan depends on another entry in flight.
 //!
 //! **Deliberately absent**: finding leaders and forwarding to them (`laneway-node`, which is this crate's only user).
 
@@ -16,6 +16,8 @@ pub mod catalog;
 pub mod clock;
 mod driver;
 pub mod error;
+#[doc(hidden)]
+pub mod internal;
 pub mod journal;
 mod maintenance;
 pub mod metrics;

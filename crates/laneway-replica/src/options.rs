@@ -24,6 +24,8 @@ pub struct NodeSettings {
     pub spans: Option<Arc<dyn crate::spans::SpanSink>>,
     /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
     pub messages_in_flight_max: u64,
+    /// Log entries that a partition's leader may have in flight, from 1 to 8. It uses fewer while commits are fast.
+    pub entries_in_flight_max: u16,
     /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
     pub replicas: Option<u16>,
     /// This node's failure domain. The replicas of a partition are spread over zones.
@@ -31,6 +33,8 @@ pub struct NodeSettings {
     /// Begins the names of the attributes that a dead letter gains. Senders cannot use it. The same on every node.
     #[doc(hidden)]
     pub attribute_prefix: String,
+    #[doc(hidden)]
+    pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
 }
 
 impl Default for NodeSettings {
@@ -43,9 +47,11 @@ impl Default for NodeSettings {
             peer_transport: None,
             spans: None,
             messages_in_flight_max: 1_000_000,
+            entries_in_flight_max: 4,
             replicas: None,
             zone: None,
             attribute_prefix: "laneway.".to_owned(),
+            pipeline_faults: None,
         }
     }
 }

@@ -12,6 +12,7 @@ mod messages;
 mod open;
 mod overlay;
 mod pause;
+mod pipeline;
 mod plan;
 mod ready;
 mod retention;

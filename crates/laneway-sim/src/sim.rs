@@ -15,6 +15,7 @@ mod machine;
 mod moves;
 mod net;
 mod options;
+mod pipeline;
 mod report;
 mod steps;
 mod trace;
@@ -47,6 +48,9 @@ use crate::oracle::judge;
 
 /// A run that takes longer has hung.
 const AFTER_FAULTS_MAX: Duration = Duration::from_secs(400);
+
+/// Share of the entries proposed behind another that are rejected while there are faults.
+const REJECTED_PERCENT: u32 = 3;
 
 /// Runs one seed to its end. Once per process: it takes the place of the process's randomness and of its log.
 pub fn run(options: &RunOptions) -> Result<Report, RunError> {
@@ -163,6 +167,9 @@ impl Run<'_> {
             if phase == Phase::Setup && loaded.get() {
                 faults_end = now + Duration::from_secs(self.options.seconds);
                 self.shared.answers_lost.set(self.settings.answers_lost);
+                for machine in &self.shared.machines {
+                    machine.pipelines.set_rejected_percent(REJECTED_PERCENT);
+                }
                 self.phase.send_replace(Phase::Load);
             }
             if self

@@ -12,9 +12,9 @@ use laneway_storage::codec;
 use tokio::sync::oneshot;
 
 use super::CatalogHandle;
-use crate::driver::{Driver, Event, LogPosition, Recovery, Replica, apply_entries};
+use crate::driver::{Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
 use crate::open_error::OpenError;
-use crate::options::NodeLimits;
+use crate::options::{NodeLimits, NodeSettings};
 use crate::position::At;
 
 const COMMANDS_PER_ENTRY_MAX: usize = 1_000;
@@ -32,8 +32,9 @@ impl Replica for RunningCatalog {
     type Reply = CatalogReply;
     type Msg = Infallible;
 
-    /// No entry is planned on top of another, so several can be in flight.
-    const ENTRIES_IN_FLIGHT_MAX: usize = 4;
+    fn depth(_: &NodeSettings) -> Depth {
+        Depth::fixed(4)
+    }
 
     fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError> {
         let mut machine = empty_machine(&recovery.context.limits);

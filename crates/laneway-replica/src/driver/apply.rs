@@ -9,6 +9,7 @@ use laneway_core::time::Stamps;
 use laneway_raft::{CommittedEntry, CommittedPayload};
 use laneway_storage::codec::Origin;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{Driver, Event, Handle, Proposal, Replica, leadership};
 
@@ -80,7 +81,9 @@ impl<R: Replica> Driver<R> {
         if origin.node != self.raft_id {
             return None;
         }
-        self.take_in_flight(origin.proposal)
+        let proposal = self.take_in_flight(origin.proposal)?;
+        self.depth.record_commit(proposal.proposed_at, Instant::now());
+        Some(proposal)
     }
 
     /// Asks Raft for the next batch, and proposes what was waiting for this one.

@@ -3,9 +3,12 @@
 //! A request that fails while it is queued was definitely not applied. Once it is in a proposed entry, its outcome is unknown
 //! unless Raft says that the entry was never appended.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 use laneway_core::time::Stamps;
+use laneway_raft::FsmMsg;
 use laneway_storage::codec::Origin;
 use tokio::time::Instant;
 
@@ -15,7 +18,7 @@ use crate::error::{ErrorClass, ErrorCode, RequestError};
 
 /// An entry in flight.
 pub(crate) struct Proposal<R: Replica> {
-    number: u64,
+    pub(crate) number: u64,
     /// One for each command of the entry.
     pub(crate) callers: Vec<Option<Caller<R>>>,
     pub(crate) proposed_at: Instant,
@@ -50,6 +53,16 @@ impl<R: Replica> Driver<R> {
         !self.in_flight.is_empty()
     }
 
+    /// Proposes nothing more until the entries now in flight are resolved.
+    pub(crate) fn drain(&mut self) {
+        self.draining = self.has_in_flight();
+    }
+
+    /// The number that the next proposal gets. Numbers rise.
+    pub(crate) fn next_proposal(&self) -> u64 {
+        self.next_proposal
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.queue.is_empty()
     }
@@ -61,7 +74,7 @@ impl<R: Replica> Driver<R> {
 
     /// The stamps for the next entry; `None` if nothing is queued or no entry may be proposed now.
     pub(crate) fn next_stamps(&mut self) -> Option<Stamps> {
-        if !self.can_propose() {
+        if !self.next_entry_in()?.is_zero() {
             return None;
         }
         self.time.next(&*self.clock)
@@ -81,11 +94,27 @@ impl<R: Replica> Driver<R> {
             node: self.raft_id,
             proposal: number,
         };
-        group.propose(term, number, encode(origin));
+        let (id, faults) = (self.handle.common().id, self.faults.as_ref());
+        match faults.and_then(|faults| faults.reject(id, self.in_flight.len())) {
+            None => group.propose(term, number, encode(origin)),
+            Some(noticed) => self.report_rejection(number, noticed),
+        }
         self.in_flight.push(Proposal {
             number,
             callers,
             proposed_at: Instant::now(),
+        });
+    }
+
+    /// Reports an injected rejection as Raft reports a real one.
+    fn report_rejection(&self, proposal: u64, noticed: impl Future<Output = ()> + Send + 'static) {
+        let myself = self.myself().clone();
+        tokio::spawn(async move {
+            noticed.await;
+            drop(myself.cast(Msg::Raft(FsmMsg::ProposalFailed {
+                proposal,
+                definite: true,
+            })));
         });
     }
 
@@ -109,16 +138,34 @@ impl<R: Replica> Driver<R> {
     }
 
     pub(super) fn schedule_flush(&mut self) {
-        if !self.flush_scheduled && self.can_propose() {
-            self.flush_scheduled = self.myself().cast(Msg::Flush).is_ok();
+        if self.flush_scheduled {
+            return;
         }
+        let Some(wait) = self.next_entry_in() else { return };
+        if wait.is_zero() {
+            self.flush_scheduled = self.myself().cast(Msg::Flush).is_ok();
+        } else if !self.gap_timer_armed {
+            self.gap_timer_armed = true;
+            self.myself().send_after(wait, || Msg::GapPassed);
+        }
+    }
+
+    /// How long until an entry may be proposed; `None` if that takes more than time.
+    fn next_entry_in(&self) -> Option<Duration> {
+        if !self.can_propose() {
+            return None;
+        }
+        let Some(newest) = self.in_flight.last() else {
+            return Some(Duration::ZERO);
+        };
+        let gap = self.depth.gap(self.in_flight.len())?;
+        Some(gap.saturating_sub(newest.proposed_at.elapsed()))
     }
 
     fn can_propose(&self) -> bool {
         !self.queue.is_empty()
             && self.is_serving()
             && self.group.is_some()
-            && self.in_flight.len() < R::ENTRIES_IN_FLIGHT_MAX
             && !self.draining
             && !self.handle.is_paused()
     }
@@ -165,7 +212,7 @@ pub(super) fn failed<R: Replica>(replica: &mut R, number: u64, definite: bool) {
         driver.unknown_outcome("the entry was proposed, but its outcome is not known")
     };
     fail::<R>(proposal.callers, &error);
-    driver.draining = driver.has_in_flight();
+    driver.drain();
     driver.schedule_flush();
     replica.on_event(Event::ProposalsFailed);
 }

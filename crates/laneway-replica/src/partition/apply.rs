@@ -109,7 +109,7 @@ impl Running {
                 self.release_undelivered(undelivered.answer);
             }
         }
-        self.overlay.clear();
+        self.overlay.forget_through(proposal.number);
         let elapsed = proposal.proposed_at.elapsed();
         self.context.counters.commit_seconds.observe(elapsed);
     }

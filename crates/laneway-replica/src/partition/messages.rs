@@ -102,11 +102,7 @@ impl Running {
         send: &mut SendBatch,
         now: WallTime,
     ) -> Result<Option<Rejection>, RequestError> {
-        let items = send.lanes.iter().flat_map(|lane| &lane.items);
-        let keys = items
-            .flat_map(|item| [item.dedup_key, item.retry_key])
-            .chain([send.idempotency.map(|given| given.key)]);
-        let keys: Vec<_> = keys.flatten().map(DedupKey).collect();
+        let keys: Vec<_> = dedup_keys(send).collect();
         if keys.is_empty() {
             return Ok(None);
         }
@@ -168,6 +164,14 @@ impl Running {
             self.row(DedupKey(key), window_start(now, window_seconds))
         })
     }
+}
+
+pub(super) fn dedup_keys(send: &SendBatch) -> impl Iterator<Item = DedupKey> {
+    let items = send.lanes.iter().flat_map(|lane| &lane.items);
+    let keys = items
+        .flat_map(|item| [item.dedup_key, item.retry_key])
+        .chain([send.idempotency.map(|given| given.key)]);
+    keys.flatten().map(DedupKey)
 }
 
 fn action_bytes(action: &MessageAction) -> usize {

@@ -18,14 +18,15 @@ use tokio::sync::oneshot;
 
 use super::gather::Gathering;
 use super::overlay::Overlay;
+use super::pipeline::allows_pipelining;
 use super::plan::Plan;
 use super::ready::Readiness;
 use super::timers::Timers;
 use super::{Ask, Caller, LogPosition, OpenError, PartitionHandle, PartitionMsg, Stores};
 use crate::admission::overloaded;
-use crate::driver::{Driver, Event, Recovery, Replica};
+use crate::driver::{Depth, Driver, Event, Recovery, Replica};
 use crate::journal::JournalWriter;
-use crate::options::NodeLimits;
+use crate::options::{NodeLimits, NodeSettings};
 use crate::position::At;
 use crate::replica::ReplicaContext;
 use crate::stores::StoresCut;
@@ -68,9 +69,13 @@ impl Replica for Running {
     type Reply = Reply;
     type Msg = PartitionMsg;
 
-    /// Raft may reject an entry and accept the next one in the same term. If the second were planned on top of the first,
-    /// it could report a message as a duplicate of one that was never stored.
-    const ENTRIES_IN_FLIGHT_MAX: usize = 1;
+    fn depth(settings: &NodeSettings) -> Depth {
+        let max = usize::from(settings.entries_in_flight_max);
+        match &settings.pipeline_faults {
+            Some(faults) if faults.is_eager() => Depth::fixed(max),
+            _ => Depth::adaptive(max),
+        }
+    }
 
     fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError> {
         super::open::recover(driver, recovery)
@@ -108,10 +113,12 @@ impl Replica for Running {
                 };
                 self.driver
                     .propose(draft.callers, |origin| codec::encode_entry(origin, &entry));
+                if !entry.commands.iter().all(allows_pipelining) {
+                    self.driver.drain();
+                }
             }
         });
         self.gathering = Gathering::default();
-        self.backlogged = self.driver.has_in_flight() && self.driver.queued().len() > 0;
     }
 
     fn apply_batch(&mut self, entries: Vec<CommittedEntry>, done: oneshot::Sender<()>) {
@@ -174,12 +181,20 @@ impl Running {
     fn draft_entry(&mut self, stamps: Stamps) -> Draft {
         let bytes_max = self.limits.entry_bytes_max as usize;
         let mut draft = Draft::new(stamps);
+        self.overlay.begin_entry(self.driver.next_proposal());
         // Growing the blob would copy its payloads again.
         let queued_bytes = self.handle.link.admission.bytes_in_flight();
         draft.blob.reserve(queued_bytes.min(bytes_max));
         while draft.bytes < bytes_max {
+            let Some((next, _)) = self.driver.queued().next() else {
+                break;
+            };
+            if self.driver.has_in_flight() && !self.is_independent(next) {
+                self.driver.drain();
+                break;
+            }
             // A split is alone in its entry, so that replicas can write the child just before they apply it.
-            let is_split = self.driver.queued().next().is_some_and(|(ask, _)| ask.is_split());
+            let is_split = next.is_split();
             if is_split && !draft.commands.is_empty() {
                 break;
             }
@@ -192,6 +207,7 @@ impl Running {
                 break;
             }
         }
+        self.backlogged = draft.bytes >= bytes_max && self.driver.queued().len() > 0;
         draft
     }
 

@@ -142,6 +142,10 @@ pub(super) struct RawLimitSettings {
     ///
     /// Unit: messages, from 1. Default: `1000000`.
     pub messages_in_flight_max: u64,
+    /// Log entries that a leader may replicate at once. It overlaps them only while commits take over 1 ms. 1 turns pipelining off.
+    ///
+    /// Unit: entries per partition, from 1 to 8. Default: `4`.
+    pub entries_in_flight_max: u16,
 }
 
 /// Keys of `[http]`.
@@ -198,6 +202,7 @@ impl Default for RawLimitSettings {
     fn default() -> Self {
         Self {
             messages_in_flight_max: NodeSettings::default().messages_in_flight_max,
+            entries_in_flight_max: NodeSettings::default().entries_in_flight_max,
         }
     }
 }

@@ -133,6 +133,9 @@ fn node_settings(
         1,
     )?;
     settings.messages_in_flight_max = raw.limits.messages_in_flight_max;
+    let entries = raw.limits.entries_in_flight_max;
+    checker.within("limits.entries_in_flight_max", entries.into(), 1, 8)?;
+    settings.entries_in_flight_max = entries;
     match FeatureLevel(raw.feature_level_max) {
         FeatureLevel(0) => {}
         level if level <= FeatureLevel::LATEST => settings.feature_level_max = level,

@@ -22,7 +22,7 @@ use super::steps::Steps;
 use crate::oracle::history::{Fault, FaultKind, Record};
 
 /// Every kind of fault that a run may have, as it is counted.
-pub(super) const KINDS: [&str; 26] = [
+pub(super) const KINDS: [&str; 27] = [
     "message drop",
     "message delay",
     "message reorder",
@@ -49,6 +49,7 @@ pub(super) const KINDS: [&str; 26] = [
     "leadership transfer",
     "data wiped",
     "answer lost",
+    "entry rejected in mid-pipeline",
 ];
 
 /// A machine whose process ended is started again after this.
@@ -192,6 +193,11 @@ impl Nemesis {
 
     /// The run is over.
     pub(super) fn finish(&mut self) {
+        let machines = self.shared.machines.iter();
+        let rejected = machines
+            .map(|machine| machine.pipelines.rejected_in_the_middle())
+            .sum();
+        self.count("entry rejected in mid-pipeline", rejected);
         if let Some(since) = self.outage.take() {
             self.note_outage(since, None);
         }
@@ -233,6 +239,7 @@ impl Nemesis {
         self.end_faults(sim, Duration::MAX);
         for machine in &self.shared.machines.clone() {
             machine.vfs.cancel_faults();
+            machine.pipelines.set_rejected_percent(0);
         }
         self.steps.cancel();
         self.shared.answers_lost.set(0);

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use laneway_core::ids::PartitionId;
-use laneway_node::{Node, NodeOptions, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal};
+use laneway_node::{
+    Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
+};
 use laneway_storage::rows::{RowStore, VfsRowStore};
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
@@ -21,6 +23,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::clock::{SimClock, WallSkew};
 use super::net::{PEER_PORT, SimTransport, Streams, host_name};
+use super::pipeline::Pipelines;
 use super::steps::Steps;
 use crate::oracle::journal::Journals;
 
@@ -66,6 +69,7 @@ pub(super) struct Machine {
     pub(super) skew: Arc<WallSkew>,
     pub(super) drift_ppm: Cell<i64>,
     pub(super) disk: Arc<DiskPace>,
+    pub(super) pipelines: Arc<Pipelines>,
     pub(super) process: RefCell<Process>,
     /// Its peer port, which differs from the other nodes' files once the machine was replaced.
     pub(super) port: Cell<u16>,
@@ -106,6 +110,7 @@ impl Machine {
             skew: Arc::default(),
             drift_ppm: Cell::new(0),
             disk: Arc::new(DiskPace::new(seed)),
+            pipelines: Arc::new(Pipelines::new(seed)),
             process: RefCell::new(Process::Down),
             port: Cell::new(PEER_PORT),
             hold: Rc::default(),
@@ -175,7 +180,7 @@ impl Machine {
     pub(super) async fn run(self: Rc<Self>) -> turmoil::Result {
         self.steps.runs_here(self.node, &self.vfs);
         *self.process.borrow_mut() = Process::Starting;
-        match Box::pin(Node::start_on(self.options(), self.seams())).await {
+        match Box::pin(Node::start_on_with(self.options(), self.settings(), self.seams())).await {
             Ok((node, recovered)) => {
                 tracing::info!(?recovered, "node is up");
                 let (jobs, asked) = mpsc::unbounded_channel();
@@ -218,6 +223,13 @@ impl Machine {
         options.limits.disk_free_bytes_min = 2 * WAL_SEGMENT_BYTES;
         options.limits.outcome_wait_ms = 5_000;
         options
+    }
+
+    fn settings(&self) -> NodeSettings {
+        let mut settings = NodeSettings::default();
+        settings.entries_in_flight_max = self.pipelines.depth();
+        settings.pipeline_faults = Some(self.pipelines.clone());
+        settings
     }
 
     fn seams(&self) -> Seams {

@@ -1,0 +1,16 @@
+//! Items that only Laneway's other crates use. They may change in any release.
+
+use std::fmt;
+
+use futures_util::future::BoxFuture;
+use laneway_core::ids::PartitionId;
+
+/// Lets a simulation or a test provoke what is rare in a real pipeline.
+pub trait PipelineFaults: fmt::Debug + Send + Sync {
+    /// Whether partitions fill their pipelines whatever the commit time.
+    fn is_eager(&self) -> bool;
+
+    /// Called for each entry that a group proposes behind `in_flight` others. `Some` keeps the entry out of the log, as if Raft
+    /// had rejected it. The leader learns of that only when the future ends.
+    fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
+}

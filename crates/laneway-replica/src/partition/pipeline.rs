@@ -1,0 +1,67 @@
+//! Which requests may be proposed while earlier entries are in flight.
+//!
+//! **Invariant.** No plan depends on another entry in flight, because Raft may reject one entry and accept the next. A request
+//! whose plan would depend on one waits at the head of the queue until the pipeline is empty.
+
+use laneway_core::command::Command;
+use laneway_core::messages::{MessageCommand, Operation};
+
+use super::messages::dedup_keys;
+use super::{Ask, Running};
+
+impl Running {
+    /// Whether the plan for `ask` is right whatever becomes of the entries in flight.
+    pub(super) fn is_independent(&self, ask: &Ask) -> bool {
+        let is_free = |key| self.overlay.stored(key).is_none();
+        match ask {
+            Ask::Push(push) => {
+                let mut keys = push.items.iter().filter_map(|item| item.key).chain(push.key());
+                let kept = push.request.as_ref().filter(|request| request.keeps_answer());
+                keys.all(is_free) && kept.is_none_or(|request| !self.overlay.in_flight(request))
+            }
+            // The machine picks the lanes. A claim that finds nothing is ordered before the entries in flight.
+            Ask::Claim(_) => true,
+            Ask::Command(
+                Command::Messages(MessageCommand::Queue {
+                    operation: Operation::Send(send),
+                    ..
+                }),
+                _,
+            ) => dedup_keys(send).all(is_free),
+            // A retry must not be told that there is nothing while its first attempt is in flight.
+            Ask::Command(
+                Command::Messages(MessageCommand::Queue {
+                    queue,
+                    replay_key: key @ Some(_),
+                    operation: Operation::Receive(_),
+                }),
+                _,
+            ) => self.receive_has_work(*queue, *key),
+            Ask::Command(command, _) => allows_pipelining(command),
+            Ask::Bundle(_) | Ask::Changes(_) => false,
+        }
+    }
+}
+
+/// Whether later entries may be planned before `command` is applied. It must not change settings, slots or transactions, remove
+/// lanes, or store a dedup key that the overlay does not hold.
+pub(super) fn allows_pipelining(command: &Command) -> bool {
+    match command {
+        Command::Push(push) => push.rider.is_none(),
+        Command::Claim(_)
+        | Command::Ack(_)
+        | Command::Nack(_)
+        | Command::NackV2(_)
+        | Command::Extend(_)
+        | Command::ReleaseClaim(_)
+        | Command::Tick => true,
+        Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
+            operation,
+            Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_)
+        ),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;
