@@ -4,6 +4,7 @@ pub(crate) mod dead_letters;
 pub(crate) mod history;
 pub(crate) mod overview;
 pub(crate) mod realms;
+pub(crate) mod routing;
 pub(crate) mod stuck;
 pub(crate) mod tasks;
 

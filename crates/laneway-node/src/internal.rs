@@ -14,6 +14,7 @@ pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
+pub use crate::node::routing::Routing;
 pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};

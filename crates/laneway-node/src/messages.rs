@@ -22,6 +22,7 @@ pub(crate) mod redrive;
 pub(crate) mod redrive_coordinator;
 pub(crate) mod redrive_dry_run;
 pub(crate) mod redrive_step;
+mod reject;
 mod send;
 mod send_order;
 mod settle;

@@ -7,6 +7,7 @@ mod history;
 mod monitoring;
 mod operations;
 mod pages;
+pub(crate) mod routing;
 mod start;
 mod status;
 mod verbs;

@@ -38,6 +38,7 @@ pub mod recovery;
 mod redrive;
 mod resources;
 mod routes;
+pub mod routing;
 mod seek;
 mod status;
 pub mod stuck;

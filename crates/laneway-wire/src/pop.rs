@@ -41,6 +41,17 @@ pub struct PopResponse {
     pub conflation_conflict: bool,
 }
 
+/// Response to a pop that carries acks.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "only its schema is used")]
+pub(crate) struct PopWithAcks {
+    /// The fields of a pop, whose `messages` may be empty.
+    #[serde(flatten)]
+    pop: PopResponse,
+    /// One result per acknowledgment, in request order.
+    acks: Vec<crate::AckResult<'static>>,
+}
+
 /// A delivered message.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Message {

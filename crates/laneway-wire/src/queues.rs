@@ -51,8 +51,8 @@ mod settle;
 mod subscription;
 
 pub use message::{
-    Attributes, MessageState, PeekPage, PeekedMessage, ReceiveRequest, ReceiveResponse, ReceivedMessage,
-    SendMessage, SendRequest, SendResponse, SendResult,
+    Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
+    ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult,
 };
 pub use on_exhausted::{OnExhausted, QueueDetailsPage, WithOnExhausted};
 pub use queue::{
@@ -61,7 +61,8 @@ pub use queue::{
 };
 pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
 pub use settle::{
-    Nack, NackRequest, ReceiptsRequest, SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
+    DeadLetterRequest, Nack, NackRequest, ReceiptsRequest, Rejection, SettleResponse, SettleResult,
+    VisibilityChange, VisibilityRequest,
 };
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,

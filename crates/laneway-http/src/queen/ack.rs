@@ -34,20 +34,33 @@ pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response
 }
 
 async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiError> {
-    let ids: Vec<(Arc<str>, bool)> = request
-        .items
-        .iter()
-        .map(|item| (Arc::clone(&item.transaction_id), item.lease_id.is_some()))
-        .collect();
+    let ids = ids(&request);
     let replies = if ids.is_empty() {
         Vec::new()
     } else {
         gateway.node.ack(request).await?
     };
+    Ok(json::response(StatusCode::OK, &results(gateway, &ids, &replies)?))
+}
+
+/// Each item's transaction id, and whether it names a lease.
+pub(super) fn ids(request: &AckRequest) -> Vec<(Arc<str>, bool)> {
+    let items = request.items.iter();
+    items
+        .map(|item| (Arc::clone(&item.transaction_id), item.lease_id.is_some()))
+        .collect()
+}
+
+/// Describes the replies, and logs those that are failures.
+pub(super) fn results<'a>(
+    gateway: &Gateway,
+    ids: &'a [(Arc<str>, bool)],
+    replies: &'a [AckReply],
+) -> Result<Vec<AckResult<'a>>, ApiError> {
     if replies.len() != ids.len() {
         return Err(ApiError::internal("the ack returned the wrong number of results"));
     }
-    for reply in &replies {
+    for reply in replies {
         if let AckOutcome::Refused(error) = &reply.outcome {
             gateway
                 .failures
@@ -56,7 +69,7 @@ async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiE
     }
     let results: Vec<AckResult<'_>> = ids
         .iter()
-        .zip(&replies)
+        .zip(replies)
         .enumerate()
         .map(|(index, ((id, has_lease), reply))| {
             let mut result = result(index, id, reply);
@@ -66,7 +79,7 @@ async fn answer(gateway: &Gateway, request: AckRequest) -> Result<Response, ApiE
             result
         })
         .collect();
-    Ok(json::response(StatusCode::OK, &results))
+    Ok(results)
 }
 
 /// Why a failure without a lease id was rejected. Clients look for the first words.

@@ -28,6 +28,7 @@ use crate::warning;
 
 mod encode;
 mod frames;
+pub(crate) mod with_acks;
 
 const _: () = assert!(LANES_PER_POP_MAX == POP_LANES_MAX);
 
@@ -41,9 +42,7 @@ const POP_AGAIN_AUTO_ACK: &str =
 
 /// All lanes of one queue.
 pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let source = Segments::of(request.uri().path())
-        .get(4)
-        .map(|queue| PopSource::Queue(queue.into()));
+    let source = queue_source(request.uri().path());
     answer(&gateway, request.method(), request.uri(), source)
         .await
         .map_err(ApiError::on_pop)
@@ -63,6 +62,10 @@ pub(crate) async fn discover(gateway: Gateway, request: Request) -> Result<Respo
     answer(&gateway, request.method(), request.uri(), source)
         .await
         .map_err(ApiError::on_pop)
+}
+
+fn queue_source(path: &str) -> Result<PopSource, ApiError> {
+    Ok(PopSource::Queue(Segments::of(path).get(4)?.into()))
 }
 
 pub(crate) fn lane_source(path: &str) -> Result<PopSource, ApiError> {
@@ -101,10 +104,7 @@ async fn answer(
         pop.wait = None;
     }
     let group = Arc::clone(&pop.group);
-    let queue = match &pop.source {
-        PopSource::Queue(queue) | PopSource::Lane(queue, _) => Arc::clone(queue),
-        PopSource::Discovery { .. } => Arc::from(""),
-    };
+    let queue = queue_name(&pop.source);
     // A shutdown ends the wait and not the pop: messages settled at delivery must reach the client that is here for them.
     let again = if pop.auto_ack {
         POP_AGAIN_AUTO_ACK
@@ -117,23 +117,46 @@ async fn answer(
     if reply.lanes.is_empty() && reply.conflation == Conflation::default() {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
+    let format = if framed { Format::Frames } else { Format::Json };
+    Ok(respond(gateway, &queue, &group, reply, format))
+}
+
+fn queue_name(source: &PopSource) -> Arc<str> {
+    match source {
+        PopSource::Queue(queue) | PopSource::Lane(queue, _) => Arc::clone(queue),
+        PopSource::Discovery { .. } => Arc::from(""),
+    }
+}
+
+enum Format {
+    Json,
+    /// JSON, with this text in place of the closing brace.
+    JsonEndingIn(Bytes),
+    Frames,
+}
+
+fn respond(gateway: &Gateway, queue: &str, group: &str, reply: PopReply, format: Format) -> Response {
     let sink = gateway.node.span_sink();
     if let Some(sink) = sink {
         super::spans::popped(sink, &reply.lanes);
     }
-    let (encode, content_type): (fn(&str, &str, _, &[_], _) -> _, _) = if framed {
+    let (encode, content_type): (fn(&str, &str, _, &[_], _) -> _, _) = if matches!(format, Format::Frames) {
         (frames::answer, frames::CONTENT_TYPE)
     } else if sink.is_some() {
         (encode::answer::<true>, "application/json")
     } else {
         (encode::answer::<false>, "application/json")
     };
-    let frames = encode(&queue, &group, reply.lease_id, &reply.lanes, reply.conflation);
+    let mut frames: Vec<Bytes> = encode(queue, group, reply.lease_id, &reply.lanes, reply.conflation);
+    if let (Format::JsonEndingIn(end), Some(last)) = (format, frames.last_mut()) {
+        last.truncate(last.len() - 1);
+        frames.push(end);
+    }
     let mut response = Response::new(Body::new(PopBody::new(reply, frames)));
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    Ok(response)
+    response
 }
 
 /// Reads and checks the parameters.

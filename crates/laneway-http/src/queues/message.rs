@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use laneway_node::access::Permission;
 use laneway_node::budget;
 use laneway_node::messages::{
     Attribute, Message, MessageState, NewMessage, PeekedMessage, ReceiveRequest, ReceivedMessage,
@@ -11,6 +12,7 @@ use laneway_node::messages::{
 use laneway_wire::queues as wire;
 
 use super::call::Call;
+use super::settle;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::{json, stamp};
@@ -53,7 +55,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::ReceiveRequest = call.body()?;
+    let body: wire::ReceiveOptions = call.body()?;
     let queue = call.queue().await?;
     let request = ReceiveRequest {
         messages_max: body.max_messages.unwrap_or(1),
@@ -62,24 +64,35 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         ..ReceiveRequest::default()
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
-    let received = call
-        .messages()
-        .receive_until(&queue, request, key, shutdown)
-        .await?;
+    let mut response = wire::ReceiveResults::default();
+    let received = if body.ack.is_empty() {
+        call.messages()
+            .receive_until(&queue, request, key, shutdown)
+            .await?
+    } else {
+        call.caller().check(Permission::Settle)?;
+        if body.wait_time.is_some_and(|seconds| seconds > 0) {
+            return Err(ApiError::bad_request(
+                "a receive with ack cannot have a waitTime; nothing was done",
+            ));
+        }
+        let echoes = settle::echoes(body.ack.iter());
+        let both = call.messages().ack_and_receive(&queue, body.ack, request, key);
+        let (outcomes, received) = Box::pin(both).await?;
+        response.acks = settle::results(&call, echoes, outcomes);
+        received
+    };
     let prefix = call.messages().attribute_prefix();
-    let messages: Vec<_> = received
+    response.messages = received
         .into_iter()
         .map(|received| received_message(received, prefix))
         .collect();
-    let bytes = messages
+    let bytes = response
+        .messages
         .iter()
         .map(|message| message.body.len() + MESSAGE_OVERHEAD_BYTES)
         .sum();
-    Ok(json::response_of_size(
-        StatusCode::OK,
-        &wire::ReceiveResponse { messages },
-        bytes,
-    ))
+    Ok(json::response_of_size(StatusCode::OK, &response, bytes))
 }
 
 pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

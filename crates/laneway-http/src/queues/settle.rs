@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::messages::{SettleAction, SettleRequest};
+use laneway_node::messages::{SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
 
 use super::call::Call;
@@ -40,6 +40,20 @@ pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response,
     settle(&call, actions.collect()).await
 }
 
+pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let wire::DeadLetterRequest { receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let echoes = echoes(receipts.iter().map(|item| &item.receipt));
+    let receipts = receipts.into_iter().map(|item| (item.receipt, item.error));
+    let outcomes = call
+        .messages()
+        .dead_letter(&queue, receipts.collect(), call.idempotency_key()?)
+        .await?;
+    let results = results(&call, echoes, outcomes);
+    Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
+}
+
 pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let wire::VisibilityRequest { receipts } = call.body()?;
@@ -52,10 +66,7 @@ pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Res
 
 async fn settle(call: &Call, receipts: Vec<(String, SettleAction)>) -> Result<Response, ApiError> {
     let queue = call.queue().await?;
-    let echoes: Vec<_> = receipts
-        .iter()
-        .map(|(receipt, _)| json::shorten(receipt.clone(), ECHO_BYTES_MAX))
-        .collect();
+    let echoes = echoes(receipts.iter().map(|(receipt, _)| receipt));
     let request = SettleRequest {
         receipts,
         lenient: false,
@@ -64,7 +75,22 @@ async fn settle(call: &Call, receipts: Vec<(String, SettleAction)>) -> Result<Re
         .messages()
         .settle(&queue, request, call.idempotency_key()?)
         .await?;
-    let results = echoes
+    let results = results(call, echoes, outcomes);
+    Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
+}
+
+pub(super) fn echoes<'a>(receipts: impl Iterator<Item = &'a String>) -> Vec<String> {
+    receipts
+        .map(|receipt| json::shorten(receipt.clone(), ECHO_BYTES_MAX))
+        .collect()
+}
+
+pub(super) fn results(
+    call: &Call,
+    echoes: Vec<String>,
+    outcomes: Vec<Result<(), SettleError>>,
+) -> Vec<wire::SettleResult> {
+    echoes
         .into_iter()
         .zip(outcomes)
         .map(|(receipt, outcome)| wire::SettleResult {
@@ -72,6 +98,5 @@ async fn settle(call: &Call, receipts: Vec<(String, SettleAction)>) -> Result<Re
             ok: outcome.is_ok(),
             error: outcome.err().map(|error| call.item_error("settle", error.into())),
         })
-        .collect();
-    Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
+        .collect()
 }

@@ -241,7 +241,7 @@ async fn bad_paths_change_nothing() {
         ("POST", "queue/q", 404, "no_such_route"),
         ("GET", "push", 405, "method_not_allowed"),
         ("PUT", "push", 405, "method_not_allowed"),
-        ("POST", "pop/queue/q", 405, "method_not_allowed"),
+        ("PUT", "pop/queue/q", 405, "method_not_allowed"),
         ("POST", "resources/queues", 405, "method_not_allowed"),
         ("DELETE", "dlq", 400, "bad_request"),
         ("DELETE", "dlq?queue=none", 404, "not_found"),

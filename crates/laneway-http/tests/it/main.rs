@@ -32,3 +32,4 @@ mod sqs;
 mod traces;
 mod transaction;
 mod waiting;
+mod with_acks;

@@ -6,6 +6,7 @@ mod errors;
 mod inspect;
 mod order;
 mod redrive;
+mod workers;
 
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::{Node, NodeSettings};

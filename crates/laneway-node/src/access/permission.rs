@@ -46,6 +46,8 @@ pub enum Permission {
     Keys,
     Cluster,
     QuotasRead,
+    /// Read routing hints. Whoever has [`Self::Send`] or [`Self::Receive`] has this too.
+    Routing,
 }
 
 impl Permission {
@@ -78,7 +80,7 @@ impl Permission {
             Self::QueuesUpdate => "queues.update",
             Self::QueuesDelete => "queues.delete",
             Self::QueuesList => "queues.list",
-            Self::Send => "queues.messages.send",
+            Self::Send | Self::Routing => "queues.messages.send",
             Self::Receive => "queues.messages.receive",
             Self::Settle => "queues.messages.settle",
             Self::Peek => "queues.messages.peek",
@@ -101,6 +103,7 @@ impl Permission {
         use Permission::*;
         match resolve_alias(grant, str::eq) {
             "admin" => true,
+            _ if self == Routing => Send.is_granted_by(grant) || Receive.is_granted_by(grant),
             _ if matches!(self, Keys | Cluster) => false,
             "operator" => true,
             "read-write" => !matches!(

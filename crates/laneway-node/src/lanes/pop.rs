@@ -5,6 +5,7 @@ mod room;
 mod round;
 mod settle;
 mod sources;
+mod with_acks;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use laneway_core::ids::PartitionId;
+use laneway_core::ids::{PartitionId, Slot};
 use laneway_core::messages::Receive;
 use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
@@ -17,7 +17,10 @@ use super::idempotency::{hash64, hash128, idempotency};
 use super::lease::{Found, Lease, Probe};
 use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
-use super::{Error, ErrorCode, Messages, Queue, QueueRef, ReceiveRequest, ReceivedMessage};
+use super::{
+    Error, ErrorCode, Messages, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction,
+    SettleError, SettleRequest,
+};
 use crate::budget;
 use crate::routing::{RetryDeadline, RouteError, Target, unexpected};
 use crate::waiting::Interest;
@@ -68,6 +71,43 @@ impl Messages {
         .await
     }
 
+    /// Acks `receipts` and receives without waiting. Both go to their partitions at once, acks first, so they share an
+    /// entry where they meet. `key` applies to the receive; an ack is safe to repeat without one.
+    ///
+    /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
+    #[doc(hidden)]
+    pub async fn ack_and_receive(
+        &self,
+        queue: &QueueRef,
+        receipts: Vec<String>,
+        mut request: ReceiveRequest,
+        key: Option<&str>,
+    ) -> Result<(Vec<Result<(), SettleError>>, Vec<ReceivedMessage>), Error> {
+        request.wait_seconds = Some(0);
+        validate::receive(&request)?;
+        let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
+        let acked = first.map(|receipt| receipt.position.lane.slot());
+        let acks = SettleRequest {
+            receipts: receipts
+                .into_iter()
+                .map(|text| (text, SettleAction::Ack))
+                .collect(),
+            lenient: false,
+        };
+        let receive = || {
+            Box::pin(self.on_queue(queue, move |queue| {
+                Receiver::start(self, queue, request, Retry::Key(key), acked)
+            }))
+        };
+        let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
+        let results = results?;
+        // At a remote leader the receive can overtake the acks that free its FIFO group.
+        if matches!(&receiver, Ok(receiver) if !receiver.has_result() && receiver.queue.is_fifo()) {
+            receiver = receive().await;
+        }
+        Ok((results, receiver.map(Receiver::into_messages).unwrap_or_default()))
+    }
+
     async fn receive_with(
         &self,
         queue: &QueueRef,
@@ -78,7 +118,7 @@ impl Messages {
         validate::receive(&request)?;
         let started = Instant::now();
         let mut receiver = self
-            .on_queue(queue, |queue| Receiver::start(self, queue, request, retry))
+            .on_queue(queue, |queue| Receiver::start(self, queue, request, retry, None))
             .await?;
         let wait_seconds = request
             .wait_seconds
@@ -96,16 +136,7 @@ impl Messages {
         if !receiver.has_result() {
             Box::pin(receiver.confirm_empty()).await?;
         }
-        let received = receiver.batches.iter().flat_map(|batch| &batch.messages);
-        spans::record(
-            &self.replicas,
-            received.filter_map(|received| received.message.span(Stage::Receive, &receiver.queue.name)),
-        );
-        Ok(receiver
-            .batches
-            .iter_mut()
-            .flat_map(|batch| std::mem::take(&mut batch.messages))
-            .collect())
+        Ok(receiver.into_messages())
     }
 }
 
@@ -126,12 +157,13 @@ struct Receiver<'a> {
 }
 
 impl<'a> Receiver<'a> {
-    /// Takes what is visible now.
+    /// Takes what is visible now. `acked` is a slot in which an ack is on its way.
     async fn start(
         owner: &'a Messages,
         queue: Arc<Queue>,
         request: ReceiveRequest,
         retry: Retry<'_>,
+        acked: Option<Slot>,
     ) -> Result<Self, Error> {
         let ReceiveRequest {
             messages_max,
@@ -187,9 +219,21 @@ impl<'a> Receiver<'a> {
         }
         if !receiver.has_result() {
             let waits = wait_seconds.unwrap_or(receiver.queue.settings.wait_seconds) > 0;
-            receiver.sweep(waits).await?;
+            receiver.sweep(waits, acked).await?;
         }
         Ok(receiver)
+    }
+
+    fn into_messages(mut self) -> Vec<ReceivedMessage> {
+        let received = self.batches.iter().flat_map(|batch| &batch.messages);
+        spans::record(
+            &self.owner.replicas,
+            received.filter_map(|received| received.message.span(Stage::Receive, &self.queue.name)),
+        );
+        let batches = self.batches.iter_mut();
+        batches
+            .flat_map(|batch| std::mem::take(&mut batch.messages))
+            .collect()
     }
 
     fn has_result(&self) -> bool {
@@ -237,10 +281,7 @@ impl<'a> Receiver<'a> {
             return router.partition_ids().collect();
         }
         // The long poll finds what the board does not show yet.
-        let mut ready = self.owner.waiters.ready_partitions(&ReadyKey {
-            consumer: Consumer::Messages,
-            queue: self.lease.queue,
-        });
+        let mut ready = self.ready_partitions();
         if ready.is_empty() {
             // One leader is asked all the same, since it may know that the queue was deleted.
             ready.extend(router.partition_ids().max_by_key(|id| replicas.leads(*id)));
@@ -248,9 +289,35 @@ impl<'a> Receiver<'a> {
         ready
     }
 
+    fn ready_partitions(&self) -> Vec<PartitionId> {
+        self.owner.waiters.ready_partitions(&ReadyKey {
+            consumer: Consumer::Messages,
+            queue: self.lease.queue,
+        })
+    }
+
+    /// The partition in which an ack may free a FIFO group, unless work is ready elsewhere, which must not starve.
+    fn partition_to_follow(&self, acked: Option<Slot>) -> Option<PartitionId> {
+        let slot = acked.filter(|_| self.queue.is_fifo() && self.lease.replay_key.is_none())?;
+        // This keeps the board current for partitions that have no replica here.
+        drop(
+            self.owner
+                .waiters
+                .wait_for(Interest::new([self.lease.queue], Consumer::Messages)),
+        );
+        let partition = self.owner.router.partition_of_slot(slot);
+        self.ready_partitions()
+            .iter()
+            .all(|ready| *ready == partition)
+            .then_some(partition)
+    }
+
     /// Tries the partitions that have a leader, starting at a random one.
-    async fn sweep(&mut self, waits: bool) -> Result<(), Error> {
-        let mut partitions = self.candidates(waits);
+    async fn sweep(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
+        let mut partitions = match self.partition_to_follow(acked) {
+            Some(partition) => vec![partition],
+            None => self.candidates(waits),
+        };
         let first = self
             .lease
             .replay_key

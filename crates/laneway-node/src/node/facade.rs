@@ -76,6 +76,22 @@ impl Node {
         Box::pin(self.inner.lanes.ack(request))
     }
 
+    /// [`Node::ack`] and a [`Node::pop`] that neither waits nor auto-acks, in one log entry where they go to one partition.
+    ///
+    /// Errors and durability: those of the acks. The pop takes only what this node knows to be ready, and is empty if it fails.
+    #[doc(hidden)]
+    pub fn ack_and_pop(
+        &self,
+        acks: AckRequest,
+        pop: PopRequest,
+    ) -> BoxFuture<'_, Result<(Vec<AckReply>, PopReply), RequestError>> {
+        Box::pin(async move {
+            let lanes = acks.items.iter().flat_map(|item| item.lane);
+            let slots = lanes.map(LaneId::slot).collect();
+            self.inner.lanes.pop_with_acks(pop, self.ack(acks), &slots).await
+        })
+    }
+
     /// Lengthens every live lease with this id; never shortens one.
     ///
     /// Durability and cancel safety as [`Node::ack`].

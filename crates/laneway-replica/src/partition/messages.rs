@@ -48,7 +48,8 @@ impl Running {
                 replay_key,
                 operation: Operation::Receive(_),
             } if !self.receive_has_work(*queue, *replay_key)
-                && !self.gathering.take_woken(&messages_key(*queue)) =>
+                && !self.gathering.take_woken(&messages_key(*queue))
+                && !self.frees_fifo_group(draft, *queue) =>
             {
                 return respond(MessageReply::Received(Received::default()));
             }

@@ -303,7 +303,10 @@ impl Running {
             },
         };
         let follows_push = lane.is_none() && self.gathering.take_woken(&group_key(ask.queue, &ask.group));
-        if !follows_push && !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps) {
+        if !follows_push
+            && !self.machine.claimable(ask.queue, &ask.group, lane, draft.stamps)
+            && !self.frees_lane(draft, ask.queue, &ask.group)
+        {
             return empty(None);
         }
         let share = if ask.leaves_others {

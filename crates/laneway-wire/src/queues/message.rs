@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::{ATTRIBUTES_MAX, ErrorDetail};
+use super::{ATTRIBUTES_MAX, ErrorDetail, SettleResult};
 use crate::input;
 
 /// Names and values of a message's attributes.
@@ -100,6 +100,42 @@ pub struct ReceiveRequest {
 pub struct ReceiveResponse {
     /// May be empty.
     pub messages: Vec<ReceivedMessage>,
+}
+
+/// Body of a receive, which may carry acks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "ReceiveRequest")]
+#[non_exhaustive]
+pub struct ReceiveOptions {
+    /// 1 to 100. Default 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_messages: Option<u32>,
+    /// Long poll timeout in seconds, 0 to 60. Default 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub wait_time: Option<u32>,
+    /// Overrides the queue's visibility timeout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub visibility_timeout: Option<u32>,
+    /// Up to 100 receipts to acknowledge first. A receive with acks cannot long-poll.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "super::settle::optional_receipts")]
+    pub ack: Vec<String>,
+}
+
+/// Response to a receive, with the results of its acks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "ReceiveResponse")]
+#[non_exhaustive]
+pub struct ReceiveResults {
+    /// May be empty.
+    pub messages: Vec<ReceivedMessage>,
+    /// One result per receipt in `ack`, in request order. Absent without acks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acks: Vec<SettleResult>,
 }
 
 /// One delivery of a message.

@@ -45,6 +45,29 @@ pub struct Nack {
     pub error: Option<String>,
 }
 
+/// Body of a request to dead-letter received messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DeadLetterRequest {
+    /// 1 to 100 deliveries.
+    #[serde(deserialize_with = "entries")]
+    pub receipts: Vec<Rejection>,
+}
+
+/// A delivery that must not be retried.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Rejection {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// The dead-letter reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub error: Option<String>,
+}
+
 /// Body of a visibility change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -97,6 +120,13 @@ fn receipts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D
         .into_iter()
         .map(|Bare { receipt }| receipt)
         .collect())
+}
+
+pub(super) fn optional_receipts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    struct Receipts(#[serde(deserialize_with = "receipts")] Vec<String>);
+
+    Ok(Option::deserialize(deserializer)?.map_or_else(Vec::new, |Receipts(receipts)| receipts))
 }
 
 fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {

@@ -8,8 +8,10 @@ use crate::inspect::{
     Caller, ErrorGroups, GroupReports, Letters, NodeUsages, OverviewReport, QueueHistory, QueueReports,
     RealmSubscriptions, ResolveRequest, ResolveResponse,
 };
+use crate::routing::Routing;
 
 const KIND: Parameter = ("kind", Text, "lane, message or realm.");
+const ROUTED_KIND: Parameter = ("kind", Text, "lane or message. Default: message.");
 const QUEUE: Parameter = ("queue", Text, "Exact name of the queue or realm.");
 const SEARCH: Parameter = ("search", Text, "Text to find, in any letter case.");
 const GROUP: Parameter = ("group", Text, "Id of an error group.");
@@ -26,6 +28,8 @@ const ATTENTION: Parameter = ("attention", Boolean, "Only queues that need atten
 macro_rules! inspect_routes { ($expand:ident) => { $expand! {
     get "/v1/me" => inspect::overview::me, QueuesList, "inspect",
         doc("Get the caller and its permissions").json::<Caller>();
+    get "/v1/routing" => inspect::routing::get, Routing, "routing",
+        doc("Get the slot table and the leaders, as this node knows them").query(&[ROUTED_KIND, QUEUE]).json::<Routing>();
     get "/v1/overview" => inspect::overview::overview, QueuesList, "inspect",
         doc("Get totals, recent rates and the queues that need attention").json::<OverviewReport>();
     get "/v1/overview/queues" => inspect::overview::queues, QueuesList, "inspect",

@@ -3,6 +3,7 @@
 use super::Kind::{Boolean, Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::ReplayOptions;
+use crate::pop::PopWithAcks;
 use crate::{
     AckBatchRequest, AckRequest, AckResult, Analytics, ChangedRequest, ChangedResponse, ConfigureRequest,
     ConfigureResponse, DeadLetterList, DeleteDeadLettersResponse, DeleteGroupResponse, DeleteQueueResponse,
@@ -82,6 +83,12 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
         doc("Lease messages from any lanes of a queue").query(POP).json_or_empty::<PopResponse>();
     get "/api/v1/pop/queue/{queue}/partition/{partition}" => queen::pop::lane, Receive, "pop",
         doc("Lease messages from one lane").query(POP).json_or_empty::<PopResponse>();
+    post "/api/v1/pop/queue/{queue}" => queen::pop::with_acks::queue, Receive, "pop",
+        doc("Acknowledge messages, and lease more from any lanes without waiting")
+            .query(POP).body::<AckBatchRequest<'_>>().json::<PopWithAcks>();
+    post "/api/v1/pop/queue/{queue}/partition/{partition}" => queen::pop::with_acks::lane, Receive, "pop",
+        doc("Acknowledge messages, and lease more from one lane without waiting")
+            .query(POP).body::<AckBatchRequest<'_>>().json::<PopWithAcks>();
     post "/api/v1/fetch" => queen::fetch::fetch, Peek, "fetch",
         doc("Read lanes from an offset, without a consumer group")
             .body::<FetchRequest<'_>>().json::<FetchResponse<'_>>();

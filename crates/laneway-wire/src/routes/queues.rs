@@ -4,10 +4,10 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
-    NackRequest, PeekPage, PurgeResponse, Queue, QueueDetailsPage, QueueRequest, ReceiptsRequest,
-    ReceiveRequest, ReceiveResponse, RedriveOptions, SendRequest, SendResponse, SettleResponse,
-    SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
-    WithOnExhausted,
+    DeadLetterRequest, NackRequest, PeekPage, PurgeResponse, Queue, QueueDetailsPage, QueueRequest,
+    ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, SendRequest, SendResponse,
+    SettleResponse, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
+    VisibilityRequest, WithOnExhausted,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -36,12 +36,14 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
     get "/v1/queues/{id}/messages" => queues::message::peek, Peek, "peek",
         doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekPage>();
     post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
-        doc("Receive messages").body::<ReceiveRequest>().json::<ReceiveResponse>();
+        doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<ReceiveResults>();
 
     post "/v1/queues/{id}/ack" => queues::settle::ack, Settle, "settle",
         doc("Acknowledge and delete messages").body::<ReceiptsRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/nack" => queues::settle::nack, Settle, "settle",
         doc("Report failed deliveries").body::<NackRequest>().json::<SettleResponse>();
+    post "/v1/queues/{id}/dead-letter" => queues::settle::dead_letter, Settle, "settle",
+        doc("Move received messages to the dead-letter queue").body::<DeadLetterRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/release" => queues::settle::release, Settle, "settle",
         doc("Return messages without counting the receive").body::<ReceiptsRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",

@@ -103,6 +103,20 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Claims in the partitions that own `slots`, until the pop has messages.
+    pub(super) async fn claim_if_empty(&mut self, slots: &BTreeSet<Slot>) {
+        let Some(queue) = self.sources.interest.only_queue() else {
+            return;
+        };
+        let table = self.lanes.router.slots();
+        let partitions: BTreeSet<_> = slots.iter().map(|slot| table.owner(*slot)).collect();
+        for partition in partitions {
+            if self.batch.is_none() && self.wants((queue, partition)) {
+                self.claim(queue, Target::Group(partition), false).await;
+            }
+        }
+    }
+
     /// Asks all leaders at once for work that the board does not show yet, and claims it.
     ///
     /// An empty response needs linearizable reads: a deposed leader finds nothing, too.

@@ -21,6 +21,9 @@ const REQUESTS: &[&str] = &[
     r#"POST /api/v1/transaction {"operations":[{"type":"ack",$ACK}]}"#,
     "POST /api/v1/ack {$ACK}",
     r#"POST /api/v1/ack/batch {"acknowledgments":[{$ACK}]}"#,
+    r#"POST /api/v1/pop/queue/$Q?consumerGroup=h {"acknowledgments":[]}"#,
+    r#"POST /api/v1/pop/queue/mine.a/partition/x {"acknowledgments":[{$ACK}]}"#,
+    "GET /v1/routing?kind=lane&queue=$Q",
     "GET //api/v1/pop/queue/$Q/?consumerGroup=g",
     "GET /api/v1/pop/queue/$Q/partition/mine.a",
     r#"POST /api/v1/consumer-groups/g/queues/$Q/seek {"toEnd":true}"#,
@@ -38,7 +41,8 @@ const REQUESTS: &[&str] = &[
 ];
 
 /// Lists that span all kinds of queue, and show a key only its own.
-const FILTERED: [&str; 7] = [
+const FILTERED: [&str; 8] = [
+    "GET /v1/routing",
     "GET /v1/overview",
     "GET /v1/overview/queues",
     "GET /v1/dead-letters",

@@ -164,3 +164,24 @@ async fn ctl_does_not_guess_the_kind_of_a_queue_that_it_cannot_see() {
     assert_fails(run(laneway().args(ctl)), "add --kind lane");
     cluster.admin.expect(200, "GET /api/v1/pop/queue/same").await;
 }
+
+#[tokio::test]
+async fn carried_acks_need_both_permissions_and_routing_needs_send_or_receive() {
+    let cluster = Cluster::start(1).await;
+    let requests = [
+        ("receive", r#"POST /v1/queues/x/receive {"ack":["r"]}"#),
+        ("pop", r#"POST /api/v1/pop/queue/x {"acknowledgments":[]}"#),
+        ("dead-letter", "POST /v1/queues/x/dead-letter"),
+        ("routing", "GET /v1/routing?queue=x"),
+    ];
+    cluster.admin.expect(201, r#"POST /v1/queues {"name":"x"}"#).await;
+    for (grant, expected) in [
+        ("consumer", "receive pop dead-letter routing"),
+        ("queues.messages.receive", "routing"),
+        ("queues.messages.settle", "dead-letter"),
+        ("producer", "routing"),
+        ("read-only", ""),
+    ] {
+        assert_eq!(allowed(&cluster.jwt(grant), &requests).await, expected, "{grant}");
+    }
+}

@@ -1,0 +1,67 @@
+//! `POST /api/v1/pop/queue/...`: a pop whose body is a batch of acks.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use laneway_node::PopSource;
+use laneway_node::access::Permission;
+
+use super::{Format, lane_source, parse, queue_name, queue_source, respond};
+use crate::access::{caller, scope};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::names::request_id;
+use crate::queen::ack;
+use crate::query::Query;
+
+pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let response = ack_and_pop(&gateway, request, queue_source).await;
+    response.map_err(ApiError::on_pop)
+}
+
+pub(crate) async fn lane(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let response = ack_and_pop(&gateway, request, lane_source).await;
+    response.map_err(ApiError::on_pop)
+}
+
+async fn ack_and_pop(
+    gateway: &Gateway,
+    request: Request,
+    source: fn(&str) -> Result<PopSource, ApiError>,
+) -> Result<Response, ApiError> {
+    let (parts, received) = gateway.receive(request).await?;
+    let caller = caller(&parts.extensions);
+    caller.check(Permission::Settle)?;
+    let query = parts.uri.query().unwrap_or_default();
+    let pop = parse(
+        source(parts.uri.path())?,
+        query,
+        gateway.options.group_start_default,
+    )?;
+    if pop.wait.is_some() || pop.auto_ack || Query::parse(query)?.flag("frames") {
+        return Err(ApiError::bad_request(
+            "a pop with acks cannot use wait, autoAck or frames; nothing was done",
+        ));
+    }
+    let acks = ack::parse_batch(request_id(&parts.headers)?, &received.bytes)?;
+    scope::check_acks(gateway, caller, &acks.items).await?;
+
+    let (queue, group, ids) = (queue_name(&pop.source), Arc::clone(&pop.group), ack::ids(&acks));
+    let (replies, popped) = if ids.is_empty() {
+        (Vec::new(), gateway.node.pop(pop).await?)
+    } else {
+        gateway.node.ack_and_pop(acks, pop).await?
+    };
+    let mut end = br#","acks":"#.to_vec();
+    serde_json::to_writer(&mut end, &ack::results(gateway, &ids, &replies)?)
+        .expect("plain data is written to memory");
+    end.push(b'}');
+    Ok(respond(
+        gateway,
+        &queue,
+        &group,
+        popped,
+        Format::JsonEndingIn(end.into()),
+    ))
+}

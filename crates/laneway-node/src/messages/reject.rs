@@ -1,0 +1,62 @@
+//! Dead-lettering by receipt: a nack checks the receipt and records the reason, and then the message is moved.
+
+use laneway_raft::FeatureLevel;
+
+use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
+use crate::stuck::{HeadAction, HeadState};
+
+/// How long the nack hides a message. If the move fails, the message is delivered again after this time.
+const HIDDEN_SECONDS: u32 = 10;
+
+impl Messages {
+    /// Moves received messages to the dead-letter queue, each with its reason. Returns the results in request order.
+    ///
+    /// Without a dead-letter queue, or below feature level 3, this is a nack.
+    #[doc(hidden)]
+    pub async fn dead_letter(
+        &self,
+        queue: &QueueRef,
+        receipts: Vec<(String, Option<String>)>,
+        key: Option<&str>,
+    ) -> Result<Vec<Result<(), SettleError>>, Error> {
+        let row = self.resolve(queue).await?;
+        let moves =
+            row.settings.dead_letter.is_some() && self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+        let delay_seconds = moves.then_some(HIDDEN_SECONDS);
+        let parsed: Vec<_> = receipts.iter().map(|(text, _)| text.parse().ok()).collect();
+        let nacks = receipts
+            .into_iter()
+            .map(|(text, error)| (text, SettleAction::Nack { delay_seconds, error }));
+        let nacks = SettleRequest {
+            receipts: nacks.collect(),
+            lenient: false,
+        };
+        let mut results = self.settle(queue, nacks, key).await?;
+        for (result, receipt) in results.iter_mut().zip(parsed) {
+            if let Some(receipt) = receipt.filter(|_| moves && result.is_ok()) {
+                *result = self.move_nacked(&row, receipt).await.map_err(SettleError::Failed);
+            }
+        }
+        Ok(results)
+    }
+
+    async fn move_nacked(&self, queue: &Queue, receipt: Receipt) -> Result<(), Error> {
+        let find = || self.find_at(queue.queue_id(), receipt.position);
+        // A nack that uses the last receive moves the message by itself.
+        let Some(head) = find().await? else { return Ok(()) };
+        if head.first != head.offset {
+            return Err(Error::invalid(
+                "the message was only nacked, because earlier messages of its FIFO group are not settled",
+            ));
+        }
+        if head.state == HeadState::Leased {
+            return Err(Error::invalid(
+                "the message was only nacked, and has been received again",
+            ));
+        }
+        match self.act_on_head(&head, HeadAction::DeadLetter).await {
+            Err(error) if find().await?.is_some() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
