@@ -1,10 +1,9 @@
-//! Rust client of Laneway's HTTP API: one method for each verb, with the bodies of `laneway-wire` and typed errors.
+//! Rust client of Laneway. A [`Cluster`] names queues, whose [`Producer`] and [`Worker`] batch, retry and fail over.
+//! Below them, [`Client`] has one method for each verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
 //!
-//! **Invariants.** Nothing is retried here: only the caller knows whether a repeat is wanted. A call that may or may not have
+//! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call that may or may not have
 //! been carried out fails with an error whose [`ClientError::outcome_unknown`] is true; repeating it with the same request id
 //! ([`Client::with_request_id`]) is then safe.
-//!
-//! Deliberately absent: consume loops, buffering, fail-over between nodes. The published Queen clients have them.
 
 mod access;
 mod ack;
@@ -17,9 +16,11 @@ mod dead_letters;
 mod download;
 mod error;
 mod extend;
+mod failover;
 mod fetch;
 mod group;
 mod growth;
+mod handle;
 mod journal;
 mod letters;
 mod message_queue;
@@ -28,6 +29,7 @@ mod partial;
 mod path;
 mod placement;
 mod pop;
+mod producer;
 mod push;
 mod queue;
 mod quotas;
@@ -38,6 +40,8 @@ mod stuck;
 mod transport;
 mod tyo;
 mod upgrade;
+mod webhook;
+mod worker;
 
 pub use access::AuditQuery;
 pub use ack::Ack;
@@ -46,13 +50,18 @@ pub use cluster::ClusterChange;
 pub use controls::LaneQuery;
 pub use download::{Downloader, download};
 pub use error::{ClientError, Refusal};
+pub use failover::{Cluster, LanewayError};
 pub use fetch::Fetched;
+pub use handle::Queue;
 pub use journal::JournalDump;
 pub use laneway_wire as wire;
 pub use message_queue::MessageQueue;
 pub use partial::MissingPartitions;
 pub use pop::{Pop, Start};
+pub use producer::{NewMessage, PendingSend, Producer, ProducerOptions, Sent};
 pub use push::Push;
 pub use redrive::{DeadLetter, DeadLetterQuery, DeadLetterScope};
 pub use stuck::{HeadAction, LaneTarget, StuckQuery};
 pub use transport::Client;
+pub use webhook::verify_webhook;
+pub use worker::{Failure, Message, Transaction, Worker};

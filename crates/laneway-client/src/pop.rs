@@ -50,7 +50,7 @@ impl Pop {
         }
     }
 
-    fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         let mut path = String::from("/api/v1/pop/queue");
         push_segment(&mut path, &self.queue);
         if let Some(lane) = &self.lane {

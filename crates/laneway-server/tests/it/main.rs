@@ -21,6 +21,7 @@ mod encryption;
 mod failpoints;
 mod http;
 mod incidents;
+mod library;
 mod logging;
 mod metrics_reference;
 mod otlp;

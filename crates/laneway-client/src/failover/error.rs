@@ -1,0 +1,135 @@
+//! The error that is left when retrying is over.
+
+use laneway_wire::queues::ErrorDetail;
+
+use crate::{ClientError, Refusal};
+
+/// Why a send, a worker, a transaction or a [`Cluster::request`](crate::Cluster::request) failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message} ({code}){}", if *.outcome_unknown { "; it may have been carried out" } else { "" })]
+pub struct LanewayError {
+    code: String,
+    message: String,
+    status: Option<u16>,
+    transient: bool,
+    outcome_unknown: bool,
+}
+
+impl LanewayError {
+    /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`, `connection_failed`,
+    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout` and `closed`.
+    pub fn code(&self) -> &str {
+        &self.code
+    }
+
+    /// The HTTP status. `None` if there was no response, or only one item of the request failed.
+    pub fn status(&self) -> Option<u16> {
+        self.status.filter(|status| *status >= 300)
+    }
+
+    /// Whether nothing was done and the same call may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        self.transient && !self.outcome_unknown
+    }
+
+    /// Whether it may have been carried out, or may yet be. Sending such a message again can store it twice.
+    pub fn outcome_unknown(&self) -> bool {
+        self.outcome_unknown
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        self.transient
+    }
+
+    /// Whether the node could not be reached, or did not respond in time.
+    pub(crate) fn is_silence(&self) -> bool {
+        self.transient && self.status.is_none()
+    }
+
+    /// A final failure that changed nothing.
+    pub(crate) fn new(code: &str, message: impl Into<String>) -> Self {
+        Self {
+            code: code.to_owned(),
+            message: message.into(),
+            status: None,
+            transient: false,
+            outcome_unknown: false,
+        }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new("invalid_argument", message)
+    }
+
+    pub(crate) fn bad_response(message: &str) -> Self {
+        Self::new("bad_response", message).maybe_done()
+    }
+
+    /// The failure of one item in a successful response.
+    pub(crate) fn of_item(code: &str, message: impl Into<String>) -> Self {
+        let outcome_unknown = matches!(code, "outcome_unknown" | "internal");
+        let passes = matches!(
+            code,
+            "no_leader" | "retry" | "overloaded" | "rate_limited" | "limit_reached" | "storage_full"
+        );
+        Self {
+            status: Some(200),
+            transient: passes || outcome_unknown,
+            outcome_unknown,
+            ..Self::new(code, message)
+        }
+    }
+
+    pub(crate) fn transient(mut self) -> Self {
+        self.transient = true;
+        self
+    }
+
+    pub(crate) fn maybe_done(mut self) -> Self {
+        self.outcome_unknown = true;
+        self
+    }
+
+    /// A definite failure does not undo an earlier attempt whose outcome is unknown.
+    pub(crate) fn after(mut self, earlier: Option<&Self>) -> Self {
+        self.outcome_unknown |= earlier.is_some_and(Self::outcome_unknown);
+        self
+    }
+}
+
+impl From<ClientError> for LanewayError {
+    fn from(error: ClientError) -> Self {
+        let (outcome_unknown, text) = (error.outcome_unknown(), error.to_string());
+        let (code, message, status) = match error {
+            ClientError::BadUrl { .. } | ClientError::DotName { .. } => return Self::invalid(text),
+            ClientError::Connect { .. } => ("connection_failed".to_owned(), text, None),
+            ClientError::NoAnswer { .. } => ("no_response".to_owned(), text, None),
+            ClientError::BadAnswer { status, .. } => ("bad_response".to_owned(), text, Some(status)),
+            ClientError::Refused(Refusal {
+                status,
+                code,
+                message,
+                ..
+            }) => (code, message, Some(status)),
+        };
+        Self {
+            code,
+            message,
+            status,
+            transient: status.is_none_or(|status| matches!(status, 408 | 429 | 500..)),
+            outcome_unknown,
+        }
+    }
+}
+
+impl From<ErrorDetail> for LanewayError {
+    fn from(detail: ErrorDetail) -> Self {
+        Self::of_item(&detail.code, detail.message)
+    }
+}
+
+impl From<serde_json::Error> for LanewayError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::invalid(format!("the value has no JSON form: {error}"))
+    }
+}

@@ -1,0 +1,210 @@
+//! Sending with coalescing, order per lane, leader routing and retries that store a message once.
+
+mod batch;
+mod dispatch;
+mod routes;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use laneway_wire::limits::LANE_DEFAULT;
+use laneway_wire::queues::Attributes;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::failover::RETRY_TIMEOUT;
+use crate::handle::Kind;
+use crate::{LanewayError, Queue};
+use batch::Item;
+
+/// The least that a message counts in the buffer, which thereby also limits the number of messages.
+const MESSAGE_BYTES_MIN: usize = 1024;
+
+/// The settings of a [`Producer`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ProducerOptions {
+    /// The size of all messages that are not stored yet. Each counts as at least 1 KiB. The default is 64 MiB.
+    pub buffer_bytes: u32,
+    /// How long a send is retried. The default, which is also the maximum, is 60 s.
+    pub delivery_timeout: Duration,
+}
+
+impl Default for ProducerOptions {
+    fn default() -> Self {
+        Self {
+            buffer_bytes: 64 << 20,
+            delivery_timeout: RETRY_TIMEOUT,
+        }
+    }
+}
+
+/// A message to send.
+#[derive(Clone, Debug)]
+pub struct NewMessage {
+    body: Box<RawValue>,
+    lane: Option<String>,
+    dedup_id: Option<String>,
+    attributes: Attributes,
+    delay_seconds: Option<u32>,
+}
+
+impl NewMessage {
+    /// A message whose payload is `value` as JSON.
+    pub fn json(value: &(impl Serialize + ?Sized)) -> Result<Self, LanewayError> {
+        Ok(Self::raw(to_raw_value(value)?))
+    }
+
+    /// A message whose payload is JSON text already.
+    pub fn raw(body: Box<RawValue>) -> Self {
+        Self {
+            body,
+            lane: None,
+            dedup_id: None,
+            attributes: Attributes::new(),
+            delay_seconds: None,
+        }
+    }
+
+    /// Sets the lane, or the group in a FIFO queue.
+    #[must_use]
+    pub fn lane(mut self, lane: impl Into<String>) -> Self {
+        self.lane = Some(lane.into());
+        self
+    }
+
+    /// Sets the id under which the broker recognizes a repeat of this message, also from another process.
+    #[must_use]
+    pub fn dedup_id(mut self, id: impl Into<String>) -> Self {
+        self.dedup_id = Some(id.into());
+        self
+    }
+
+    /// Adds an attribute. Only message queues have them.
+    #[must_use]
+    pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.attributes.insert(name.into(), value.into());
+        self
+    }
+
+    /// Delays the first delivery, in whole seconds, rounded up. Only standard queues can.
+    #[must_use]
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.delay_seconds = Some(crate::handle::whole_seconds(delay));
+        self
+    }
+
+    fn bytes(&self) -> usize {
+        let attributes = self
+            .attributes
+            .iter()
+            .map(|(name, value)| name.len() + value.len());
+        let names = self.lane.iter().chain(&self.dedup_id).map(String::len);
+        self.body.get().len() + attributes.chain(names).sum::<usize>()
+    }
+}
+
+/// A message that is stored durably.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sent {
+    /// The message's id.
+    pub id: String,
+    /// Its offset in the lane, or its sequence number in a message queue.
+    pub offset: u64,
+    /// The broker already had a message with this dedup id or content, and `id` is that one's.
+    pub duplicate: bool,
+}
+
+/// Sends messages to one queue. Cheap to clone; share one, so that concurrent sends travel together.
+///
+/// Messages of one lane or FIFO group are stored in the order in which they entered the buffer.
+#[derive(Clone, Debug)]
+pub struct Producer {
+    kind: Kind,
+    options: ProducerOptions,
+    buffer: Arc<Semaphore>,
+    items: mpsc::UnboundedSender<Item>,
+}
+
+impl Queue {
+    /// Starts a producer with the default options. Panics outside a Tokio runtime.
+    pub fn producer(&self) -> Producer {
+        self.producer_with(ProducerOptions::default())
+    }
+
+    /// Starts a producer. Panics outside a Tokio runtime.
+    pub fn producer_with(&self, mut options: ProducerOptions) -> Producer {
+        options.delivery_timeout = options.delivery_timeout.min(RETRY_TIMEOUT);
+        options.buffer_bytes = options.buffer_bytes.clamp(1, u32::MAX >> 3);
+        let (items, receiver) = mpsc::unbounded_channel();
+        tokio::spawn(dispatch::run(self.clone(), receiver));
+        Producer {
+            kind: self.kind,
+            buffer: Arc::new(Semaphore::new(options.buffer_bytes as usize)),
+            options,
+            items,
+        }
+    }
+}
+
+impl Producer {
+    /// Sends a message and returns when it is durable. Dropping the future does not withdraw a buffered message.
+    pub async fn send(&self, message: NewMessage) -> Result<Sent, LanewayError> {
+        self.enqueue(message).await?.await
+    }
+
+    /// Returns when the message is in the buffer, which fixes its order. Waits while the buffer is full.
+    pub async fn enqueue(&self, mut message: NewMessage) -> Result<PendingSend, LanewayError> {
+        if self.kind == Kind::Lane {
+            if !message.attributes.is_empty() || message.delay_seconds.is_some() {
+                return Err(LanewayError::invalid(
+                    "a lane queue's messages have no attributes and no delay",
+                ));
+            }
+            // The broker reads all three as one lane, so they must share one order.
+            if message.lane.as_deref().is_none_or(str::is_empty) {
+                message.lane = Some(LANE_DEFAULT.to_owned());
+            }
+        }
+        // A message that is larger than the buffer has it to itself.
+        let bytes = u32::try_from(message.bytes().max(MESSAGE_BYTES_MIN)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.buffer).acquire_many_owned(bytes.min(self.options.buffer_bytes));
+        let (reply, result) = oneshot::channel();
+        let item = Item {
+            _permit: permit.await.map_err(|_| closed())?,
+            deadline: Instant::now() + self.options.delivery_timeout,
+            message,
+            reply,
+        };
+        self.items.send(item).map_err(|_| closed())?;
+        Ok(PendingSend(result))
+    }
+
+    /// Waits until every buffered message is stored or has failed. Call it before the program exits.
+    pub async fn flush(&self) {
+        drop(self.buffer.acquire_many(self.options.buffer_bytes).await);
+    }
+}
+
+/// Resolves when a buffered message is durable.
+#[derive(Debug)]
+#[must_use = "only this tells whether the message was stored"]
+pub struct PendingSend(oneshot::Receiver<Result<Sent, LanewayError>>);
+
+impl Future for PendingSend {
+    type Output = Result<Sent, LanewayError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = Pin::new(&mut self.0).poll(context);
+        result.map(|result| result.unwrap_or_else(|_| Err(closed().maybe_done())))
+    }
+}
+
+fn closed() -> LanewayError {
+    LanewayError::new("closed", "the producer's runtime has shut down")
+}

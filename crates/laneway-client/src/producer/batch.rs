@@ -1,0 +1,216 @@
+//! The messages of one request, and its retries.
+//!
+//! A retry repeats the request unchanged under the same id. The broker then stores nothing twice, even in a queue that does
+//! not deduplicate, and needs no dedup id for each message.
+
+use laneway_wire::queues::{Attributes, BATCH_MAX, SendResponse};
+use laneway_wire::{PushItem, PushRequest, PushStatus, Text};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+
+use super::{NewMessage, Sent};
+use crate::failover::unique_id;
+use crate::handle::Kind;
+use crate::{Client, LanewayError, Queue};
+
+const PUSH_MESSAGES_MAX: usize = 1_000;
+
+/// A request ends with the message that reaches this size.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+type SendResult = Result<Sent, LanewayError>;
+
+/// A buffered message.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) message: NewMessage,
+    pub(super) deadline: Instant,
+    pub(super) reply: oneshot::Sender<SendResult>,
+    pub(super) _permit: OwnedSemaphorePermit,
+}
+
+impl Item {
+    pub(super) fn finish(self, result: SendResult) {
+        // The sender may have stopped waiting.
+        drop(self.reply.send(result));
+    }
+}
+
+pub(super) struct Batch {
+    queue: Queue,
+    id: String,
+    items: Vec<Item>,
+    bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn new(queue: &Queue) -> Self {
+        Self {
+            queue: queue.clone(),
+            id: unique_id(),
+            items: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let items_max = match self.queue.kind {
+            Kind::Lane => PUSH_MESSAGES_MAX,
+            Kind::Message => BATCH_MAX,
+        };
+        self.items.len() >= items_max || self.bytes >= REQUEST_BYTES_MAX
+    }
+
+    pub(super) fn add(&mut self, item: Item) {
+        self.bytes += item.message.bytes();
+        self.items.push(item);
+    }
+
+    /// Makes the first attempt. If that fails as a whole, it returns the batch for [`Self::recover`].
+    pub(super) async fn send(self, node: usize) -> Option<(Self, LanewayError)> {
+        match self
+            .queue
+            .cluster
+            .attempt(node, |client| self.request(client))
+            .await
+        {
+            Ok(results) => self.finish(results),
+            Err(error) => return Some((self, error)),
+        }
+        None
+    }
+
+    /// Retries until every message has its result. A rejected batch is halved until the invalid message is alone.
+    pub(super) async fn recover(self, error: LanewayError) {
+        let mut pending = vec![(self, Some(error))];
+        while let Some((mut batch, failed)) = pending.pop() {
+            let deadline = batch.items.iter().map(|item| item.deadline).max();
+            let result = batch
+                .queue
+                .cluster
+                .retry(failed, deadline, |client| batch.request(client))
+                .await;
+            match result {
+                Ok(results) => batch.finish(results),
+                Err(error) if is_invalid(&error) && batch.items.len() > 1 => {
+                    let mut second = Self::new(&batch.queue);
+                    second.items = batch.items.split_off(batch.items.len() / 2);
+                    batch.id = unique_id();
+                    pending.extend([(second, None), (batch, None)]);
+                }
+                Err(error) => batch.finish(std::iter::repeat(Err(error))),
+            }
+        }
+    }
+
+    fn finish(self, results: impl IntoIterator<Item = SendResult>) {
+        for (item, result) in self.items.into_iter().zip(results) {
+            item.finish(result);
+        }
+    }
+
+    async fn request(&self, client: Client) -> Result<Vec<SendResult>, LanewayError> {
+        let client = client.with_request_id(&self.id);
+        let results = match self.queue.kind {
+            Kind::Lane => self.push(&client).await?,
+            Kind::Message => self.send_messages(&client).await?,
+        };
+        if results.len() != self.items.len() {
+            return Err(LanewayError::bad_response("the number of results is wrong"));
+        }
+        // The others may be stored, and the retry gets their results again.
+        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+        match errors.find(|error| error.is_transient() && error.code() != "limit_reached") {
+            Some(error) => Err(error.clone().maybe_done()),
+            None => Ok(results),
+        }
+    }
+
+    async fn push(&self, client: &Client) -> Result<Vec<SendResult>, LanewayError> {
+        let items = self.items.iter().map(|Item { message, .. }| PushItem {
+            queue: Text::from(&*self.queue.name),
+            partition: message.lane.as_deref().map(Text::from),
+            payload: &message.body,
+            transaction_id: message.dedup_id.as_deref().map(Text::from),
+        });
+        let request = PushRequest {
+            items: items.collect(),
+        };
+        let results: Vec<Pushed> = client.post("/api/v1/push", &request).await?;
+        let results = results.into_iter().map(|pushed| match pushed.offset {
+            Some(offset) => Ok(Sent {
+                id: pushed.message_id,
+                offset,
+                duplicate: pushed.status == PushStatus::Duplicate,
+            }),
+            None => Err(LanewayError::of_item(
+                &pushed.code.unwrap_or_default(),
+                pushed.error.unwrap_or_default(),
+            )),
+        });
+        Ok(results.collect())
+    }
+
+    async fn send_messages(&self, client: &Client) -> Result<Vec<SendResult>, LanewayError> {
+        let messages = self.items.iter().map(|Item { message, .. }| SendMessage {
+            body: message.body.get(),
+            attributes: &message.attributes,
+            delay: message.delay_seconds,
+            group_id: message.lane.as_deref(),
+            dedup_id: message.dedup_id.as_deref(),
+        });
+        let request = SendRequest {
+            messages: messages.collect(),
+        };
+        let response: SendResponse = client.post(&self.queue.path("messages"), &request).await?;
+        let results = response.messages.into_iter().map(|result| match result.error {
+            Some(error) => Err(error.into()),
+            None => Ok(Sent {
+                id: result.message_id.unwrap_or_default(),
+                offset: result.seq.unwrap_or_default(),
+                duplicate: result.duplicate == Some(true),
+            }),
+        });
+        Ok(results.collect())
+    }
+}
+
+/// Whether the broker rejected the request's content and stored none of it.
+fn is_invalid(error: &LanewayError) -> bool {
+    matches!(error.status(), Some(400 | 413)) && !error.outcome_unknown()
+}
+
+/// The fields of a push's result that a producer needs.
+#[derive(Deserialize)]
+struct Pushed {
+    message_id: String,
+    status: PushStatus,
+    offset: Option<u64>,
+    error: Option<String>,
+    code: Option<String>,
+}
+
+/// Like the wire's request, but it borrows the bodies.
+#[derive(Serialize)]
+struct SendRequest<'a> {
+    messages: Vec<SendMessage<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SendMessage<'a> {
+    body: &'a str,
+    #[serde(skip_serializing_if = "Attributes::is_empty")]
+    attributes: &'a Attributes,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delay: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dedup_id: Option<&'a str>,
+}

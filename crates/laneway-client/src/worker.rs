@@ -1,0 +1,147 @@
+//! Handling messages: concurrency, order per lane, prefetch, lease renewal and shutdown.
+//!
+//! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that belong to one
+//! lane or FIFO group form a run, which `run` handles in order and settles.
+
+mod message;
+mod prefetch;
+mod protocol;
+mod run;
+mod schedule;
+mod transaction;
+
+use std::time::Duration;
+
+use crate::handle::{Kind, whole_seconds};
+use crate::{LanewayError, Queue, Start};
+
+pub use message::{Failure, Message};
+pub use transaction::Transaction;
+
+const CONCURRENCY_MAX: usize = 10_000;
+
+/// The longest visibility timeout, and the longest delay of a retry.
+const SECONDS_MAX: u32 = 12 * 3600;
+
+/// Receives the messages of one queue and passes them to a handler.
+///
+/// Messages of one lane or FIFO group are handled one at a time and in order.
+#[derive(Clone, Debug)]
+#[must_use = "a worker does nothing until it runs"]
+pub struct Worker {
+    queue: Queue,
+    group: Option<String>,
+    start: Start,
+    concurrency: usize,
+    lease_seconds: u32,
+    shutdown_timeout: Duration,
+}
+
+impl Queue {
+    /// A worker with the default settings.
+    pub fn worker(&self) -> Worker {
+        Worker {
+            queue: self.clone(),
+            group: None,
+            start: Start::All,
+            concurrency: 1,
+            lease_seconds: 30,
+            shutdown_timeout: Duration::from_secs(25),
+        }
+    }
+}
+
+impl Worker {
+    /// Sets the consumer group on a lane queue. Workers without one share a default group.
+    pub fn group(mut self, group: &str) -> Self {
+        self.group = Some(group.to_owned());
+        self
+    }
+
+    /// Sets where a new consumer group starts. The default is the oldest message.
+    pub fn start(mut self, start: Start) -> Self {
+        self.start = start;
+        self
+    }
+
+    /// Sets how many handlers run at once, from 1 to 10,000. The default is 1.
+    pub fn concurrency(mut self, handlers: usize) -> Self {
+        self.concurrency = handlers;
+        self
+    }
+
+    /// Sets how long the messages of a worker that has died stay leased, from 1 s to 12 h. The default is 30 s.
+    /// It overrides the queue's setting. Leases are renewed, so a handler may take longer.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease_seconds = whole_seconds(lease);
+        self
+    }
+
+    /// Sets how long running handlers may take after a stop, before they are cancelled. The default is 25 s.
+    pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
+        self.shutdown_timeout = timeout;
+        self
+    }
+
+    /// Like [`Self::run`], and stops on SIGTERM or SIGINT. These signals no longer end the process afterwards.
+    pub async fn work<F>(
+        self,
+        handler: impl Fn(Message) -> F + Send + Sync + 'static,
+    ) -> Result<(), LanewayError>
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let stop =
+            signalled().map_err(|error| LanewayError::invalid(format!("cannot handle signals: {error}")))?;
+        self.run(handler, stop).await
+    }
+
+    /// Handles messages until `stop` resolves. It then lets running handlers finish, and returns the other messages without
+    /// using an attempt.
+    ///
+    /// `Ok` from the handler acknowledges the message, and a [`Failure`] or a panic fails it. The handler's future is dropped
+    /// if its lease is lost. Transient errors are retried for ever. Any other, such as a revoked key, cancels the handlers
+    /// and is returned.
+    pub async fn run<F>(
+        self,
+        handler: impl Fn(Message) -> F + Send + Sync + 'static,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), LanewayError>
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        self.validate()?;
+        schedule::run(self, Box::new(move |message| Box::pin(handler(message))), stop).await
+    }
+
+    fn validate(&self) -> Result<(), LanewayError> {
+        let problem = if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
+            "concurrency must be between 1 and 10,000"
+        } else if !(1..=SECONDS_MAX).contains(&self.lease_seconds) {
+            "the lease must be between 1 s and 12 h"
+        } else if self.queue.kind == Kind::Message && self.group.is_some() {
+            "a message queue has no consumer groups"
+        } else {
+            return Ok(());
+        };
+        Err(LanewayError::invalid(problem))
+    }
+}
+
+#[cfg(unix)]
+fn signalled() -> std::io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+#[cfg(not(unix))]
+fn signalled() -> std::io::Result<impl Future<Output = ()>> {
+    Ok(async { drop(tokio::signal::ctrl_c().await) })
+}

@@ -1,0 +1,131 @@
+//! What a handler gets and returns.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use laneway_wire::queues::Attributes;
+use serde::Deserialize;
+use tokio::sync::watch;
+
+use super::Worker;
+
+/// A delivered message.
+#[derive(Clone, Debug)]
+pub struct Message {
+    pub(super) content: Content,
+    pub(super) lease: Arc<Lease>,
+    /// Its position in the run.
+    pub(super) index: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Content {
+    pub(super) id: String,
+    pub(super) body: Box<str>,
+    pub(super) attempt: u32,
+    pub(super) attributes: Attributes,
+}
+
+/// The worker's hold on the messages of one run.
+#[derive(Debug)]
+pub(super) struct Lease {
+    pub(super) worker: Arc<Worker>,
+    pub(super) lane: Option<String>,
+    /// Empty in a message queue, like `id`.
+    pub(super) lane_id: String,
+    pub(super) id: String,
+    /// What settles each message: its receipt, or its transaction id in a lane.
+    pub(super) receipts: Vec<String>,
+    /// How many of the messages were handled with success.
+    pub(super) handled: AtomicUsize,
+    /// How many of the messages a handler's transaction has acknowledged.
+    pub(super) committed: AtomicUsize,
+    /// The running handler has begun a commit, which may itself end the lease.
+    pub(super) in_transaction: AtomicBool,
+    pub(super) is_settled: AtomicBool,
+    pub(super) lost: watch::Sender<bool>,
+}
+
+impl Lease {
+    pub(super) fn new(worker: Arc<Worker>, lane: Option<String>) -> Self {
+        Self {
+            worker,
+            lane,
+            lane_id: String::new(),
+            id: String::new(),
+            receipts: Vec::new(),
+            handled: AtomicUsize::new(0),
+            committed: AtomicUsize::new(0),
+            in_transaction: AtomicBool::new(false),
+            is_settled: AtomicBool::new(false),
+            lost: watch::Sender::new(false),
+        }
+    }
+
+    /// Cancels the running handler, and drops the rest of the run.
+    pub(super) fn lose(&self) {
+        self.lost.send_replace(true);
+    }
+}
+
+impl Message {
+    /// The message's id, which is the same in every delivery.
+    pub fn id(&self) -> &str {
+        &self.content.id
+    }
+
+    /// The queue's name.
+    pub fn queue(&self) -> &str {
+        &self.lease.worker.queue.name
+    }
+
+    /// The lane or FIFO group.
+    pub fn lane(&self) -> Option<&str> {
+        self.lease.lane.as_deref()
+    }
+
+    /// 1 for the first delivery. In a lane it counts the deliveries of the batch that the message came in.
+    pub fn attempt(&self) -> u32 {
+        self.content.attempt
+    }
+
+    /// The attributes. A lane's messages have none.
+    pub fn attributes(&self) -> &Attributes {
+        &self.content.attributes
+    }
+
+    /// The payload as text. In a message queue, other senders may have stored text that is not JSON.
+    pub fn body(&self) -> &str {
+        &self.content.body
+    }
+
+    /// Parses the payload.
+    pub fn data<'a, T: Deserialize<'a>>(&'a self) -> serde_json::Result<T> {
+        serde_json::from_str(self.body())
+    }
+
+    /// Whether the worker has lost the message or given it up. For work that dropping the handler's future does not stop,
+    /// such as a blocking thread.
+    pub fn is_lease_lost(&self) -> bool {
+        *self.lease.lost.borrow()
+    }
+}
+
+/// Why a handler did not finish its message. `?` makes one from any error, and each uses an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The queue's retry policy applies. The text becomes the dead letter's reason.
+    Error(String),
+    /// Deliver it again after this time, at most 12 hours. Its lane or FIFO group waits too.
+    RetryAfter(Duration),
+    /// Dead-letter it now, with this reason. In a message queue without a dead-letter queue it is an `Error`.
+    DeadLetter(String),
+}
+
+impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Error(error.into().to_string())
+    }
+}

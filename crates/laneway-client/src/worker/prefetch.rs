@@ -1,0 +1,130 @@
+//! How many messages to ask for, from the measured time of the handler.
+
+use std::time::Duration;
+
+/// A handler is given at most this much work in advance.
+const HORIZON: Duration = Duration::from_millis(500);
+
+/// Messages in advance for each handler, however fast it is.
+const DEPTH_MAX: usize = 1_000;
+
+/// A worker that holds this much receives no more.
+const MESSAGES_MAX: usize = 10_000;
+const BYTES_MAX: usize = 64 << 20;
+
+/// What a run held, and how long its handlers took.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+    pub(super) handled: u32,
+    pub(super) busy: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Prefetch {
+    concurrency: usize,
+    batch_max: usize,
+    /// The queue has no lanes or FIFO groups, so a batch spreads over all handlers.
+    is_unordered: bool,
+    runs: usize,
+    receives: usize,
+    /// Held or asked for.
+    messages: usize,
+    bytes: usize,
+    handled: usize,
+    handler_time: Duration,
+}
+
+impl Prefetch {
+    pub(super) fn new(concurrency: usize, batch_max: usize) -> Self {
+        Self {
+            concurrency,
+            batch_max,
+            ..Self::default()
+        }
+    }
+
+    /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
+    pub(super) fn reserve(&mut self) -> Option<usize> {
+        let by_time = HORIZON.as_nanos() / self.handler_time.as_nanos().max(1);
+        // A few fast messages say little about the next thousand.
+        let depth = usize::try_from(by_time)
+            .unwrap_or(usize::MAX)
+            .min(self.handled)
+            .clamp(1, DEPTH_MAX);
+        let capacity = (self.concurrency * depth).min(MESSAGES_MAX);
+        // An ordered batch may be all of one lane, and so go to one handler.
+        let full = if self.is_unordered { capacity } else { depth }.min(self.batch_max);
+        let room = capacity.saturating_sub(self.messages);
+        let count = if self.messages >= MESSAGES_MAX || self.bytes >= BYTES_MAX {
+            0
+        } else if self.runs + self.receives < self.concurrency {
+            // A handler is idle, however much waits in the lanes of the others.
+            if self.is_unordered { room.min(full) } else { full }
+        } else if room >= full.div_ceil(2) {
+            room.min(full)
+        } else {
+            0
+        };
+        self.receives += usize::from(count > 0);
+        self.messages += count;
+        (count > 0).then_some(count)
+    }
+
+    /// Ends a receive of `asked` messages, however it went.
+    pub(super) fn received(&mut self, asked: usize) {
+        self.receives -= 1;
+        self.messages -= asked;
+    }
+
+    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool) {
+        self.is_unordered = !is_ordered;
+        self.runs += 1;
+        self.messages += usage.messages;
+        self.bytes += usage.bytes;
+    }
+
+    pub(super) fn run_ended(&mut self, usage: Usage) {
+        self.runs -= 1;
+        self.messages -= usage.messages;
+        self.bytes -= usage.bytes;
+        if let Some(sample) = usage.busy.checked_div(usage.handled) {
+            self.handled = self.handled.saturating_add(usage.handled as usize);
+            // A slowdown counts at once, and a speedup gradually.
+            self.handler_time = sample.max((self.handler_time * 3 + sample) / 4);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All that a worker with four idle handlers asks for, after 1,000 messages that each took `each_ms`.
+    fn asked(is_ordered: bool, each_ms: u64) -> Vec<usize> {
+        let mut prefetch = Prefetch::new(4, 100);
+        let usage = Usage {
+            handled: 1_000,
+            busy: Duration::from_secs(each_ms),
+            ..Usage::default()
+        };
+        prefetch.run_started(usage, is_ordered);
+        prefetch.run_ended(usage);
+        std::iter::from_fn(|| prefetch.reserve()).collect()
+    }
+
+    #[test]
+    fn prefetch_follows_the_handler_time() {
+        let mut unmeasured = Prefetch::new(4, 100);
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| unmeasured.reserve())),
+            [1; 4]
+        );
+        assert_eq!(asked(true, 2_000), [1; 4]);
+        assert_eq!(asked(false, 2_000), [4]);
+        assert_eq!(asked(true, 50), [10; 4]);
+        assert_eq!(asked(false, 50), [40]);
+        assert_eq!(asked(false, 0), [100; 40]);
+    }
+}

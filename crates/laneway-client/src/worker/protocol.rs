@@ -1,0 +1,336 @@
+//! A worker's requests, for both kinds of queue. Each function here makes one attempt, which is safe to repeat.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use laneway_wire::limits::LANES_PER_POP_MAX;
+use laneway_wire::queues::{ReceiveOptions, ReceiveResults, SettleResponse, SettleResult};
+use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+use tokio::sync::oneshot;
+
+use super::message::{Content, Lease};
+use super::{Failure, SECONDS_MAX, Worker};
+use crate::handle::{Kind, whole_seconds};
+use crate::{Client, LanewayError, Pop};
+
+/// A node that hangs is noticed after this time plus the request timeout.
+const LONG_POLL_SECONDS: u32 = 5;
+
+const REASON_BYTES_MAX: usize = 4_096;
+
+/// How the errors of a lane's ack begin that a retry cannot change. An ack's result has no code.
+const FINAL_ACK_ERRORS: [&str; 4] = [
+    "invalid or expired lease",
+    "transaction is unresolvable",
+    "partition not found",
+    "dlq rejected",
+];
+
+/// The messages of one response that belong to one lane or FIFO group, or a single message of a standard queue.
+pub(super) struct Run {
+    pub(super) lease: Lease,
+    pub(super) messages: Vec<Content>,
+}
+
+/// Acknowledges some messages of a run.
+pub(super) struct Ack {
+    pub(super) lease: Arc<Lease>,
+    pub(super) messages: Range<usize>,
+    /// Dropped once the broker has decided.
+    pub(super) _decided: oneshot::Sender<()>,
+}
+
+/// The broker's result for one item. A transient error leaves the item undecided.
+pub(super) type Verdict = Result<(), LanewayError>;
+
+impl Worker {
+    /// Receives up to `count` messages, and returns a verdict for each of `acks`. Without acks it is a long poll.
+    pub(super) async fn receive(
+        self: &Arc<Self>,
+        client: Client,
+        count: usize,
+        acks: &[Ack],
+    ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
+        let count = u32::try_from(count).expect("at most one batch");
+        let wait_seconds = if acks.is_empty() { LONG_POLL_SECONDS } else { 0 };
+        let wait = Duration::from_secs(wait_seconds.into());
+        if self.queue.kind == Kind::Message {
+            let mut request = ReceiveOptions::default();
+            request.max_messages = Some(count);
+            request.wait_time = Some(wait_seconds);
+            request.visibility_timeout = Some(self.lease_seconds);
+            request.ack = receipts(acks);
+            let response: ReceiveResults = client
+                .post_waiting(&self.queue.path("receive"), &request, wait)
+                .await?;
+            let mut runs = Vec::new();
+            for message in response.messages {
+                let content = Content {
+                    id: message.message_id,
+                    body: message.body.into(),
+                    attempt: message.receive_count,
+                    attributes: message.attributes,
+                };
+                self.run_of(&mut runs, message.group_id)
+                    .add(message.receipt, content);
+            }
+            return Ok((runs, verdicts_by_ack(acks, response.acks)));
+        }
+        let pop = Pop {
+            group: self.group.clone(),
+            batch: Some(count),
+            lanes_max: Some(u16::try_from(count).unwrap_or(u16::MAX).min(LANES_PER_POP_MAX)),
+            wait: acks.is_empty().then_some(wait),
+            lease_seconds: Some(self.lease_seconds.into()),
+            start: Some(self.start.clone()),
+            ..Pop::new(&self.queue.name)
+        };
+        let popped: Popped = if acks.is_empty() {
+            client.get_waiting(&pop.path(), wait).await?.unwrap_or_default()
+        } else {
+            client.post(&pop.path(), &self.completions(acks)).await?
+        };
+        let mut runs = Vec::new();
+        for message in popped.messages {
+            let run = self.run_of(&mut runs, Some(message.partition));
+            (run.lease.lane_id, run.lease.id) = (message.partition_id, message.lease_id);
+            let content = Content {
+                id: message.id,
+                body: message.data.into(),
+                attempt: message.delivery_attempt,
+                attributes: Default::default(),
+            };
+            run.add(message.transaction_id, content);
+        }
+        Ok((runs, popped.acks.into_iter().map(lane_verdict).collect()))
+    }
+
+    /// Returns a verdict for each of `acks`.
+    pub(super) async fn ack(&self, client: Client, acks: &[Ack]) -> Result<Vec<Verdict>, LanewayError> {
+        match self.queue.kind {
+            Kind::Lane => ack_lanes(&client, &self.completions(acks)).await,
+            Kind::Message => {
+                let results = self.settle(&client, "ack", receipts(acks).into()).await?;
+                Ok(verdicts_by_ack(acks, results))
+            }
+        }
+    }
+
+    /// Fails the message at `index` if there is a `failure`, and returns all others from there on without using an attempt.
+    pub(super) async fn give_back(
+        &self,
+        client: Client,
+        lease: &Lease,
+        index: usize,
+        failure: Option<&Failure>,
+    ) -> Result<(), LanewayError> {
+        let rest = index + usize::from(failure.is_some());
+        if self.queue.kind == Kind::Lane {
+            let failed = failure.map(|failure| {
+                let is_rejected = matches!(failure, Failure::DeadLetter(_));
+                let status = if is_rejected {
+                    AckStatus::DeadLetter
+                } else {
+                    AckStatus::Failed
+                };
+                AckItem {
+                    error: Some(Text::from(reason(failure))),
+                    ..lane_ack(lease, index, status)
+                }
+            });
+            // A failure ends the lease by itself, unless a transaction with an unknown outcome has settled its message.
+            let retry = (rest < lease.receipts.len()).then(|| lane_ack(lease, rest, AckStatus::Retry));
+            return all_decided(ack_lanes(&client, &self.batch(failed.into_iter().chain(retry))).await?);
+        }
+        if rest < lease.receipts.len() {
+            let results = self
+                .settle(&client, "release", lease.receipts[rest..].into())
+                .await?;
+            all_decided(results.into_iter().map(verdict))?;
+        }
+        let Some(failure) = failure else { return Ok(()) };
+        let mut item = json!({"receipt": lease.receipts[index], "error": reason(failure)});
+        if let Failure::RetryAfter(delay) = failure {
+            item["delay"] = whole_seconds(*delay).min(SECONDS_MAX).into();
+        }
+        let verb = if matches!(failure, Failure::DeadLetter(_)) {
+            "dead-letter"
+        } else {
+            "nack"
+        };
+        all_decided(
+            self.settle(&client, verb, json!([item]))
+                .await?
+                .into_iter()
+                .map(verdict),
+        )
+    }
+
+    /// Renews the leases of one response, and marks those that have ended as lost.
+    pub(super) async fn renew(&self, client: Client, leases: &[&Lease]) -> Result<(), LanewayError> {
+        let Some(first) = leases.first() else {
+            return Ok(());
+        };
+        if self.queue.kind == Kind::Lane {
+            // The lanes of one pop share a lease id.
+            if !client.extend(&first.id, self.lease_seconds).await?.success {
+                leases.iter().for_each(|lease| lease.lose());
+            }
+            return Ok(());
+        }
+        let held = || {
+            leases
+                .iter()
+                .flat_map(|lease| (0..lease.receipts.len()).map(move |index| (lease, index)))
+        };
+        let change = |(lease, index): (&&Lease, usize)| json!({"receipt": lease.receipts[index], "visibilityTimeout": self.lease_seconds});
+        let results = self
+            .settle(&client, "visibility", held().map(change).collect())
+            .await?;
+        let verdicts: Vec<_> = results.into_iter().map(verdict).collect();
+        for ((lease, index), verdict) in held().zip(&verdicts) {
+            // The receipt of a handled message ends with its ack.
+            if verdict
+                .as_ref()
+                .is_err_and(|error| error.code() == "receipt_expired")
+                && index >= lease.handled.load(SeqCst)
+            {
+                lease.lose();
+            }
+        }
+        all_decided(verdicts)
+    }
+
+    async fn settle(
+        &self,
+        client: &Client,
+        verb: &str,
+        receipts: serde_json::Value,
+    ) -> Result<Vec<SettleResult>, LanewayError> {
+        let response: SettleResponse = client
+            .post(&self.queue.path(verb), &json!({"receipts": receipts}))
+            .await?;
+        Ok(response.results)
+    }
+
+    /// Completing a lane's message also completes those before it, so each ack names only its last.
+    fn completions<'a>(&'a self, acks: &'a [Ack]) -> AckBatchRequest<'a> {
+        let last = |ack: &'a Ack| lane_ack(&ack.lease, ack.messages.end - 1, AckStatus::Completed);
+        self.batch(acks.iter().map(last))
+    }
+
+    fn batch<'a>(&'a self, items: impl Iterator<Item = AckItem<'a>>) -> AckBatchRequest<'a> {
+        AckBatchRequest {
+            acknowledgments: items.collect(),
+            consumer_group: self.group.as_deref().map(Text::from),
+        }
+    }
+
+    /// The run of `lane`, which is added if it is new. A message without a lane has its own.
+    fn run_of<'a>(self: &Arc<Self>, runs: &'a mut Vec<Run>, lane: Option<String>) -> &'a mut Run {
+        let known = lane
+            .as_ref()
+            .and_then(|_| runs.iter().rposition(|run| run.lease.lane == lane));
+        let index = known.unwrap_or(runs.len());
+        if known.is_none() {
+            runs.push(Run {
+                lease: Lease::new(Arc::clone(self), lane),
+                messages: Vec::new(),
+            });
+        }
+        &mut runs[index]
+    }
+}
+
+impl Run {
+    fn add(&mut self, receipt: String, message: Content) {
+        self.lease.receipts.push(receipt);
+        self.messages.push(message);
+    }
+}
+
+/// The fields of a pop's response that a worker needs.
+#[derive(Default, Deserialize)]
+struct Popped {
+    messages: Vec<PoppedMessage>,
+    #[serde(default)]
+    acks: Vec<AckResult<'static>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PoppedMessage {
+    id: String,
+    transaction_id: String,
+    data: Box<RawValue>,
+    partition: String,
+    partition_id: String,
+    lease_id: String,
+    delivery_attempt: u32,
+}
+
+fn lane_ack(lease: &Lease, index: usize, status: AckStatus) -> AckItem<'_> {
+    AckItem {
+        transaction_id: Text::from(lease.receipts[index].as_str()),
+        partition_id: Text::from(lease.lane_id.as_str()),
+        status: Some(Text::from(status.as_word())),
+        consumer_group: None,
+        lease_id: Some(Text::from(lease.id.as_str())),
+        error: None,
+    }
+}
+
+async fn ack_lanes(client: &Client, request: &AckBatchRequest<'_>) -> Result<Vec<Verdict>, LanewayError> {
+    let results: Vec<AckResult<'static>> = client.post("/api/v1/ack/batch", request).await?;
+    Ok(results.into_iter().map(lane_verdict).collect())
+}
+
+fn lane_verdict(result: AckResult<'_>) -> Verdict {
+    let Some(text) = result.error else { return Ok(()) };
+    let is_final = FINAL_ACK_ERRORS.iter().any(|start| text.starts_with(start));
+    Err(LanewayError::of_item(
+        if is_final { "ack_rejected" } else { "retry" },
+        text,
+    ))
+}
+
+fn verdict(result: SettleResult) -> Verdict {
+    result.error.map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn receipts(acks: &[Ack]) -> Vec<String> {
+    let receipts = acks
+        .iter()
+        .flat_map(|ack| &ack.lease.receipts[ack.messages.clone()]);
+    receipts.cloned().collect()
+}
+
+/// Merges the results of each ack's receipts. A transient error comes first, so that the ack is repeated.
+fn verdicts_by_ack(acks: &[Ack], results: Vec<SettleResult>) -> Vec<Verdict> {
+    let mut verdicts = results.into_iter().map(verdict);
+    let mut merge = |ack: &Ack| {
+        let errors = verdicts.by_ref().take(ack.messages.len()).filter_map(Result::err);
+        errors.max_by_key(LanewayError::is_transient).map_or(Ok(()), Err)
+    };
+    acks.iter().map(&mut merge).collect()
+}
+
+/// Fails if an item must be repeated. An item that was rejected is no longer this worker's.
+fn all_decided(verdicts: impl IntoIterator<Item = Verdict>) -> Result<(), LanewayError> {
+    let mut errors = verdicts.into_iter().filter_map(Result::err);
+    errors.find(LanewayError::is_transient).map_or(Ok(()), Err)
+}
+
+fn reason(failure: &Failure) -> &str {
+    match failure {
+        Failure::Error(text) | Failure::DeadLetter(text) => {
+            &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
+        }
+        Failure::RetryAfter(_) => "the handler asked for a retry",
+    }
+}

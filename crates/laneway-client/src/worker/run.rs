@@ -1,0 +1,259 @@
+//! The life of one response's messages: handling each run in order, renewing the leases, and settling.
+
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::message::{Content, Lease};
+use super::prefetch::Usage;
+use super::protocol::{Ack, Run};
+use super::{Failure, Message, SECONDS_MAX, Worker};
+use crate::handle::Kind;
+use crate::{Client, LanewayError};
+
+/// Messages that have waited this long for a handler go back, so that other workers can have them.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// While a run goes on, its finished messages are acknowledged at this interval.
+const ACK_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Running,
+    /// No handler starts.
+    Stopping,
+    /// The shutdown timeout has passed.
+    Cancelling,
+}
+
+/// What a run tells the scheduler. An ack and the end of its run come together, so that the ack can travel with a receive.
+pub(super) struct Progress {
+    pub(super) ack: Option<Ack>,
+    pub(super) ended: Option<Usage>,
+}
+
+/// What the tasks of one worker share.
+pub(super) struct Shared {
+    pub(super) worker: Arc<Worker>,
+    pub(super) handler: Handler,
+    pub(super) handlers: Semaphore,
+    pub(super) phase: watch::Sender<Phase>,
+    pub(super) progress: mpsc::UnboundedSender<Progress>,
+}
+
+impl Run {
+    pub(super) fn usage(&self) -> Usage {
+        Usage {
+            messages: self.messages.len(),
+            bytes: self.messages.iter().map(|message| message.body.len()).sum(),
+            ..Usage::default()
+        }
+    }
+}
+
+impl Shared {
+    /// Handles the runs of one response, and renews their leases until all are settled.
+    pub(super) async fn process(self: Arc<Self>, runs: Vec<Run>) -> Result<(), LanewayError> {
+        let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
+        for run in runs {
+            let runner = Runner {
+                shared: Arc::clone(&self),
+                usage: run.usage(),
+                lease: Arc::new(run.lease),
+                give_up_at: received + WAIT_MAX,
+                handled: 0,
+                acked: 0,
+                acks: Vec::new(),
+            };
+            leases.push(Arc::clone(&runner.lease));
+            tasks.spawn(runner.run(run.messages));
+        }
+        let settled = async {
+            while let Some(Ok(result)) = tasks.join_next().await {
+                result?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            result = settled => result,
+            error = Box::pin(self.keep_renewing(&leases, received)) => Err(error),
+        }
+    }
+
+    /// Returns only with an error that ends the worker.
+    async fn keep_renewing(&self, leases: &[Arc<Lease>], mut renewed: Instant) -> LanewayError {
+        let length = Duration::from_secs(self.worker.lease_seconds.into());
+        // There must be time to try another node before the lease ends.
+        let cluster = self.worker.queue.cluster.clone();
+        let timeout = cluster.request_timeout.min(length / 4);
+        let cluster = cluster.with_request_timeout(timeout);
+        loop {
+            sleep_until(renewed + length / 3).await;
+            let renew = |client: Client| async move {
+                let held = leases.iter().filter(|lease| !lease.is_settled.load(SeqCst));
+                let (held, started): (Vec<_>, _) = (held.map(Arc::as_ref).collect(), Instant::now());
+                self.worker.renew(client, &held).await.map(|()| started)
+            };
+            // The broker's clock for the lease started a little earlier than this one.
+            match timeout_at(renewed + length.mul_f64(0.95), cluster.retry(None, None, renew)).await {
+                Ok(Ok(started)) => renewed = started,
+                Ok(Err(error)) => return error,
+                Err(_) => {
+                    leases.iter().for_each(|lease| lease.lose());
+                    return std::future::pending().await;
+                }
+            }
+        }
+    }
+
+    pub(super) async fn reaches(&self, phase: Phase) {
+        // The sender is in `self`, so this cannot fail.
+        drop(self.phase.subscribe().wait_for(|now| *now >= phase).await);
+    }
+}
+
+/// One run in progress.
+struct Runner {
+    shared: Arc<Shared>,
+    lease: Arc<Lease>,
+    usage: Usage,
+    give_up_at: Instant,
+    /// How many messages were handled with success, and how many of those are acknowledged or in `acks`.
+    handled: usize,
+    acked: usize,
+    acks: Vec<oneshot::Receiver<()>>,
+}
+
+impl Runner {
+    async fn run(mut self, messages: Vec<Content>) -> Result<(), LanewayError> {
+        let shared = Arc::clone(&self.shared);
+        let failure = match self.free_handler(&shared).await {
+            Some(_handler) => self.handle_all(messages).await,
+            None => None,
+        };
+        self.report(Some(self.usage));
+        // A failure would take the unacknowledged messages before it along.
+        for ack in self.acks.drain(..) {
+            drop(ack.await);
+        }
+        if self.handled < self.usage.messages {
+            Box::pin(self.give_back(failure)).await?;
+        }
+        self.lease.is_settled.store(true, SeqCst);
+        Ok(())
+    }
+
+    async fn free_handler<'a>(&self, shared: &'a Shared) -> Option<SemaphorePermit<'a>> {
+        tokio::select! {
+            biased;
+            handler = shared.handlers.acquire() => handler.ok(),
+            () = shared.reaches(Phase::Stopping) => None,
+            () = sleep_until(self.give_up_at) => None,
+        }
+    }
+
+    /// Stops at the first message that fails, is cancelled or must not start.
+    async fn handle_all(&mut self, messages: Vec<Content>) -> Option<Failure> {
+        let (shared, lease, started) = (Arc::clone(&self.shared), Arc::clone(&self.lease), Instant::now());
+        let mut lost = lease.lost.subscribe();
+        let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));
+        let mut cancelling = pin!(shared.reaches(Phase::Cancelling));
+        for (index, content) in messages.into_iter().enumerate() {
+            let is_late = index > 0 && started + self.usage.busy > self.give_up_at;
+            if is_late || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
+                break;
+            }
+            let message = Message {
+                content,
+                lease: Arc::clone(&lease),
+                index,
+            };
+            let mut handling =
+                pin!(AssertUnwindSafe(async { (shared.handler)(message).await }).catch_unwind());
+            let mut may_cancel = true;
+            let result = loop {
+                tokio::select! {
+                    biased;
+                    result = &mut handling => break Some(result.unwrap_or_else(|_| Err("the handler panicked".into()))),
+                    () = &mut cancelling => break None,
+                    () = lost.wait_for(|lost| *lost).map(drop), if may_cancel => {
+                        if !lease.in_transaction.load(SeqCst) {
+                            break None;
+                        }
+                        may_cancel = false;
+                    }
+                    () = &mut ack_due, if self.acked < index => {
+                        self.report(None);
+                        ack_due.as_mut().reset(Instant::now() + ACK_INTERVAL);
+                    }
+                }
+            };
+            (self.usage.handled, self.usage.busy) = (self.usage.handled + 1, started.elapsed());
+            lease.in_transaction.store(false, SeqCst);
+            let is_cancelled = result.is_none();
+            match result {
+                _ if lease.committed.load(SeqCst) > index => self.acked = index + 1,
+                Some(Ok(())) => {}
+                Some(Err(failure)) => return Some(failure),
+                None => {
+                    tracing::warn!(queue = %shared.worker.queue.name, lane = lease.lane, "handler was cancelled");
+                    lease.lose();
+                    break;
+                }
+            }
+            self.handled = index + 1;
+            lease.handled.store(self.handled, SeqCst);
+            if is_cancelled {
+                break;
+            }
+        }
+        None
+    }
+
+    fn report(&mut self, ended: Option<Usage>) {
+        let messages = std::mem::replace(&mut self.acked, self.handled)..self.handled;
+        let ack = (!messages.is_empty()).then(|| {
+            let (decided, decision) = oneshot::channel();
+            self.acks.push(decision);
+            Ack {
+                lease: Arc::clone(&self.lease),
+                messages,
+                _decided: decided,
+            }
+        });
+        // The scheduler outlives its runs.
+        drop(self.shared.progress.send(Progress { ack, ended }));
+    }
+
+    async fn give_back(&self, failure: Option<Failure>) -> Result<(), LanewayError> {
+        let (worker, lease) = (&self.shared.worker, &*self.lease);
+        match &failure {
+            // A lane's ack has no delay, so the worker keeps the lease for that long.
+            Some(Failure::RetryAfter(delay)) if worker.queue.kind == Kind::Lane => {
+                let mut lost = lease.lost.subscribe();
+                tokio::select! {
+                    () = sleep((*delay).min(Duration::from_secs(SECONDS_MAX.into()))) => {}
+                    () = self.shared.reaches(Phase::Stopping) => {}
+                    () = lost.wait_for(|lost| *lost).map(drop) => {}
+                }
+            }
+            Some(Failure::Error(error) | Failure::DeadLetter(error)) => {
+                tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
+            }
+            _ => {}
+        }
+        let give_back = |client| worker.give_back(client, lease, self.handled, failure.as_ref());
+        worker.queue.cluster.retry(None, None, give_back).await
+    }
+}

@@ -1,0 +1,271 @@
+//! The worker's main loop: it decides when to receive, sends acks with the receives, and shuts down.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use laneway_wire::queues::BATCH_MAX;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Worker;
+use super::prefetch::Prefetch;
+use super::protocol::{Ack, Run, Verdict};
+use super::run::{Handler, Phase, Progress, Shared};
+use crate::handle::Kind;
+use crate::{Client, LanewayError};
+
+/// First attempts with acks in flight. Acks that arrive meanwhile form the next request.
+const REQUESTS_MAX: usize = 4;
+
+/// Messages of one pop, and lanes of one ack.
+const LANE_BATCH_MAX: usize = 1_000;
+
+/// Responses and retries that may be unsettled, for example because their lanes wait for a `RetryAfter`.
+const TASKS_MAX: usize = 20_000;
+
+/// A stop waits until the long poll is this old. A younger one may have messages on their way, which must be given back.
+const POLL_GRACE: Duration = Duration::from_millis(250);
+
+enum Event {
+    Polled(usize, Vec<Run>),
+    Acked {
+        asked: Option<usize>,
+        runs: Vec<Run>,
+        undecided: Option<(Vec<Ack>, LanewayError)>,
+    },
+    Settled,
+}
+
+struct Scheduler {
+    shared: Arc<Shared>,
+    prefetch: Prefetch,
+    acks: VecDeque<Ack>,
+    requests: usize,
+    is_polling: bool,
+    tasks: JoinSet<Result<Event, LanewayError>>,
+}
+
+pub(super) async fn run(
+    worker: Worker,
+    handler: Handler,
+    stop: impl Future<Output = ()>,
+) -> Result<(), LanewayError> {
+    let (shutdown_timeout, request_timeout) = (worker.shutdown_timeout, worker.queue.cluster.request_timeout);
+    let (sender, mut progress) = mpsc::unbounded_channel();
+    let mut scheduler = Scheduler::new(worker, handler, sender);
+    let shared = Arc::clone(&scheduler.shared);
+    let mut shutdown = pin!(async {
+        stop.await;
+        shared.phase.send_replace(Phase::Stopping);
+        sleep(shutdown_timeout).await;
+        shared.phase.send_replace(Phase::Cancelling);
+        sleep(request_timeout).await;
+    });
+    loop {
+        scheduler.start_requests();
+        if scheduler.tasks.is_empty() {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            () = &mut shutdown => {
+                let text = "the worker stopped before it could settle all messages; they return when their leases end";
+                return Err(LanewayError::new("shutdown_timeout", text));
+            }
+            Some(event) = scheduler.tasks.join_next() => {
+                scheduler.on_event(event.map_err(|error| LanewayError::new("closed", error.to_string()))??);
+            }
+            Some(first) = progress.recv() => {
+                scheduler.on_progress(first);
+                // Other runs of the same response are about to end, and their acks should share a request.
+                tokio::task::yield_now().await;
+            }
+        }
+        while let Ok(next) = progress.try_recv() {
+            scheduler.on_progress(next);
+        }
+    }
+}
+
+impl Scheduler {
+    fn new(worker: Worker, handler: Handler, progress: mpsc::UnboundedSender<Progress>) -> Self {
+        let batch_max = match worker.queue.kind {
+            Kind::Lane => LANE_BATCH_MAX,
+            Kind::Message => BATCH_MAX,
+        };
+        Self {
+            prefetch: Prefetch::new(worker.concurrency, batch_max),
+            shared: Arc::new(Shared {
+                handlers: Semaphore::new(worker.concurrency),
+                worker: Arc::new(worker),
+                handler,
+                phase: watch::Sender::new(Phase::Running),
+                progress,
+            }),
+            acks: VecDeque::new(),
+            requests: 0,
+            is_polling: false,
+            tasks: JoinSet::new(),
+        }
+    }
+
+    fn on_progress(&mut self, progress: Progress) {
+        self.acks.extend(progress.ack);
+        if let Some(usage) = progress.ended {
+            self.prefetch.run_ended(usage);
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let (asked, runs) = match event {
+            Event::Settled => return,
+            Event::Polled(asked, runs) => {
+                self.is_polling = false;
+                (Some(asked), runs)
+            }
+            Event::Acked {
+                asked,
+                runs,
+                undecided,
+            } => {
+                self.requests -= 1;
+                if let Some((acks, error)) = undecided {
+                    self.tasks
+                        .spawn(retry_acks(Arc::clone(&self.shared.worker), acks, error));
+                }
+                (asked, runs)
+            }
+        };
+        if let Some(asked) = asked {
+            self.prefetch.received(asked);
+        }
+        for run in &runs {
+            self.prefetch.run_started(run.usage(), run.lease.lane.is_some());
+        }
+        if !runs.is_empty() {
+            let settled = Arc::clone(&self.shared).process(runs);
+            self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
+        }
+    }
+
+    fn start_requests(&mut self) {
+        while self.requests < REQUESTS_MAX && !self.acks.is_empty() {
+            let (acks, asked) = (self.next_acks(), self.reserve());
+            self.requests += 1;
+            self.tasks
+                .spawn(send_acks(Arc::clone(&self.shared.worker), acks, asked));
+        }
+        if !self.is_polling
+            && let Some(asked) = self.reserve()
+        {
+            self.is_polling = true;
+            self.tasks.spawn(long_poll(Arc::clone(&self.shared), asked));
+        }
+    }
+
+    fn reserve(&mut self) -> Option<usize> {
+        if *self.shared.phase.borrow() > Phase::Running || self.tasks.len() >= TASKS_MAX {
+            return None;
+        }
+        self.prefetch.reserve()
+    }
+
+    fn next_acks(&mut self) -> Vec<Ack> {
+        let mut receipts = 0;
+        let count = match self.shared.worker.queue.kind {
+            Kind::Lane => self.acks.len().min(LANE_BATCH_MAX),
+            Kind::Message => {
+                let fits = |ack: &&Ack| {
+                    receipts += ack.messages.len();
+                    receipts <= BATCH_MAX
+                };
+                self.acks.iter().take_while(fits).count().max(1)
+            }
+        };
+        self.acks.drain(..count).collect()
+    }
+}
+
+async fn long_poll(shared: Arc<Shared>, asked: usize) -> Result<Event, LanewayError> {
+    let (worker, started) = (&shared.worker, Instant::now());
+    let stopped = async {
+        shared.reaches(Phase::Stopping).await;
+        sleep_until(started + POLL_GRACE).await;
+    };
+    let receive = |client| worker.receive(client, asked, &[]);
+    tokio::select! {
+        biased;
+        received = worker.queue.cluster.retry(None, None, receive) => Ok(Event::Polled(asked, received?.0)),
+        // The broker releases what it has claimed for a client that is gone.
+        () = stopped => Ok(Event::Polled(asked, Vec::new())),
+    }
+}
+
+/// Makes the first attempt, with a receive if messages are `asked` for.
+async fn send_acks(
+    worker: Arc<Worker>,
+    mut acks: Vec<Ack>,
+    asked: Option<usize>,
+) -> Result<Event, LanewayError> {
+    let cluster = &worker.queue.cluster;
+    let (worker, sent) = (&worker, &acks);
+    let request = |client: Client| async move {
+        match asked {
+            Some(count) => worker.receive(client, count, sent).await,
+            None => Ok((Vec::new(), worker.ack(client, sent).await?)),
+        }
+    };
+    let (runs, error) = match cluster.attempt(cluster.choose(None), request).await {
+        Ok((runs, verdicts)) => (runs, drop_decided(&mut acks, verdicts).err()),
+        Err(error) => (Vec::new(), Some(error)),
+    };
+    let undecided = error.map(|error| (acks, error));
+    Ok(Event::Acked {
+        asked,
+        runs,
+        undecided,
+    })
+}
+
+async fn retry_acks(worker: Arc<Worker>, acks: Vec<Ack>, error: LanewayError) -> Result<Event, LanewayError> {
+    let (worker, pending) = (&worker, &Mutex::new(acks));
+    let lock = || pending.lock().unwrap_or_else(PoisonError::into_inner);
+    let attempt = |client: Client| async move {
+        let mut acks = std::mem::take(&mut *lock());
+        let verdicts = worker.ack(client, &acks).await;
+        let result = verdicts.and_then(|verdicts| drop_decided(&mut acks, verdicts));
+        *lock() = acks;
+        result
+    };
+    worker.queue.cluster.retry(Some(error), None, attempt).await?;
+    Ok(Event::Settled)
+}
+
+/// Keeps the acks that must be repeated, and fails if there are any.
+fn drop_decided(acks: &mut Vec<Ack>, verdicts: Vec<Verdict>) -> Result<(), LanewayError> {
+    if verdicts.len() != acks.len() {
+        return Err(LanewayError::bad_response("the number of results is wrong"));
+    }
+    let (mut verdicts, mut result) = (verdicts.into_iter(), Ok(()));
+    acks.retain(|Ack { lease, messages, .. }| match verdicts.next() {
+        Some(Err(error)) if error.is_transient() => {
+            result = Err(error);
+            true
+        }
+        Some(Err(error)) => {
+            // A later ack or a transaction may have overtaken this ack and ended the lease.
+            if lease.handled.load(SeqCst) == messages.end && !lease.in_transaction.load(SeqCst) {
+                let queue = &lease.worker.queue.name;
+                tracing::warn!(%queue, lane = lease.lane, %error, "ack was rejected, so its messages may come again");
+            }
+            lease.lose();
+            false
+        }
+        _ => false,
+    });
+    result
+}
