@@ -1,0 +1,311 @@
+"""The asyncio client and its queues. The blocking client runs these in a thread."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import Mapping, Sequence
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
+
+from . import _dead_letters, _json, _tracing
+from . import _wire as wire
+from ._dispatcher import StartHandler
+from ._errors import LanewayError
+from ._message import FailedMessage, Sent
+from ._producer import Buffer, LaneProducer, MessageProducer, Producer
+from ._signals import stop_on_signals
+from ._sources import LaneSource, MessageSource, Source
+from ._transaction import LANE_DEFAULT, AsyncTransaction
+from ._transport import Settings, Transport, escape, new_id
+from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+Start = Literal["oldest", "new"]
+
+# The broker's limit.
+_ATTRIBUTES_MAX = 10
+
+
+class LaneSendOptions(TypedDict, total=False):
+    lane: str | None
+    """Messages of one lane are handled in order. Default `Default`."""
+    dedup_id: str | None
+    """The lane stores one message with this id within the queue's dedup window."""
+
+
+class MessageSendOptions(TypedDict, total=False):
+    group: str | None
+    """Required in a FIFO queue. Messages of one group are handled in order."""
+    dedup_id: str | None
+    """One message with this id is stored within five minutes."""
+    delay: float | None
+    """Seconds until it is delivered, up to 900. Not in a FIFO queue."""
+    attributes: Mapping[str, str] | None
+    """Up to 10."""
+
+
+class LaneQueueSettings(TypedDict, total=False):
+    retry_limit: int
+    """Failures allowed before the next makes a dead letter."""
+    retry_delay: float
+    """Seconds after the first failure. It doubles with each further one."""
+    dedup_window: int
+    """Seconds."""
+    completed_retention: int
+    """The age in seconds at which messages that every group has settled are deleted."""
+
+
+class MessageQueueSettings(TypedDict, total=False):
+    fifo: bool
+    dead_letter_queue: str
+    """Its name. It is created if it does not exist."""
+    max_receives: int
+    """Attempts until a message moves to the dead-letter queue. Default 5."""
+    retry_delay: int
+    """Seconds after the first failure. It doubles with each further one."""
+    retention: int
+    """Seconds that a message is kept."""
+    content_based_deduplication: bool
+
+
+class AsyncClient:
+    """Connections to a cluster, for one event loop. Make one and share it.
+
+    `urls`, `token` and `ca_file` default to `LANEWAY_URL`, `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`. `timeout`
+    is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        timeout: float = 10,
+        delivery_timeout: float = 60,
+    ) -> None:
+        self._set_up(Settings(urls, token, ca_file, timeout, delivery_timeout))
+
+    @classmethod
+    def _of(cls, settings: Settings) -> AsyncClient:
+        client = cls.__new__(cls)
+        client._set_up(settings)
+        return client
+
+    def _set_up(self, settings: Settings) -> None:
+        self._transport = Transport(settings)
+        self._buffer = Buffer()
+        self._producers: dict[tuple[type[Producer], str], Producer] = {}
+        self._workers: set[AsyncWorker] = set()
+
+    def lane_queue(self, name: str) -> AsyncLaneQueue:
+        return AsyncLaneQueue(self, name)
+
+    def message_queue(self, name: str) -> AsyncMessageQueue:
+        return AsyncMessageQueue(self, name)
+
+    def transaction(self) -> AsyncTransaction:
+        return AsyncTransaction(self._transport)
+
+    async def close(self) -> None:
+        """Stops the workers, waits for every send's result, and closes the connections."""
+        workers = list(self._workers)
+        for worker in workers:
+            worker.stop()
+        try:
+            for worker in workers:
+                await worker._stopped.wait()
+            await self._buffer.close()
+        finally:
+            for producer in list(self._producers.values()):
+                await producer.router.close()
+            await self._transport.close()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    def _producer(self, kind: type[Producer], queue: str) -> Producer:
+        if (kind, queue) not in self._producers:
+            self._producers[kind, queue] = kind(self._transport, self._buffer, queue)
+        return self._producers[kind, queue]
+
+    def _worker(self, source: Source, start: StartHandler, options: WorkerOptions) -> AsyncWorker:
+        return AsyncWorker(source, start, self._transport.settings.timeout, self._workers, **options)
+
+
+class AsyncLaneQueue:
+    """Ordered lanes that several consumer groups can read. The first send creates the queue."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self.name, self._client, self._transport = name, client, client._transport
+
+    async def send(self, data: object, **options: Unpack[LaneSendOptions]) -> Sent:
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        return await (await self.submit(data, **options))
+
+    async def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> asyncio.Future[Sent]:
+        """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        _check_names(options, LaneSendOptions)
+        lane = _text("lane", options.get("lane")) or LANE_DEFAULT
+        item: wire.PushItem = {
+            "queue": self.name,
+            "partition": lane,
+            "transactionId": options.get("dedup_id") or new_id(),
+            "payload": data,
+        }
+        producer = self._client._producer(LaneProducer, self.name)
+        return await producer.submit(_json.encode(item), lane, _tracing.traceparent())
+
+    async def work(
+        self, handler: AsyncHandler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> None:
+        """Runs a worker until SIGTERM or SIGINT."""
+        await _work(self.worker(handler, group=group, start=start, **options))
+
+    def worker(
+        self, handler: AsyncHandler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> AsyncWorker:
+        """A worker in the consumer group `group`. `start` applies only if that group is new."""
+        source = LaneSource(self._transport, self.name, group, start)
+        return self._client._worker(source, start_as_task(handler), options)
+
+    async def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
+        """Creates the queue, or changes the given settings of an existing one."""
+        _check_names(settings, LaneQueueSettings)
+        options = {
+            "retryLimit": settings.get("retry_limit"),
+            "dedupWindowSeconds": settings.get("dedup_window"),
+            "completedRetentionSeconds": settings.get("completed_retention"),
+            "retentionEnabled": True if "completed_retention" in settings else None,
+        }
+        given = {name: value for name, value in options.items() if value is not None}
+        body = {"queue": self.name, "mode": "merge", "options": given}
+        await self._transport.call("POST", "/api/v1/configure", body)
+        if "retry_delay" in settings:
+            controls = {"retryBackoffMs": math.ceil(settings["retry_delay"] * 1000)}
+            await self._transport.call("PATCH", f"{self._path()}/controls", controls)
+
+    async def info(self) -> dict[str, Any]:
+        """The broker's description of the queue, with its lanes and counts."""
+        return dict(await self._transport.call("GET", self._path()))
+
+    async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
+        """The newest dead letters of all groups."""
+        return await _dead_letters.find(self._transport, "lane", self.name, None, limit)
+
+    async def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
+        """Appends one dead letter, or all, to its lane again. Returns how many."""
+        return await _dead_letters.replay(self._transport, "lane", self.name, id, only_failed_group)
+
+    def _path(self) -> str:
+        return f"/api/v1/resources/queues/{escape(self.name)}"
+
+
+class AsyncMessageQueue:
+    """Jobs that one pool of workers shares. The queue must be created first."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self.name, self._client, self._transport = name, client, client._transport
+        self._path = f"/v1/queues/{escape(name)}"
+
+    async def send(self, data: object, **options: Unpack[MessageSendOptions]) -> Sent:
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        return await (await self.submit(data, **options))
+
+    async def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> asyncio.Future[Sent]:
+        """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        _check_names(options, MessageSendOptions)
+        item: wire.SendMessage = {"body": _json.dumps(data)}
+        if (group := _text("group", options.get("group"))) is not None:
+            item["groupId"] = group
+        if (dedup_id := options.get("dedup_id")) is not None:
+            item["dedupId"] = dedup_id
+        if (delay := options.get("delay")) is not None:
+            item["delay"] = math.ceil(delay)
+        attributes = dict(options.get("attributes") or {})
+        if len(attributes) < _ATTRIBUTES_MAX and (traceparent := _tracing.traceparent()):
+            attributes.setdefault("traceparent", traceparent)
+        if attributes:
+            item["attributes"] = attributes
+        return await self._client._producer(MessageProducer, self.name).submit(
+            _json.encode(item), group, None
+        )
+
+    async def work(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> None:
+        """Runs a worker until SIGTERM or SIGINT."""
+        await _work(self.worker(handler, **options))
+
+    def worker(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> AsyncWorker:
+        """A worker that the caller runs and stops."""
+        return self._client._worker(
+            MessageSource(self._transport, self.name), start_as_task(handler), options
+        )
+
+    async def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
+        """Creates the queue, or changes the given settings of an existing one."""
+        _check_names(settings, MessageQueueSettings)
+        body: wire.QueueRequest = {}
+        if "retention" in settings:
+            body["retention"] = settings["retention"]
+        if "content_based_deduplication" in settings:
+            body["contentBasedDeduplication"] = settings["content_based_deduplication"]
+        if "retry_delay" in settings:
+            body["retry"] = {"delay": settings["retry_delay"], "backoff": "exponential"}
+        if "dead_letter_queue" in settings:
+            dead = settings["dead_letter_queue"]
+            await self._client.message_queue(dead).create(fifo=settings.get("fifo", False))
+            receives = settings.get("max_receives", 5)
+            body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
+        elif "max_receives" in settings:
+            raise ValueError("max_receives needs dead_letter_queue")
+        new: wire.QueueRequest = {"name": self.name, "type": "fifo" if settings.get("fifo") else "standard"}
+        try:
+            await self._transport.call("POST", "/v1/queues", new | body)
+        except LanewayError as error:
+            if error.code != "queue_exists" or (await self.info())["type"] != new["type"]:
+                raise
+            if body:
+                await self._transport.call("PATCH", self._path, body)
+
+    async def info(self) -> dict[str, Any]:
+        """The broker's description of the queue, with its settings and `approximate` counts."""
+        return dict(await self._transport.call("GET", self._path))
+
+    async def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
+        """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
+        if not (redrive := (await self.info())["redrive"]):
+            return await _dead_letters.find(self._transport, "message", self.name, None, limit)
+        dead = await self._client.message_queue(redrive["deadLetterQueue"]).info()
+        return await _dead_letters.find(self._transport, "message", dead["name"], self.name, limit)
+
+    async def replay(self, id: str | None = None) -> int:
+        """Returns one dead letter, or all, to the queue that it failed in. Returns how many."""
+        return await _dead_letters.replay(self._transport, "message", self.name, id, False)
+
+
+async def _work(worker: AsyncWorker) -> None:
+    loop = asyncio.get_running_loop()
+    with stop_on_signals(lambda: loop.call_soon_threadsafe(worker.stop)):
+        await worker.run()
+
+
+def _check_names(given: Mapping[str, object], known: type) -> None:
+    for name in given:
+        if name not in known.__annotations__:
+            raise TypeError(f"unexpected keyword argument {name!r}")
+
+
+def _text(name: str, value: str | None) -> str | None:
+    # The broker takes 42 and "42" for one lane, whose order the producer would then not keep.
+    if value is not None and not isinstance(value, str):
+        raise TypeError(f"{name} must be a string")
+    return value

@@ -1,0 +1,178 @@
+"""Runs handlers, in order within each lane, and turns their results into settlements."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+
+from ._errors import DeadLetter, RetryAfter
+from ._leases import Batch
+from ._message import Message
+from ._sources import Settlement, Source
+
+_log = logging.getLogger("laneway")
+
+# Starts a handler. A task can be cancelled; a plain future stands for a thread, which cannot.
+StartHandler = Callable[[Message], "asyncio.Future[None]"]
+
+# A worker holds about as many messages as its handlers finish in this time.
+_PREFETCH_SECONDS = 1.0
+_PREFETCH_MAX = 1000
+# Receiving pauses while this many messages wait in lanes whose retry is delayed.
+_DELAYED_MAX = 10_000
+# The weight of the latest handler in their mean duration.
+_SMOOTHING = 0.2
+_ERROR_CHARS_MAX = 1024
+
+
+class Dispatcher:
+    def __init__(
+        self,
+        source: Source,
+        start: StartHandler,
+        concurrency: int,
+        settle: Callable[[Settlement], None],
+        has_room: asyncio.Event,
+    ) -> None:
+        self._source, self._start, self._concurrency, self._settle = source, start, concurrency, settle
+        self._has_room = has_room
+        self.running: dict[Batch, asyncio.Future[None]] = {}
+        self._ready: deque[Batch] = deque()
+        self._delayed: dict[Batch, tuple[asyncio.TimerHandle, Settlement]] = {}
+        # A lane's next batch can arrive while a handler that lost its lease is still running.
+        self._lanes: dict[str, deque[Batch]] = {}
+        self._held = self._held_in_delay = 0
+        self._handled = 0
+        self._mean_seconds = _PREFETCH_SECONDS
+        self._is_ordered = False
+        self._is_stopping = False
+
+    def wanted(self) -> int:
+        """How many messages to receive now."""
+        if self._held_in_delay >= _DELAYED_MAX:
+            return 0
+        idle = max(0, self._concurrency - len(self.running) - len(self._ready))
+        # It grows with the number of samples, so that one quick handler does not fetch a backlog.
+        per_handler = min(self._handled + 1, int(_PREFETCH_SECONDS / max(self._mean_seconds, 1e-6)))
+        room = min(per_handler * self._concurrency, _PREFETCH_MAX) - (self._held - self._held_in_delay)
+        if self._is_ordered:
+            # All of a receive may be from one lane, and so for one handler.
+            room = min(room, per_handler)
+        return min(max(room, idle), self._source.batch_max)
+
+    def add(self, batch: Batch) -> None:
+        self._held += len(batch.messages)
+        if batch.lane is not None:
+            self._is_ordered = True
+            batches = self._lanes.setdefault(batch.lane, deque())
+            batches.append(batch)
+            if len(batches) > 1:
+                return
+        self._ready.append(batch)
+        self._dispatch()
+
+    def interrupt(self, batch: Batch) -> None:
+        """Gives up a batch. It is released once its handler has ended."""
+        if batch.lost.is_set():
+            return
+        batch.lost.set()
+        if batch in self._delayed:
+            self._end_delay(batch)
+        elif isinstance(task := self.running.get(batch), asyncio.Task):
+            task.cancel()
+
+    def stop(self) -> None:
+        """Starts no more handlers, and releases the messages that wait."""
+        self._is_stopping = True
+        for batch in list(self._delayed):
+            self._end_delay(batch)
+        self._dispatch()
+
+    def _dispatch(self) -> None:
+        while self._ready and (self._is_stopping or len(self.running) < self._concurrency):
+            batch = self._ready.popleft()
+            if self._is_stopping or batch.lost.is_set():
+                self._close(batch)
+            else:
+                future = self.running[batch] = self._start(batch.messages[0])
+                future.add_done_callback(partial(self._finished, batch, monotonic()))
+
+    def _finished(self, batch: Batch, started: float, future: asyncio.Future[None]) -> None:
+        del self.running[batch]
+        self._has_room.set()
+        self._handled += 1
+        weight = max(_SMOOTHING, 1 / self._handled)
+        self._mean_seconds += weight * (monotonic() - started - self._mean_seconds)
+        message = batch.messages[0]
+        error = asyncio.CancelledError() if future.cancelled() else future.exception()
+        if batch.lost.is_set() and not message._is_in_transaction:
+            self._close(batch)
+        elif error is None or message._is_in_transaction:
+            if error:
+                _log.error("the handler of %r failed after its transaction", message, exc_info=error)
+            self._settle_first(batch, Settlement(message, "ack"))
+            if batch.messages:
+                # Finishing a batch before starting another frees its lane sooner.
+                self._ready.appendleft(batch)
+            else:
+                self._close(batch)
+        else:
+            self._fail(batch, _failure(message, error))
+        self._dispatch()
+
+    def _fail(self, batch: Batch, failure: Settlement) -> None:
+        if failure.delay and not self._source.delays_retries and not self._is_stopping:
+            timer = asyncio.get_running_loop().call_later(failure.delay, self._end_delay, batch)
+            self._delayed[batch] = timer, failure
+            self._held_in_delay += len(batch.messages)
+        else:
+            self._settle_first(batch, failure)
+            self._close(batch)
+
+    def _end_delay(self, batch: Batch) -> None:
+        timer, failure = self._delayed.pop(batch)
+        timer.cancel()
+        self._held_in_delay -= len(batch.messages)
+        self._settle_first(batch, failure)
+        self._close(batch)
+        self._dispatch()
+
+    def _settle_first(self, batch: Batch, settlement: Settlement) -> None:
+        batch.messages.popleft()
+        self._held -= 1
+        self._settle(settlement)
+
+    def _close(self, batch: Batch) -> None:
+        """Releases the rest of a batch, and lets the lane's next one run."""
+        while batch.messages:
+            self._settle_first(batch, Settlement(batch.messages[0], "release"))
+        if batch.lane is not None:
+            batches = self._lanes[batch.lane]
+            batches.popleft()
+            if batches:
+                self._ready.append(batches[0])
+            else:
+                del self._lanes[batch.lane]
+
+
+def _failure(message: Message, error: BaseException) -> Settlement:
+    if isinstance(error, RetryAfter):
+        return Settlement(message, "nack", _describe(error), error.delay)
+    if isinstance(error, DeadLetter):
+        return Settlement(message, "dead-letter", _describe(error))
+    _log.error("the handler of %r failed", message, exc_info=error)
+    return Settlement(message, "nack", _describe(error, f"{type(error).__name__}: "))
+
+
+def _describe(error: BaseException, prefix: str = "") -> str:
+    try:
+        text = str(error)
+    except Exception:
+        text = ""
+    text = prefix + text if text else type(error).__name__
+    # Replaces lone surrogates, which UTF-8 cannot hold.
+    return text[:_ERROR_CHARS_MAX].encode(errors="replace").decode()

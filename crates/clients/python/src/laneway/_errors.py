@@ -1,0 +1,120 @@
+"""Errors that the library raises, and the two exceptions that handlers raise."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from . import _wire as wire
+
+RETRY_DELAY_MAX = 12 * 3600
+
+
+class LanewayError(Exception):
+    """A failed operation.
+
+    `code` is the broker's error code, or one of the library's, such as `timeout`. `status` is the HTTP
+    status, if the whole request failed with one. `retryable` says that a retry is safe and may succeed.
+    """
+
+    def __init__(
+        self, message: str, code: str = "unknown", status: int | None = None, retryable: bool = False
+    ) -> None:
+        super().__init__(message)
+        self.code = code
+        self.status = status
+        self.retryable = retryable
+
+
+class AuthError(LanewayError):
+    """The token is missing, invalid or revoked, or lacks a permission."""
+
+
+class NotFoundError(LanewayError):
+    """The queue or dead letter does not exist."""
+
+
+class InvalidRequestError(LanewayError):
+    """The broker rejected a message, name or setting."""
+
+
+class UnavailableError(LanewayError):
+    """No node could serve the request in time. Trying again is safe."""
+
+
+class OutcomeUnknownError(LanewayError):
+    """The operation may have been applied, or may still be."""
+
+
+class TransactionError(LanewayError):
+    """The transaction was rolled back. `code` is `ack_rejected`, `duplicate` or `bad_request`."""
+
+
+class SignatureError(LanewayError):
+    """A webhook request's signature is malformed, wrong or too old."""
+
+
+class RetryAfter(Exception):
+    """Fails the message, which comes again after `delay`: seconds or a `timedelta`, up to 12 hours."""
+
+    def __init__(self, delay: float | timedelta) -> None:
+        self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        if not 0 <= self.delay <= RETRY_DELAY_MAX:
+            raise ValueError(f"the delay must be 0 to {RETRY_DELAY_MAX} seconds")
+        super().__init__(self.delay)
+
+    def __str__(self) -> str:
+        return f"retry after {self.delay:g} s"
+
+
+class DeadLetter(Exception):
+    """Makes the message a dead letter now, whatever attempts it has left."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+_CLASS_OF_STATUS = {
+    400: InvalidRequestError,
+    401: AuthError,
+    403: AuthError,
+    404: NotFoundError,
+    413: InvalidRequestError,
+}
+_INVALID_CODES = {"invalid_request", "message_too_large", "name_too_long", "payload_too_large"}
+_REFUSED_CODES = {"connect", "limit_reached", "no_leader", "overloaded", "rate_limited", "retry"}
+
+
+def of_response(status: int, body: object) -> LanewayError:
+    """Reads the error body of either API. A proxy's response may have neither form."""
+    code, message = f"http_{status}", f"the server responded with status {status}"
+    if isinstance(body, dict):
+        detail = body.get("error")
+        if isinstance(detail, dict):
+            code, message = detail.get("code", code), detail.get("message", message)
+        elif isinstance(detail, str):
+            code, message = body.get("code", code), detail
+    if status in (408, 429) or (status >= 500 and status != 507):
+        return UnavailableError(message, code, status, retryable=True)
+    return _CLASS_OF_STATUS.get(status, LanewayError)(message, code, status)
+
+
+def of_item(code: str, message: str) -> LanewayError:
+    """The error of one item in a successful response."""
+    if code in _REFUSED_CODES or code in ("outcome_unknown", "internal"):
+        return UnavailableError(message, code, retryable=True)
+    return (InvalidRequestError if code in _INVALID_CODES else LanewayError)(message, code)
+
+
+def of_detail(detail: wire.ErrorDetail) -> LanewayError:
+    if detail["retryable"]:
+        return UnavailableError(detail["message"], detail["code"], retryable=True)
+    return of_item(detail["code"], detail["message"])
+
+
+def may_have_applied(error: LanewayError) -> bool:
+    return error.retryable and error.code not in _REFUSED_CODES and error.status != 429
+
+
+def outcome_unknown(what: str, last: LanewayError) -> OutcomeUnknownError:
+    return OutcomeUnknownError(f"{what}; the last error was: {last}", "outcome_unknown", last.status)

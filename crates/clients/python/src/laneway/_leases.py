@@ -1,0 +1,93 @@
+"""The messages that a worker holds, and the renewal of their leases."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from ._errors import LanewayError
+from ._message import Message
+from ._sources import Source
+from ._transport import backoff
+
+
+@dataclass(slots=True, eq=False)
+class Batch:
+    """The messages of one lane from one receive. A message without a lane is a batch of its own."""
+
+    lane: str | None
+    # Those without an outcome, in order. The first may be running.
+    messages: deque[Message] = field(default_factory=deque)
+    lost: threading.Event = field(default_factory=threading.Event)
+
+
+class Lease:
+    """Keeps the messages of one receive leased until each is settled."""
+
+    def __init__(
+        self,
+        source: Source,
+        messages: list[Message],
+        seconds: int,
+        request_timeout: float,
+        on_lost: Callable[[Message], None],
+        on_error: Callable[[LanewayError], None],
+    ) -> None:
+        self._source, self._seconds = source, seconds
+        self._on_lost, self._on_error = on_lost, on_error
+        # A hung node must leave time to try another.
+        self._request_timeout = min(request_timeout, seconds / 3)
+        self._messages = dict.fromkeys(messages)
+        self.batches: dict[Message, Batch] = {}
+        lanes: dict[str | None, Batch] = {}
+        for message in messages:
+            if message.lane is None or message.lane not in lanes:
+                lanes[message.lane] = Batch(message.lane)
+            batch = self.batches[message] = lanes[message.lane]
+            batch.messages.append(message)
+            message._lost = batch.lost
+        self._loop = asyncio.get_running_loop()
+        self._expiry = self._loop.call_later(seconds, self._expire)
+        self._renewal = asyncio.create_task(self._renew())
+
+    def holds(self, message: Message) -> bool:
+        return message in self._messages
+
+    def remove(self, message: Message) -> None:
+        self._messages.pop(message, None)
+        if not self._messages:
+            self._expiry.cancel()
+            self._renewal.cancel()
+
+    def _lose(self, message: Message) -> None:
+        if self.holds(message):
+            self.remove(message)
+            self._on_lost(message)
+
+    def _expire(self) -> None:
+        for message in list(self._messages):
+            self._lose(message)
+
+    async def _renew(self) -> None:
+        failures = 0
+        while self._messages:
+            await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else self._seconds / 3)
+            messages, started = list(self._messages), self._loop.time()
+            try:
+                rejections = await self._source.renew(messages, self._seconds, self._request_timeout)
+            except LanewayError as error:
+                self._on_error(error)
+                failures += 1
+                continue
+            if any(rejection and rejection.retryable for rejection in rejections):
+                failures += 1
+            else:
+                failures = 0
+                self._expiry.cancel()
+                self._expiry = self._loop.call_at(started + self._seconds, self._expire)
+            for message, rejection in zip(messages, rejections, strict=True):
+                if rejection and not rejection.retryable:
+                    self._lose(message)

@@ -1,0 +1,105 @@
+"""What sends, handlers and listings get."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from . import _wire as wire
+
+UNPARSED: Any = object()
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """A durable message. With `duplicate`, it had been stored before, and `id` is that of the first."""
+
+    id: str
+    duplicate: bool
+
+
+class Message:
+    """One delivery of a message. To test a handler, make one with `Message(data)`."""
+
+    def __init__(
+        self,
+        data: Any = UNPARSED,
+        *,
+        body: str | None = None,
+        id: str = "",
+        queue: str = "",
+        lane: str | None = None,
+        attempt: int = 1,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
+        self.id = id
+        self.queue = queue
+        self.lane = lane
+        """The lane or FIFO group; `None` in a standard queue."""
+        self.attempt = attempt
+        """Counts deliveries from 1. In a lane queue it counts those of the batch."""
+        self.attributes = attributes or {}
+        self._data, self._body = data, body
+        # What settles it in a message queue, and in a lane queue.
+        self._receipt = ""
+        self._popped: wire.Message | None = None
+        # A transaction that acknowledges it is being committed, or was.
+        self._is_in_transaction = False
+        self._lost = _NEVER
+
+    @property
+    def data(self) -> Any:
+        """The JSON value. Raises `ValueError` if the body is not JSON."""
+        if self._data is UNPARSED:
+            self._data = json.loads(self._body or "")
+        return self._data
+
+    @property
+    def body(self) -> str:
+        """The text of the payload, which in a message queue need not be JSON."""
+        if self._body is None:
+            self._body = json.dumps(self._data, ensure_ascii=False, separators=(",", ":"))
+        return self._body
+
+    @property
+    def lease_lost(self) -> bool:
+        """Whether the handler should give up: its result is ignored, and the message is delivered again."""
+        return self._lost.is_set()
+
+    def wait_for_lease_loss(self, seconds: float) -> bool:
+        """Blocks for `seconds`, or until the lease is lost, and returns `lease_lost`. Not for asyncio."""
+        return self._lost.wait(seconds)
+
+    def __repr__(self) -> str:
+        return f"Message(id={self.id!r}, queue={self.queue!r}, lane={self.lane!r}, attempt={self.attempt})"
+
+
+_NEVER = threading.Event()
+
+
+@dataclass(frozen=True, slots=True)
+class FailedMessage:
+    """A dead letter."""
+
+    id: str
+    """What `replay` takes."""
+    lane: str | None
+    origin: str
+    """The consumer group or source queue in which it failed."""
+    error: str
+    attempts: int
+    failed_at: str
+    """RFC 3339."""
+    body: str
+    """The first 64 KiB of the payload."""
+    is_truncated: bool
+
+    @property
+    def data(self) -> Any:
+        """The JSON value. Raises `ValueError` if the body is truncated or not JSON."""
+        if self.is_truncated:
+            raise ValueError("the listing has only the first 64 KiB of this payload")
+        return json.loads(self.body)

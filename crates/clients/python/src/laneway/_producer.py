@@ -1,0 +1,290 @@
+"""Coalesces sends into requests, and retries those without storing anything twice.
+
+A lane is in at most one request at a time, retries included, so its order survives any failover. A retry
+repeats the same bytes under the same request id, which the broker recognizes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from abc import ABC, abstractmethod
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from time import monotonic
+
+from . import _errors
+from . import _wire as wire
+from ._errors import InvalidRequestError, LanewayError
+from ._message import Sent
+from ._routing import Router
+from ._transport import Node, Transport, backoff, closed, escape, new_id
+
+BUFFER_MESSAGES_MAX = 10_000
+BUFFER_BYTES_MAX = 32 << 20
+# A larger message travels alone.
+_REQUEST_BYTES_MAX = 1 << 20
+
+# Per queue and node. Few first attempts make sends coalesce. Requests that are being retried count only
+# towards the second limit, so that a partition that is down does not stop the others.
+_FIRST_ATTEMPTS_MAX = 2
+_REQUESTS_MAX = 32
+
+
+class Buffer:
+    """Bounds the sends of one client that have no result yet."""
+
+    def __init__(self) -> None:
+        self._messages = self._bytes = 0
+        self._is_closed = False
+        # The lock is fair, so sends that wait for room keep their order.
+        self._turn = asyncio.Lock()
+        self._freed = asyncio.Event()
+
+    async def reserve(self, size: int) -> None:
+        async with self._turn:
+            if self._is_closed:
+                raise closed()
+            while self._messages >= BUFFER_MESSAGES_MAX or (
+                self._messages and self._bytes + size > BUFFER_BYTES_MAX
+            ):
+                await self._wait()
+            self._messages += 1
+            self._bytes += size
+
+    def free(self, size: int) -> None:
+        self._messages -= 1
+        self._bytes -= size
+        self._freed.set()
+
+    async def close(self) -> None:
+        """Waits for the results of all earlier sends, and rejects later ones."""
+        async with self._turn:
+            self._is_closed = True
+            while self._messages:
+                await self._wait()
+
+    async def _wait(self) -> None:
+        self._freed.clear()
+        await self._freed.wait()
+
+
+@dataclass(slots=True, eq=False)
+class _Send:
+    item: bytes
+    lane: str | None
+    traceparent: str | None
+    deadline: float
+    future: asyncio.Future[Sent]
+    is_finished: bool = False
+    may_be_stored: bool = False
+
+
+@dataclass(slots=True)
+class _Destination:
+    # Lanes that have sends and are in no request. `None` stands for the messages without an order.
+    ready: deque[str | None] = field(default_factory=deque)
+    first_attempts: int = 0
+    requests: int = 0
+
+
+class Producer(ABC):
+    """The sends to one queue."""
+
+    _kind: str
+    _messages_max: int
+
+    def __init__(self, transport: Transport, buffer: Buffer, queue: str) -> None:
+        self._transport, self._buffer, self._queue = transport, buffer, queue
+        self.router = Router(transport, self._kind, queue)
+        # Has an entry for each lane that is ready or in a request.
+        self._lanes: dict[str | None, deque[_Send]] = {}
+        self._destinations: defaultdict[Node | None, _Destination] = defaultdict(_Destination)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_flush_scheduled = False
+
+    async def submit(self, item: bytes, lane: str | None, traceparent: str | None) -> asyncio.Future[Sent]:
+        await self._buffer.reserve(len(item))
+        deadline = monotonic() + self._transport.settings.delivery_timeout
+        send = _Send(item, lane, traceparent, deadline, asyncio.get_running_loop().create_future())
+        if lane in self._lanes:
+            self._lanes[lane].append(send)
+        else:
+            self._lanes[lane] = deque([send])
+            self._make_ready(lane)
+        return send.future
+
+    @abstractmethod
+    async def _post(
+        self, node: Node, items: bytes, request_id: str, traceparent: str | None
+    ) -> Sequence[Sent | LanewayError]:
+        """Makes one attempt, and returns a result for each item."""
+
+    def _make_ready(self, lane: str | None) -> None:
+        if self._lanes[lane]:
+            self._destinations[self.router.leader(lane)].ready.append(lane)
+            self._schedule_flush()
+        else:
+            del self._lanes[lane]
+
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            # In an empty context, an instrumented aiohttp cannot give one sender's trace to a whole request.
+            asyncio.get_running_loop().call_soon(self._flush, context=contextvars.Context())
+
+    def _flush(self) -> None:
+        self._is_flush_scheduled = False
+        for node, destination in list(self._destinations.items()):
+            while (
+                destination.ready
+                and destination.first_attempts < _FIRST_ATTEMPTS_MAX
+                and destination.requests < _REQUESTS_MAX
+            ):
+                destination.first_attempts += 1
+                destination.requests += 1
+                task = asyncio.create_task(self._run(node, destination, self._take(destination.ready)))
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
+
+    def _take(self, ready: deque[str | None]) -> list[_Send]:
+        """Fills a request. It has one `traceparent` header, so sends of different traces cannot share it."""
+        sends: list[_Send] = []
+        size = 0
+
+        def fits(send: _Send) -> bool:
+            return not sends or (
+                len(sends) < self._messages_max
+                and size + len(send.item) <= _REQUEST_BYTES_MAX
+                and send.traceparent == sends[0].traceparent
+            )
+
+        while ready and fits(self._lanes[ready[0]][0]):
+            lane = ready.popleft()
+            waiting = self._lanes[lane]
+            while waiting and fits(waiting[0]):
+                size += len(waiting[0].item)
+                sends.append(waiting.popleft())
+            if lane is None:
+                self._make_ready(lane)
+        return sends
+
+    async def _run(self, node: Node | None, destination: _Destination, sends: list[_Send]) -> None:
+        lanes = dict.fromkeys(send.lane for send in sends if send.lane is not None)
+        if lanes:
+            self.router.refresh_if_due()
+        request_id = new_id()
+        try:
+            try:
+                await self._attempt(node, sends, request_id)
+            finally:
+                destination.first_attempts -= 1
+                self._schedule_flush()
+            await self._retry(sends, request_id)
+        except Exception as error:
+            # Such as a response of another server. No sender may be left waiting.
+            for send in sends:
+                send.may_be_stored = True
+                self._finish(send, LanewayError(f"unexpected response: {error!r}"))
+        finally:
+            destination.requests -= 1
+            for lane in lanes:
+                self._make_ready(lane)
+            self._schedule_flush()
+
+    async def _retry(self, sends: list[_Send], request_id: str) -> None:
+        failures = 0
+        while not all(send.is_finished for send in sends):
+            failures += 1
+            self.router.refresh_soon()
+            await asyncio.sleep(backoff(failures))
+            await self._attempt(None, sends, request_id)
+
+    async def _attempt(self, preferred: Node | None, sends: list[_Send], request_id: str) -> None:
+        node, items = self._transport.pick(preferred), b",".join(send.item for send in sends)
+        try:
+            results = await self._post(node, items, request_id, sends[0].traceparent)
+        except LanewayError as error:
+            if error.status == 400 or error.code == "name_too_long":
+                # Every node rejects these bytes, so no earlier attempt has stored them.
+                for send in sends:
+                    send.may_be_stored = False
+            can_split = len(sends) > 1 and not any(send.is_finished or send.may_be_stored for send in sends)
+            if isinstance(error, InvalidRequestError) and can_split:
+                # One invalid message made the broker reject all. Halving finds it and keeps the order.
+                for half in (sends[: len(sends) // 2], sends[len(sends) // 2 :]):
+                    request_id = new_id()
+                    await self._attempt(preferred, half, request_id)
+                    await self._retry(half, request_id)
+                return
+            results = [error] * len(sends)
+        is_late = monotonic() >= max(send.deadline for send in sends)
+        for send, result in zip(sends, results, strict=True):
+            if isinstance(result, LanewayError) and result.retryable:
+                send.may_be_stored |= _errors.may_have_applied(result)
+                if not is_late:
+                    continue
+            self._finish(send, result)
+
+    def _finish(self, send: _Send, result: Sent | LanewayError) -> None:
+        if send.is_finished:
+            return
+        send.is_finished = True
+        self._buffer.free(len(send.item))
+        if send.future.cancelled():
+            return
+        if isinstance(result, Sent):
+            send.future.set_result(result)
+        elif send.may_be_stored:
+            what = "the message may have been stored"
+            if send.lane is not None:
+                what += ", possibly after later messages of its lane"
+            send.future.set_exception(_errors.outcome_unknown(what, result))
+        else:
+            send.future.set_exception(result)
+
+
+class LaneProducer(Producer):
+    _kind = "lane"
+    _messages_max = 1000
+
+    async def _post(
+        self, node: Node, items: bytes, request_id: str, traceparent: str | None
+    ) -> Sequence[Sent | LanewayError]:
+        # The items' transaction ids protect a retry too, but not in a queue whose dedup window is 0.
+        headers = {"x-laneway-request-id": request_id}
+        if traceparent:
+            headers["traceparent"] = traceparent
+        results: list[wire.PushResult] = await self._transport.request(
+            "POST", "/api/v1/push", b'{"items":[%b]}' % items, node=node, headers=headers
+        )
+        return [
+            _errors.of_item(result.get("code") or "unknown", result.get("error") or "rejected")
+            if result["status"] == "error"
+            else Sent(result["message_id"], result["status"] == "duplicate")
+            for result in results
+        ]
+
+
+class MessageProducer(Producer):
+    _kind = "message"
+    _messages_max = 100
+
+    async def _post(
+        self, node: Node, items: bytes, request_id: str, traceparent: str | None
+    ) -> Sequence[Sent | LanewayError]:
+        # The key alone protects a retry. A generated `dedupId` would turn off deduplication by content.
+        response: wire.SendResponse = await self._transport.request(
+            "POST",
+            f"/v1/queues/{escape(self._queue)}/messages",
+            b'{"messages":[%b]}' % items,
+            node=node,
+            headers={"Idempotency-Key": request_id},
+        )
+        return [
+            _errors.of_detail(error)
+            if (error := result.get("error"))
+            else Sent(result["messageId"] or "", bool(result["duplicate"]))
+            for result in response["messages"]
+        ]

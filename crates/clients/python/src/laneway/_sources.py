@@ -1,0 +1,207 @@
+"""A worker's requests, for each kind of queue. Every method makes one attempt."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, Protocol, cast
+
+from . import _errors, _json
+from . import _wire as wire
+from ._errors import LanewayError
+from ._message import UNPARSED, Message
+from ._transport import Transport, escape
+
+Verb = Literal["ack", "release", "nack", "dead-letter"]
+# For each item of a request, why it was rejected.
+Rejections = Sequence[LanewayError | None]
+
+# The broker's limit.
+_LANES_PER_POP_MAX = 64
+
+# An ack's error has no code. Any other text is from a partition that was unavailable while others were not.
+_FINAL_ACK_ERRORS = (
+    "transaction is unresolvable",
+    "partition not found",
+    "partitionId is not",
+    "dlq rejected",
+)
+
+_ACK_STATUS = {"ack": "completed", "release": "retry", "nack": "failed", "dead-letter": "dlq"}
+
+
+@dataclass(slots=True, eq=False)
+class Settlement:
+    message: Message
+    verb: Verb
+    error: str | None = None
+    delay: float | None = None
+
+
+class Source(Protocol):
+    queue: str
+    # The most messages or settlements in one request.
+    batch_max: int
+    # Whether one request can have several verbs.
+    mixes_verbs: bool
+    # Whether the broker can delay a retry.
+    delays_retries: bool
+
+    async def exchange(
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+    ) -> tuple[Rejections, list[Message]]:
+        """Settles, then receives up to `count` messages. Only without settlements can it `wait`."""
+
+    async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
+        """Extends the lease of messages of one receive, in a request of at most `seconds`."""
+
+
+class LaneSource:
+    batch_max = 500
+    mixes_verbs = True
+    delays_retries = False
+
+    def __init__(self, transport: Transport, queue: str, group: str, start: str) -> None:
+        if start not in ("oldest", "new"):
+            raise ValueError('start must be "oldest" or "new"')
+        if not group:
+            raise ValueError("group must not be empty")
+        self.queue, self._transport, self._group = queue, transport, group
+        mode = "all" if start == "oldest" else "new"
+        self._pop = f"/api/v1/pop/queue/{escape(queue)}?consumerGroup={escape(group)}&subscriptionMode={mode}"
+
+    async def exchange(
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+    ) -> tuple[Rejections, list[Message]]:
+        path = f"{self._pop}&batch={count}&partitions={min(count, _LANES_PER_POP_MAX)}&leaseSeconds={lease}"
+        results: list[wire.AckResult] = []
+        if settlements:
+            acks: wire.AckBatchRequest = {
+                "acknowledgments": [_ack(settlement) for settlement in settlements],
+                "consumerGroup": self._group,
+            }
+            path = path if count else "/api/v1/ack/batch"
+            response = await self._transport.request("POST", path, _json.encode(acks))
+            results, popped = (response["acks"], response["messages"]) if count else (response, [])
+        else:
+            seconds = wait + self._transport.settings.timeout
+            path += f"&wait=true&timeout={wait * 1000}"
+            response = await self._transport.request("GET", path, seconds=seconds)
+            popped = response["messages"] if response else []
+        return [_rejection(result) for result in results], [self._message(item) for item in popped]
+
+    async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
+        body: wire.ExtendRequest = {"seconds": lease}
+        path = f"/api/v1/lease/{escape(popped(messages[0])['leaseId'])}/extend"
+        response: wire.ExtendResponse = await self._transport.request(
+            "POST", path, _json.encode(body), seconds=seconds
+        )
+        error = None if response["success"] else LanewayError("the lease has ended", "lease_lost")
+        return [error] * len(messages)
+
+    def _message(self, item: wire.Message) -> Message:
+        # `body` comes from `_json.decode`, and `traceparent` only from a broker that traces.
+        extras = cast(Mapping[str, Any], item)
+        message = Message(
+            item.get("data", UNPARSED),
+            body=extras.get("body"),
+            id=item["id"],
+            queue=self.queue,
+            lane=item["partition"],
+            attempt=item["deliveryAttempt"],
+            attributes={"traceparent": extras["traceparent"]} if extras.get("traceparent") else None,
+        )
+        message._popped = item
+        return message
+
+
+def popped(message: Message) -> wire.Message:
+    if message._popped is None:
+        raise ValueError("the message was not delivered from a lane queue")
+    return message._popped
+
+
+def _ack(settlement: Settlement) -> wire.AckRequest:
+    item = popped(settlement.message)
+    ack: wire.AckRequest = {
+        "transactionId": item["transactionId"],
+        "partitionId": item["partitionId"],
+        "leaseId": item["leaseId"],
+        "status": _ACK_STATUS[settlement.verb],
+    }
+    if settlement.error is not None:
+        ack["error"] = settlement.error
+    return ack
+
+
+def _rejection(result: wire.AckResult) -> LanewayError | None:
+    if result["success"]:
+        return None
+    text = result["error"] or "rejected"
+    if text.startswith("invalid or expired lease"):
+        return LanewayError(text, "lease_lost")
+    return LanewayError(text, "ack_rejected", retryable=not text.startswith(_FINAL_ACK_ERRORS))
+
+
+class MessageSource:
+    batch_max = 100
+    mixes_verbs = False
+    delays_retries = True
+
+    def __init__(self, transport: Transport, queue: str) -> None:
+        self.queue, self._transport = queue, transport
+        self._path = f"/v1/queues/{escape(queue)}"
+
+    async def exchange(
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+    ) -> tuple[Rejections, list[Message]]:
+        if settlements and (not count or settlements[0].verb != "ack"):
+            return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
+        body: wire.ReceiveRequest = {"maxMessages": count, "visibilityTimeout": lease}
+        if settlements:
+            body["ack"] = [settlement.message._receipt for settlement in settlements]
+        else:
+            body["waitTime"] = wait
+        seconds = wait + self._transport.settings.timeout
+        response: wire.ReceiveResponse = await self._transport.request(
+            "POST", f"{self._path}/receive", _json.encode(body), seconds=seconds
+        )
+        return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
+
+    async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
+        changes: list[wire.VisibilityChange] = [
+            {"receipt": message._receipt, "visibilityTimeout": lease} for message in messages
+        ]
+        return await self._settle("visibility", changes, seconds)
+
+    async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
+        response: wire.SettleResponse = await self._transport.request(
+            "POST", f"{self._path}/{verb}", _json.encode({"receipts": entries}), seconds=seconds
+        )
+        return _rejections(response["results"])
+
+    def _message(self, item: wire.ReceivedMessage) -> Message:
+        message = Message(
+            body=item["body"],
+            id=item["messageId"],
+            queue=self.queue,
+            lane=item["groupId"],
+            attempt=item["receiveCount"],
+            attributes=item["attributes"],
+        )
+        message._receipt = item["receipt"]
+        return message
+
+
+def _entry(settlement: Settlement) -> str | wire.Nack:
+    if settlement.error is None:
+        return settlement.message._receipt
+    nack: wire.Nack = {"receipt": settlement.message._receipt, "error": settlement.error}
+    if settlement.delay is not None:
+        nack["delay"] = math.ceil(settlement.delay)
+    return nack
+
+
+def _rejections(results: Sequence[wire.SettleResult]) -> Rejections:
+    return [_errors.of_detail(error) if (error := result.get("error")) else None for result in results]

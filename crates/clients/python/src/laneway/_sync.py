@@ -1,0 +1,255 @@
+"""The blocking client. It has no logic of its own, and runs the asyncio client in a background thread."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import os
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from concurrent.futures import Future
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ._async import (
+    AsyncClient,
+    LaneQueueSettings,
+    LaneSendOptions,
+    MessageQueueSettings,
+    MessageSendOptions,
+    Start,
+)
+from ._errors import LanewayError
+from ._message import FailedMessage, Sent
+from ._signals import stop_on_signals
+from ._sources import LaneSource, MessageSource, Source
+from ._threads import Handler, HandlerPool, LoopThread
+from ._transaction import Operations
+from ._transport import Settings, Transport, closed
+from ._worker import WorkerOptions
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+T = TypeVar("T")
+
+
+class Client:
+    """Connections to a cluster. Make one and share it: it is safe across threads and forks.
+
+    `urls`, `token` and `ca_file` default to `LANEWAY_URL`, `LANEWAY_TOKEN` and `LANEWAY_CA_FILE`. `timeout`
+    is the seconds that one request may take, and `delivery_timeout` how long an operation is retried.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        timeout: float = 10,
+        delivery_timeout: float = 60,
+    ) -> None:
+        self._settings = Settings(urls, token, ca_file, timeout, delivery_timeout)
+        # By process id, because a fork copies no threads. A child keeps its parent's entries, since freeing
+        # them would close connections that the parent still uses.
+        self._backends: dict[int, tuple[LoopThread, AsyncClient]] = {}
+        self._locks: dict[int, threading.Lock] = {}
+        self._is_closed = False
+
+    def lane_queue(self, name: str) -> LaneQueue:
+        return LaneQueue(self, name)
+
+    def message_queue(self, name: str) -> MessageQueue:
+        return MessageQueue(self, name)
+
+    def transaction(self) -> Transaction:
+        return Transaction(self)
+
+    def close(self) -> None:
+        """Stops the workers, waits for every send's result, and closes the connections. Also runs at exit."""
+        atexit.unregister(self.close)
+        pid = os.getpid()
+        # Handlers that are still running may use the client meanwhile.
+        if backend := self._backends.get(pid):
+            # It fails if another thread has closed the client first.
+            with contextlib.suppress(LanewayError):
+                backend[0].run(backend[1].close())
+        with self._locks.setdefault(pid, threading.Lock()):
+            self._is_closed = True
+            backend = self._backends.pop(pid, None)
+        if backend:
+            backend[0].close()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def _backend(self) -> tuple[LoopThread, AsyncClient]:
+        pid = os.getpid()
+        with self._locks.setdefault(pid, threading.Lock()):
+            if self._is_closed:
+                raise closed()
+            if pid not in self._backends:
+                self._backends[pid] = LoopThread(), AsyncClient._of(self._settings)
+                atexit.register(self.close)
+            return self._backends[pid]
+
+    def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+        thread, client = self._backend()
+        return thread.run(call(client))
+
+    def _submit(self, call: Callable[[AsyncClient], Awaitable[asyncio.Future[Sent]]]) -> Future[Sent]:
+        result: Future[Sent] = Future()
+        # A send cannot be taken back.
+        result.set_running_or_notify_cancel()
+
+        def finish(sent: asyncio.Future[Sent]) -> None:
+            if error := sent.exception():
+                result.set_exception(error)
+            else:
+                result.set_result(sent.result())
+
+        async def submit(client: AsyncClient) -> None:
+            (await call(client)).add_done_callback(finish)
+
+        self._run(submit)
+        return result
+
+
+class Worker:
+    """Calls a handler for each message, in threads. A queue's `worker` method makes one. It runs once."""
+
+    def __init__(
+        self, client: Client, source: Callable[[Transport], Source], handler: Handler, options: WorkerOptions
+    ) -> None:
+        self._thread, backend = client._backend()
+        self._pool = HandlerPool(handler)
+        self._worker = backend._worker(source(backend._transport), self._pool.start, options)
+
+    def run(self) -> None:
+        """Works until `stop`. Raises the error that no retry can fix, such as `AuthError`, if one ends it."""
+        try:
+            self._thread.run(self._worker.run())
+        finally:
+            self._pool.close()
+
+    def stop(self) -> None:
+        """Makes `run` finish the running handlers, return all other messages, and end. For any thread."""
+        # The loop is closed if the client is, and then the worker has stopped.
+        with contextlib.suppress(RuntimeError):
+            self._thread.loop.call_soon_threadsafe(self._worker.stop)
+
+    def _work(self) -> None:
+        with stop_on_signals(self.stop):
+            self.run()
+
+
+class Transaction(Operations):
+    """Commits at the end of a `with` block, unless that raises."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__()
+        self._client = client
+
+    def commit(self) -> None:
+        """Raises `TransactionError` if nothing was applied, or `OutcomeUnknownError`."""
+        self._client._run(lambda client: self._commit(client._transport))
+
+    def __enter__(self) -> Transaction:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if kind is None and not self._is_over:
+            self.commit()
+
+
+class LaneQueue:
+    """Ordered lanes that several consumer groups can read. The first send creates the queue."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self.name, self._client = name, client
+
+    def send(self, data: object, **options: Unpack[LaneSendOptions]) -> Sent:
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        return self._client._run(lambda client: client.lane_queue(self.name).send(data, **options))
+
+    def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> Future[Sent]:
+        """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        return self._client._submit(lambda client: client.lane_queue(self.name).submit(data, **options))
+
+    def work(
+        self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> None:
+        """Runs a worker until SIGTERM or SIGINT."""
+        self.worker(handler, group=group, start=start, **options)._work()
+
+    def worker(
+        self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
+    ) -> Worker:
+        """A worker in the consumer group `group`. `start` applies only if that group is new."""
+        return Worker(self._client, lambda via: LaneSource(via, self.name, group, start), handler, options)
+
+    def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
+        """Creates the queue, or changes the given settings of an existing one."""
+        self._client._run(lambda client: client.lane_queue(self.name).create(**settings))
+
+    def info(self) -> dict[str, Any]:
+        """The broker's description of the queue, with its lanes and counts."""
+        return self._client._run(lambda client: client.lane_queue(self.name).info())
+
+    def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
+        """The newest dead letters of all groups."""
+        return self._client._run(lambda client: client.lane_queue(self.name).dead_letters(limit))
+
+    def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
+        """Appends one dead letter, or all, to its lane again. Returns how many."""
+        return self._client._run(
+            lambda client: client.lane_queue(self.name).replay(id, only_failed_group=only_failed_group)
+        )
+
+
+class MessageQueue:
+    """Jobs that one pool of workers shares. The queue must be created first."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self.name, self._client = name, client
+
+    def send(self, data: object, **options: Unpack[MessageSendOptions]) -> Sent:
+        """Stores a JSON value, and returns when it is durable. Concurrent sends share requests."""
+        return self._client._run(lambda client: client.message_queue(self.name).send(data, **options))
+
+    def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> Future[Sent]:
+        """Starts a send, and returns its future. It waits only while the client's buffer is full."""
+        return self._client._submit(lambda client: client.message_queue(self.name).submit(data, **options))
+
+    def work(self, handler: Handler, **options: Unpack[WorkerOptions]) -> None:
+        """Runs a worker until SIGTERM or SIGINT."""
+        self.worker(handler, **options)._work()
+
+    def worker(self, handler: Handler, **options: Unpack[WorkerOptions]) -> Worker:
+        """A worker that the caller runs and stops."""
+        return Worker(self._client, lambda via: MessageSource(via, self.name), handler, options)
+
+    def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
+        """Creates the queue, or changes the given settings of an existing one."""
+        self._client._run(lambda client: client.message_queue(self.name).create(**settings))
+
+    def info(self) -> dict[str, Any]:
+        """The broker's description of the queue, with its settings and `approximate` counts."""
+        return self._client._run(lambda client: client.message_queue(self.name).info())
+
+    def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
+        """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
+        return self._client._run(lambda client: client.message_queue(self.name).dead_letters(limit))
+
+    def replay(self, id: str | None = None) -> int:
+        """Returns one dead letter, or all, to the queue that it failed in. Returns how many."""
+        return self._client._run(lambda client: client.message_queue(self.name).replay(id))

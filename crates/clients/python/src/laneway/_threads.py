@@ -1,0 +1,113 @@
+"""The threads behind the blocking client: one for the event loop, and a pool for each worker's handlers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import queue
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from . import _tracing
+from ._message import Message
+from ._transport import closed
+
+T = TypeVar("T")
+
+Handler = Callable[[Message], object]
+
+_NOT_ASYNC = "an async handler needs AsyncClient"
+
+
+class LoopThread:
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self.loop.run_forever, name="laneway", daemon=True)
+        self._thread.start()
+        self._lock = threading.Lock()
+        self._is_closed = False
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Waits for the result. The coroutine sees the caller's context variables, and so its trace."""
+        if threading.current_thread() is self._thread:
+            coroutine.close()
+            raise RuntimeError("a future's callback cannot call the client, whose thread it would block")
+        with self._lock:
+            if self._is_closed:
+                coroutine.close()
+                raise closed()
+            future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+        try:
+            return future.result()
+        finally:
+            # After KeyboardInterrupt, it is still running.
+            future.cancel()
+
+    def close(self) -> None:
+        """Rejects new calls, and waits for those that other threads have made."""
+        with self._lock:
+            self._is_closed = True
+        asyncio.run_coroutine_threadsafe(_wait_for_other_tasks(), self.loop).result()
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join()
+        self.loop.close()
+
+
+async def _wait_for_other_tasks() -> None:
+    if others := asyncio.all_tasks() - {asyncio.current_task()}:
+        await asyncio.wait(others)
+
+
+class HandlerPool:
+    """Unlike a `ThreadPoolExecutor`, it lets the process exit while a handler hangs."""
+
+    def __init__(self, handler: Handler) -> None:
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError(_NOT_ASYNC)
+        self._handler = handler
+        self._jobs: queue.SimpleQueue[tuple[Message, asyncio.Future[None]] | None] = queue.SimpleQueue()
+        # Only the event loop changes these.
+        self._threads = self._busy = 0
+
+    def start(self, message: Message) -> asyncio.Future[None]:
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._busy += 1
+        if self._busy > self._threads:
+            self._threads += 1
+            threading.Thread(target=self._serve, name="laneway-handler", daemon=True).start()
+        self._jobs.put((message, future))
+        return future
+
+    def close(self) -> None:
+        self._jobs.put(None)
+
+    def _serve(self) -> None:
+        while job := self._jobs.get():
+            message, future = job
+            error = self._handle(message)
+            # The loop is closed if the handler has outlived its client.
+            with contextlib.suppress(RuntimeError):
+                future.get_loop().call_soon_threadsafe(self._finish, future, error)
+        # For the next thread.
+        self.close()
+
+    def _handle(self, message: Message) -> BaseException | None:
+        try:
+            with _tracing.processing(message):
+                result = self._handler(message)
+            # Acknowledging it would lose a message whose work never ran.
+            return TypeError(_NOT_ASYNC) if inspect.isawaitable(result) else None
+        except StopIteration as error:
+            # A future cannot hold this one.
+            return RuntimeError(f"the handler raised {error!r}")
+        except BaseException as error:
+            return error
+
+    def _finish(self, future: asyncio.Future[None], error: BaseException | None) -> None:
+        self._busy -= 1
+        if error is None:
+            future.set_result(None)
+        else:
+            future.set_exception(error)

@@ -1,0 +1,41 @@
+"""W3C trace context, if OpenTelemetry is installed."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, nullcontext
+
+from ._message import Message
+
+try:
+    from opentelemetry import trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ImportError:
+    _propagator = None
+else:
+    _propagator = TraceContextTextMapPropagator()
+
+
+def traceparent() -> str | None:
+    """The current span's context, if it is sampled. The broker ignores others."""
+    if not _propagator or not trace.get_current_span().get_span_context().trace_flags.sampled:
+        return None
+    carrier: dict[str, str] = {}
+    _propagator.inject(carrier)
+    return carrier.get("traceparent")
+
+
+def processing(message: Message) -> AbstractContextManager[object]:
+    """A span for a handler, if its message was sent in a trace."""
+    if not _propagator or "traceparent" not in message.attributes:
+        return nullcontext()
+    return trace.get_tracer("laneway").start_as_current_span(
+        f"process {message.queue}",
+        context=_propagator.extract(message.attributes),
+        kind=trace.SpanKind.CONSUMER,
+        attributes={
+            "messaging.system": "laneway",
+            "messaging.operation.name": "process",
+            "messaging.destination.name": message.queue,
+            "messaging.message.id": message.id,
+        },
+    )

@@ -1,0 +1,202 @@
+"""HTTP requests to the nodes, with failover."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import re
+import ssl
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
+from urllib.parse import quote
+
+import aiohttp
+from yarl import URL
+
+from . import _errors, _json
+from ._errors import LanewayError, UnavailableError
+
+URL_DEFAULT = "127.0.0.1:6632"
+# The broker remembers a message queue's idempotency keys for twice as long.
+DELIVERY_TIMEOUT_MAX = 300
+
+# Seconds for which a node is used only if all others have failed too.
+_AVOID_AFTER_TIMEOUT = 30.0
+_AVOID_AFTER_ERROR = 2.0
+
+_BACKOFF_MIN = 0.05
+_BACKOFF_MAX = 2.0
+
+
+def backoff(failures: int) -> float:
+    """Seconds to wait after so many failures in a row."""
+    return min(_BACKOFF_MAX, _BACKOFF_MIN * 2.0 ** min(failures - 1, 10)) * random.uniform(0.5, 1)
+
+
+def escape(name: str) -> str:
+    return quote(name, safe="")
+
+
+def new_id() -> str:
+    return os.urandom(16).hex()
+
+
+class Settings:
+    """A client's checked arguments. Not a dataclass, whose `repr` would show the token."""
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None,
+        token: str | None,
+        ca_file: str | os.PathLike[str] | None,
+        timeout: float,
+        delivery_timeout: float,
+    ) -> None:
+        if not timeout > 0:
+            raise ValueError("timeout must be positive")
+        if not 0 < delivery_timeout <= DELIVERY_TIMEOUT_MAX:
+            raise ValueError(f"delivery_timeout must be positive and at most {DELIVERY_TIMEOUT_MAX} seconds")
+        self.timeout, self.delivery_timeout = timeout, delivery_timeout
+
+        ca_file = os.environ.get("LANEWAY_CA_FILE") if ca_file is None else ca_file
+        self.tls = ssl.create_default_context(cafile=ca_file) if ca_file else None
+
+        urls = (os.environ.get("LANEWAY_URL") or URL_DEFAULT) if urls is None else urls
+        texts = urls.split(",") if isinstance(urls, str) else urls
+        self.urls = [_base_url(text.strip(), bool(ca_file)) for text in texts if text.strip()]
+        if not self.urls:
+            raise ValueError("at least one URL is needed")
+
+        token = (os.environ.get("LANEWAY_TOKEN", "") if token is None else token).strip()
+        if not re.fullmatch("[!-~]*", token):
+            raise ValueError("the token must be ASCII, without spaces or control characters")
+        self.headers = {"Content-Type": "application/json"}
+        if token:
+            self.headers["Authorization"] = f"Bearer {token}"
+
+
+def _base_url(text: str, has_ca: bool) -> str:
+    # The errors do not quote the text, which may hold a password.
+    try:
+        url = URL(text if "://" in text else f"{'https' if has_ca else 'http'}://{text}")
+    except ValueError:
+        url = URL()
+    if url.scheme not in ("http", "https") or not url.host or url.query_string or url.fragment:
+        raise ValueError("a URL must be host:port, or start with http:// or https:// and have no query")
+    if url.user or url.password:
+        raise ValueError("a URL cannot have a user name or password; pass a token instead")
+    if has_ca and url.scheme != "https":
+        raise ValueError("with a CA file, every URL must use https://")
+    return str(url).rstrip("/")
+
+
+@dataclass(eq=False)
+class Node:
+    url: str
+    avoid_until: float = 0.0
+
+
+class Transport:
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        # A random order spreads clients over the nodes.
+        self.nodes = [Node(url) for url in random.sample(settings.urls, len(settings.urls))]
+        self._session: aiohttp.ClientSession | None = None
+        self._is_closed = False
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if self._session:
+            await self._session.close()
+
+    def pick(self, preferred: Node | None = None) -> Node:
+        now = monotonic()
+        if preferred and preferred.avoid_until <= now:
+            return preferred
+        return min(self.nodes, key=lambda node: max(node.avoid_until, now))
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        *,
+        node: Node | None = None,
+        headers: Mapping[str, str] | None = None,
+        seconds: float | None = None,
+    ) -> Any:
+        """Makes one attempt of at most `seconds`, and returns the JSON body or `None`."""
+        session, node = self._open(), node or self.pick()
+        seconds = seconds or self.settings.timeout
+        avoid_for = _AVOID_AFTER_ERROR
+        try:
+            async with session.request(
+                method,
+                URL(node.url + path, encoded=True),
+                data=body,
+                headers=headers,
+                timeout=aiohttp.ClientTimeout(total=seconds),
+                allow_redirects=False,
+            ) as response:
+                status, content = response.status, await response.read()
+            if 200 <= status < 300:
+                return None if status == 204 else _json.decode(content)
+            error = _errors.of_response(status, _error_body(content))
+        except aiohttp.ClientConnectorCertificateError as cause:
+            error = LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
+        except aiohttp.ClientConnectorError as cause:
+            error = UnavailableError(f"cannot connect to {node.url}: {cause.os_error}", "connect", None, True)
+        except asyncio.TimeoutError:
+            avoid_for = _AVOID_AFTER_TIMEOUT
+            error = UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
+        except (aiohttp.ClientError, OSError, ValueError) as cause:
+            text = f"no valid response from {node.url}: {type(cause).__name__}"
+            error = UnavailableError(text, "connection", None, True)
+        if error.retryable:
+            node.avoid_until = max(node.avoid_until, monotonic() + avoid_for)
+        # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
+        raise error
+
+    async def call(self, method: str, path: str, body: object = None, *, is_idempotent: bool = True) -> Any:
+        """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied."""
+        content = None if body is None else _json.encode(body)
+        deadline = monotonic() + self.settings.delivery_timeout
+        failures = 0
+        while True:
+            try:
+                return await self.request(method, path, content)
+            except LanewayError as error:
+                if not is_idempotent and _errors.may_have_applied(error):
+                    raise _errors.outcome_unknown("the request may have been applied", error) from None
+                if not error.retryable or monotonic() >= deadline:
+                    raise
+            failures += 1
+            await asyncio.sleep(backoff(failures))
+
+    def _open(self) -> aiohttp.ClientSession:
+        if self._is_closed:
+            raise closed()
+        if not self._session:
+            self._session = aiohttp.ClientSession(
+                # Without a limit, long polls cannot hold up acks. Producers and workers bound their requests.
+                connector=aiohttp.TCPConnector(limit=0, ssl=self.settings.tls or True),
+                headers=self.settings.headers,
+                cookie_jar=aiohttp.DummyCookieJar(),
+                # Neither proxy variables nor ~/.netrc apply.
+                trust_env=False,
+            )
+        return self._session
+
+
+def closed() -> LanewayError:
+    return LanewayError("the client is closed", "closed")
+
+
+def _error_body(content: bytes) -> object:
+    try:
+        return _json.decode(content)
+    except ValueError:
+        return None

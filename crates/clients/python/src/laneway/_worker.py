@@ -1,0 +1,260 @@
+"""A worker's conversation with the broker: receives, settlements and shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from time import monotonic
+from typing import TypedDict
+
+from . import _tracing
+from ._dispatcher import Dispatcher, StartHandler
+from ._errors import LanewayError
+from ._leases import Lease
+from ._message import Message
+from ._sources import Settlement, Source
+from ._transport import backoff
+
+_log = logging.getLogger("laneway")
+
+AsyncHandler = Callable[[Message], Awaitable[object]]
+
+LEASE_SECONDS_MAX = 3600
+
+# Short, because a stopping worker waits for its poll. Cancelling it could drop a response that is under way,
+# whose messages would then wait for their lease to end, and lose an attempt.
+_POLL_SECONDS = 2
+# The least time between empty polls. A node that is shutting down responds to them at once.
+_POLL_PAUSE = 0.1
+# How long a handler has to end once it was interrupted at shutdown.
+_INTERRUPT_SECONDS = 1.0
+_LOG_INTERVAL = 10.0
+
+
+class WorkerOptions(TypedDict, total=False):
+    concurrency: int
+    """Handlers that run at once. Default 1."""
+    lease_seconds: int
+    """How long a crashed worker keeps its messages. Default 30. The worker renews leases by itself."""
+    shutdown_timeout: float
+    """Seconds that running handlers have to finish after a stop. Default 25."""
+
+
+def start_as_task(handler: AsyncHandler) -> StartHandler:
+    async def handle(message: Message) -> None:
+        with _tracing.processing(message):
+            await handler(message)
+
+    return lambda message: asyncio.create_task(handle(message))
+
+
+class AsyncWorker:
+    """Calls a handler for each message. A queue's `worker` method makes one, which can run once."""
+
+    def __init__(
+        self,
+        source: Source,
+        start: StartHandler,
+        request_timeout: float,
+        running: set[AsyncWorker],
+        *,
+        concurrency: int = 1,
+        lease_seconds: int = 30,
+        shutdown_timeout: float = 25.0,
+    ) -> None:
+        if not isinstance(concurrency, int) or concurrency < 1:
+            raise ValueError("concurrency must be an integer of at least 1")
+        if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
+            raise ValueError(f"lease_seconds must be an integer from 1 to {LEASE_SECONDS_MAX}")
+        if not shutdown_timeout >= 0:
+            raise ValueError("shutdown_timeout must not be negative")
+        self._source, self._request_timeout, self._running = source, request_timeout, running
+        self._lease_seconds, self._shutdown_timeout = lease_seconds, shutdown_timeout
+        # Every message from its receive until the broker has confirmed its settlement.
+        self._leases: dict[Message, Lease] = {}
+        self._outbox: list[Settlement] = []
+        self._poll: asyncio.Task[None] | None = None
+        self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._dispatcher = Dispatcher(source, start, concurrency, self._enqueue, self._wake)
+        self._has_run = self._are_handlers_done = False
+        self._error: Exception | None = None
+        self._failures = 0
+        self._log_at = 0.0
+
+    async def run(self) -> None:
+        """Works until `stop`. Raises the error that no retry can fix, such as `AuthError`, if one ends it.
+
+        Cancelling it interrupts the running handlers, and still returns their messages.
+        """
+        if self._has_run:
+            raise RuntimeError("a worker can run only once")
+        self._has_run = True
+        self._running.add(self)
+        pump = asyncio.create_task(self._pump())
+        try:
+            await self._stopping.wait()
+            await self._wait_for_handlers(self._shutdown_timeout)
+        finally:
+            try:
+                await self._shut_down(pump)
+            finally:
+                self._running.discard(self)
+                self._stopped.set()
+        if self._error:
+            raise self._error
+
+    def stop(self) -> None:
+        """Makes `run` finish the running handlers, return all other messages, and end."""
+        self._stopping.set()
+        self._dispatcher.stop()
+
+    async def _wait_for_handlers(self, seconds: float) -> None:
+        if self._dispatcher.running:
+            await asyncio.wait(self._dispatcher.running.values(), timeout=seconds)
+
+    async def _shut_down(self, pump: asyncio.Task[None]) -> None:
+        self.stop()
+        try:
+            for batch in list(self._dispatcher.running):
+                _log.warning("interrupting the handler of %r to shut down", batch.messages[0])
+                self._dispatcher.interrupt(batch)
+            await self._wait_for_handlers(_INTERRUPT_SECONDS)
+            self._are_handlers_done = True
+            self._wake.set()
+            # Time for one attempt at a hung node, and one at another.
+            await asyncio.wait([pump], timeout=_POLL_SECONDS + 2 * self._request_timeout)
+        finally:
+            if self._leases:
+                _log.warning("%d message(s) return only when their leases end", len(self._leases))
+            for message, lease in self._leases.items():
+                lease.remove(message)
+            tasks = [pump, self._poll] if self._poll else [pump]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    def _enqueue(self, settlement: Settlement) -> None:
+        if settlement.message._is_in_transaction:
+            self._forget(settlement.message)
+        else:
+            self._outbox.append(settlement)
+        self._wake.set()
+
+    def _forget(self, message: Message) -> None:
+        self._leases.pop(message).remove(message)
+
+    async def _pump(self) -> None:
+        """Sends settlements one request at a time, which keeps their order. Long polls run beside it."""
+        while self._outbox or self._poll or not self._are_handlers_done:
+            self._wake.clear()
+            count = 0 if self._poll or self._stopping.is_set() else self._dispatcher.wanted()
+            if self._outbox:
+                await self._exchange(self._take_settlements(), count, 0)
+            elif count:
+                self._poll = asyncio.create_task(self._long_poll(count))
+            else:
+                await self._wake.wait()
+
+    async def _long_poll(self, count: int) -> None:
+        started = monotonic()
+        if not await self._exchange([], count, _POLL_SECONDS):
+            await asyncio.sleep(started + _POLL_PAUSE - monotonic())
+        self._poll = None
+        self._wake.set()
+
+    def _take_settlements(self) -> list[Settlement]:
+        taken: list[Settlement] = []
+        rest: list[Settlement] = []
+        source, verb = self._source, self._outbox[0].verb
+        for settlement in self._outbox:
+            fits = len(taken) < source.batch_max and (source.mixes_verbs or settlement.verb == verb)
+            (taken if fits else rest).append(settlement)
+        self._outbox = rest
+        return taken
+
+    async def _exchange(self, settlements: list[Settlement], count: int, wait: int) -> bool:
+        """Makes one request, and backs off if it fails. Returns whether messages came."""
+        error: LanewayError | None
+        messages: list[Message] = []
+        try:
+            # After a failure, a response is likelier to be lost, along with the messages that it has leased.
+            count = 0 if settlements and self._failures else count
+            rejections, messages = await self._source.exchange(settlements, count, self._lease_seconds, wait)
+            error = self._confirm(settlements, rejections)
+        except LanewayError as failure:
+            error = failure
+            if _is_transient(error):
+                self._put_back(settlements)
+        except Exception as unexpected:
+            self._end_with(unexpected)
+            return False
+        if messages:
+            self._accept(messages)
+        if error:
+            self._report(error)
+            self._failures += 1
+            await asyncio.sleep(backoff(self._failures))
+        else:
+            self._failures = 0
+        return bool(messages)
+
+    def _accept(self, messages: list[Message]) -> None:
+        lease = Lease(
+            self._source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report
+        )
+        self._leases.update(dict.fromkeys(messages, lease))
+        for batch in dict.fromkeys(lease.batches.values()):
+            self._dispatcher.add(batch)
+
+    def _confirm(
+        self, settlements: list[Settlement], rejections: Sequence[LanewayError | None]
+    ) -> LanewayError | None:
+        """Returns an error if some settlements must be sent again."""
+        again, error = [], None
+        for settlement, rejection in zip(settlements, rejections, strict=True):
+            message = settlement.message
+            if rejection and rejection.retryable:
+                again.append(settlement)
+                error = rejection
+                continue
+            if rejection and settlement.verb != "release":
+                _log.warning("the %s of %r was rejected: %s", settlement.verb, message, rejection)
+                batch = self._leases[message].batches[message]
+                if rejection.code in ("lease_lost", "receipt_expired") and batch.messages:
+                    self._lose(batch.messages[0])
+            self._forget(message)
+        self._put_back(again)
+        return error
+
+    def _put_back(self, settlements: list[Settlement]) -> None:
+        """Queues settlements for another attempt, unless their lease has ended."""
+        again = []
+        for settlement in settlements:
+            if self._leases[settlement.message].holds(settlement.message):
+                again.append(settlement)
+            else:
+                self._forget(settlement.message)
+        self._outbox[:0] = again
+
+    def _lose(self, message: Message) -> None:
+        batch = self._leases[message].batches[message]
+        # A renewal also fails for a message that was settled a moment ago, by the worker or a transaction.
+        if not batch.lost.is_set() and message in batch.messages and not message._is_in_transaction:
+            _log.warning("lost the lease of %r", message)
+            self._dispatcher.interrupt(batch)
+
+    def _report(self, error: LanewayError) -> None:
+        if not _is_transient(error):
+            self._end_with(error)
+        elif monotonic() >= self._log_at:
+            self._log_at = monotonic() + _LOG_INTERVAL
+            _log.warning("a request of the worker of %r failed; retrying: %s", self._source.queue, error)
+
+    def _end_with(self, error: Exception) -> None:
+        self._error = self._error or error
+        self.stop()
+
+
+def _is_transient(error: LanewayError) -> bool:
+    return error.retryable or error.code in ("storage_full", "queue_deleted")
