@@ -36,6 +36,7 @@ const STEPS: &[Step] = &[
     Step::new("dist", Foreground, Xtask("dist --check")),
     Step::new("walkthrough", Foreground, Xtask("walkthrough")),
     Step::new("clients", Foreground, Xtask("clients --nodes 1")),
+    Step::new("libraries", Foreground, Xtask("libraries")),
     Step::new("console", Foreground, Xtask("console")),
     Step::new("deploy", Foreground, Xtask("deploy-check")),
     Step::new("chaos", Foreground, Xtask("chaos --smoke")),

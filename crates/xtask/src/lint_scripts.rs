@@ -29,11 +29,21 @@ const EXEMPT: [&str; 4] = [
     "chaos-tests/clients/python/worker.py",
 ];
 
+/// These need the client libraries and their dependencies, so `cargo xtask libraries` lints them.
+const LIBRARIES: [&str; 3] = [
+    "crates/clients",
+    "chaos-tests/clients/libraries/agent.mjs",
+    "chaos-tests/clients/libraries/agent.py",
+];
+
 pub(crate) fn run_all() -> Result<()> {
     let tools = repo::target_dir().join("xtask/linters");
     let mut python = repo::files("py")?;
     python.retain(|path| !EXEMPT.map(Path::new).contains(&path.as_path()));
-    let javascript = [repo::files("js")?, repo::files("mjs")?, repo::files("cjs")?].concat();
+    let mut javascript = [repo::files("js")?, repo::files("mjs")?, repo::files("cjs")?].concat();
+    for files in [&mut python, &mut javascript] {
+        files.retain(|path| !LIBRARIES.iter().any(|library| path.starts_with(library)));
+    }
     say(format_args!(
         "{} Python and {} JavaScript file(s) to lint",
         python.len(),

@@ -19,6 +19,7 @@ mod console;
 mod deploy;
 mod dist;
 mod fuzz;
+mod libraries;
 mod licenses;
 mod lint_scripts;
 mod mutants;
@@ -67,6 +68,11 @@ enum Task {
     ///
     /// Needs `python3` with `venv` and, the first time, the package index. The virtual environment stays under `target/`.
     Clients(clients::ClientsArgs),
+    /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then each package's
+    /// linters and tests, and an example after installing it from its archive and from the last commit.
+    ///
+    /// Needs curl, git, npm, and `python3` with `venv`. Tools are installed under `target/`.
+    Libraries(libraries::LibrariesArgs),
     /// Tests the web console in Chromium against three nodes. Needs `npm`, and `chromium` on the path or in `CHROMIUM`.
     Console,
     /// Faults against a release build under load: kills, losses of power, cut networks, bad disks, wrong clocks.
@@ -110,6 +116,7 @@ fn main() -> ExitCode {
         Task::DeployCheck => deploy::check(),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
+        Task::Libraries(args) => libraries::run_all(&args),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
         Task::Bench(args) => bench::run_all(&args),

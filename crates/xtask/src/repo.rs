@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 /// Folders that hold no source of ours.
-const SKIPPED_FOLDERS: [&str; 7] = [
+const SKIPPED_FOLDERS: [&str; 11] = [
     "node_modules",
     "target",
     ".git",
@@ -17,6 +17,10 @@ const SKIPPED_FOLDERS: [&str; 7] = [
     "laneway-cluster",
     "laneway-node-1",
     "__pycache__",
+    ".mypy_cache",
+    ".pytest_cache",
+    ".ruff_cache",
+    ".venv",
 ];
 
 /// Names a folder of binaries that tasks use instead of building their own. `cargo xtask ci` sets it.

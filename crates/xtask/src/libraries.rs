@@ -1,0 +1,150 @@
+//! Laneway's own client libraries: one list of scenarios for every language, and each package's checks.
+
+mod cluster;
+mod faults;
+mod handlers;
+mod packages;
+mod subject;
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use clap::builder::PossibleValuesParser;
+use clap::{Args, ValueEnum};
+
+use self::Scenario::{EachQueue, WholeCluster};
+use self::cluster::Cluster;
+use self::subject::{Agent, Kind, Subject};
+use crate::repo::{self, say};
+
+const SCENARIOS: &[(&str, Scenario)] = &[
+    ("poison", EachQueue(handlers::poison)),
+    ("sigterm", EachQueue(handlers::sigterm)),
+    ("slow-handler", EachQueue(handlers::slow_handler)),
+    ("lost-lease", EachQueue(handlers::lost_lease)),
+    ("revoked-key", EachQueue(handlers::revoked_key)),
+    ("kills", WholeCluster(faults::kills)),
+    ("hung-node", WholeCluster(faults::hung_node)),
+    ("split", WholeCluster(faults::split)),
+    ("rolling-restart", WholeCluster(faults::rolling_restart)),
+];
+
+#[derive(Args)]
+pub(crate) struct LibrariesArgs {
+    /// Only these languages [default: all].
+    #[arg(long, value_delimiter = ',')]
+    language: Vec<Language>,
+    /// Only these kinds of queue [default: all].
+    #[arg(long, value_delimiter = ',')]
+    kind: Vec<Kind>,
+    /// Only these scenarios, and not the packages' checks.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(SCENARIOS.iter().map(|(name, _)| *name)))]
+    scenario: Vec<String>,
+    /// Only this half of the task.
+    #[arg(long, conflicts_with = "scenario")]
+    only: Option<Part>,
+    /// This `laneway` instead of a release build made now.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Language {
+    Rust,
+    /// With asyncio.
+    Python,
+    PythonSync,
+    Typescript,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// The scenarios on three nodes.
+    Scenarios,
+    /// Linters, tests and installations.
+    Packages,
+}
+
+#[derive(Clone, Copy)]
+enum Scenario {
+    /// Leaves the nodes alone, so each queue goes through it at its own pace.
+    EachQueue(fn(&Subject) -> Result<()>),
+    /// Disturbs the nodes while all queues are under load.
+    WholeCluster(fn(&mut Cluster, &[Subject]) -> Result<()>),
+}
+
+pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
+    let binary = match &args.binary {
+        Some(binary) => binary
+            .canonicalize()
+            .with_context(|| format!("no binary {}", binary.display()))?,
+        None => repo::release_binary()?,
+    };
+    let languages = or_all(&args.language);
+    let agents = packages::install(&languages)?;
+    if args.only != Some(Part::Packages) {
+        run_scenarios(args, &binary, &agents)?;
+    }
+    if args.only != Some(Part::Scenarios) && args.scenario.is_empty() {
+        packages::check(&languages, &binary)?;
+    }
+    Ok(())
+}
+
+fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Result<()> {
+    let started = Instant::now();
+    let folder = crate::broker::scratch("libraries")?;
+    let mut cluster = Cluster::start(binary, &folder)?;
+    let mut failed = Vec::new();
+    for &(name, scenario) in SCENARIOS {
+        if !args.scenario.is_empty() && !args.scenario.iter().any(|chosen| chosen == name) {
+            continue;
+        }
+        let started = Instant::now();
+        let mut subjects = Vec::new();
+        for agent in agents {
+            for kind in or_all(&args.kind) {
+                subjects.push(Subject::new(name, agent, kind, &cluster.api, &folder));
+            }
+        }
+        let outcome = match scenario {
+            EachQueue(run) => subject::in_parallel(&subjects, run).map(drop),
+            WholeCluster(run) => run(&mut cluster, &subjects),
+        };
+        let (queues, seconds) = (subjects.len(), started.elapsed().as_secs());
+        match outcome {
+            Ok(()) => say(format_args!("{name}: ok on {queues} queue(s), {seconds} s")),
+            Err(error) => {
+                say(format_args!("{name}: FAILED after {seconds} s\n{error:#}"));
+                failed.push(name);
+                // A node may have been left down or stopped.
+                cluster.restart_all()?;
+            }
+        }
+    }
+    drop(cluster);
+    ensure!(
+        failed.is_empty(),
+        "the logs are in {}; to repeat: cargo xtask libraries --scenario {}",
+        folder.display(),
+        failed.join(",")
+    );
+    say(format_args!("scenarios: ok, {} s", started.elapsed().as_secs()));
+    Ok(std::fs::remove_dir_all(folder)?)
+}
+
+fn or_all<T: ValueEnum>(chosen: &[T]) -> Vec<T> {
+    if chosen.is_empty() {
+        T::value_variants()
+    } else {
+        chosen
+    }
+    .to_vec()
+}
+
+/// A value as it is written on the command line.
+fn word(value: &impl ValueEnum) -> String {
+    let value = value.to_possible_value().expect("no value is skipped");
+    value.get_name().to_owned()
+}

@@ -1,0 +1,220 @@
+//! The Python and TypeScript packages: their own checks, and installations as a user would make them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use super::Language;
+use super::cluster::without_settings;
+use super::subject::Agent;
+use crate::broker::Broker;
+use crate::repo::{self, run, say};
+
+const PYTHON: &str = "crates/clients/python";
+const TYPESCRIPT: &str = "crates/clients/typescript";
+const AGENTS: &str = "chaos-tests/clients/libraries";
+
+const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
+const NPM_QUIET: [&str; 4] = [
+    "--no-audit",
+    "--no-fund",
+    "--no-update-notifier",
+    "--loglevel=error",
+];
+
+/// Builds the libraries from the working tree, and returns their agents.
+pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
+    fs::create_dir_all(folder())?;
+    if has_python(languages) {
+        install_python()?;
+    }
+    let agent = |&language: &Language| {
+        let python_agent = repo::root().join(AGENTS).join("agent.py").into();
+        let (program, args) = match language {
+            Language::Rust => (build_rust_agent()?, vec![]),
+            Language::Python => (python(), vec![python_agent]),
+            Language::PythonSync => (python(), vec![python_agent, "--sync".into()]),
+            Language::Typescript => ("node".into(), vec![install_typescript()?.into()]),
+        };
+        Ok(Agent {
+            language,
+            program,
+            args,
+        })
+    };
+    languages.iter().map(agent).collect()
+}
+
+/// Needs [`install`].
+pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
+    if has_python(languages) {
+        check_python(binary)?;
+    }
+    if languages.contains(&Language::Typescript) {
+        check_typescript(binary)?;
+    }
+    Ok(())
+}
+
+fn build_rust_agent() -> Result<PathBuf> {
+    run(repo::cargo().args([
+        "build",
+        "--release",
+        "--package",
+        "laneway-client",
+        "--example",
+        "agent",
+    ]))
+    .context("cannot build the Rust agent")?;
+    let built = || repo::target_dir().join("release/examples/agent");
+    Ok(repo::prebuilt("examples/agent").unwrap_or_else(built))
+}
+
+fn install_python() -> Result<()> {
+    if !python().exists() {
+        run(Command::new("python3")
+            .args(["-m", "venv"])
+            .arg(folder().join("python")))
+        .context("python3 with its venv module is needed")?;
+    }
+    let packages = ["--requirement", "requirements-dev.txt", "--editable", "."];
+    run(python_module("pip").args(PIP_INSTALL).args(packages))
+}
+
+fn check_python(binary: &Path) -> Result<()> {
+    let agent = repo::root().join(AGENTS).join("agent.py");
+    let options = ["--no-cache", "--config", "pyproject.toml", "."];
+    run(python_module("ruff").arg("check").args(options).arg(&agent))?;
+    run(python_module("ruff")
+        .args(["format", "--check"])
+        .args(options)
+        .arg(&agent))?;
+    run(python_module("mypy")
+        .args(["--strict", "src", "examples", "--cache-dir"])
+        .args([folder().join("mypy"), agent]))?;
+    run(python_module("pytest")
+        .args(["--quiet", "-p", "no:cacheprovider"])
+        .env("LANEWAY_BINARY", binary))?;
+
+    // This builds the wheel from the source archive, and so checks both.
+    let archives = tempfile::tempdir()?;
+    repo::output(
+        python_module("build")
+            .args(["--no-isolation", "--outdir"])
+            .arg(archives.path()),
+    )?;
+    let wheel = find(archives.path(), "whl")?.display().to_string();
+    for source in [wheel, format!("{}#subdirectory={PYTHON}", git_url())] {
+        let project = tempfile::tempdir()?;
+        let python = project.path().join("bin/python");
+        run(Command::new("python3")
+            .args(["-m", "venv", "--without-pip"])
+            .arg(project.path()))?;
+        run(python_module("pip")
+            .arg("--python")
+            .arg(&python)
+            .args(PIP_INSTALL)
+            .args(["--no-compile", &source]))?;
+        run_example(
+            binary,
+            &python,
+            &format!("{PYTHON}/examples/orders.py"),
+            project.path(),
+        )?;
+        say(format_args!("Python: the example runs after installing {source}"));
+    }
+    Ok(())
+}
+
+/// Returns the path of the agent, which is beside the installed package.
+fn install_typescript() -> Result<PathBuf> {
+    let (package, project) = (repo::root().join(TYPESCRIPT), folder().join("typescript"));
+    if project.exists() {
+        fs::remove_dir_all(&project)?;
+    }
+    fs::create_dir_all(&project)?;
+    run(npm(&package).arg("ci"))?;
+    repo::output(npm(&package).args(["pack", "--pack-destination"]).arg(&project))?;
+    npm_install(&project, &find(&project, "tgz")?.display().to_string())?;
+    let agent = project.join("agent.mjs");
+    fs::copy(repo::root().join(AGENTS).join("agent.mjs"), &agent)?;
+    Ok(agent)
+}
+
+fn check_typescript(binary: &Path) -> Result<()> {
+    let package = repo::root().join(TYPESCRIPT);
+    run(npm(&package).args(["run", "lint"]))?;
+    run(npm(&package).arg("test").env("LANEWAY_BINARY", binary))?;
+    let archive = find(&folder().join("typescript"), "tgz")?.display().to_string();
+    for source in [archive, git_url()] {
+        let project = tempfile::tempdir()?;
+        npm_install(project.path(), &source)?;
+        let example = format!("{TYPESCRIPT}/examples/orders.mjs");
+        run_example(binary, Path::new("node"), &example, project.path())?;
+        say(format_args!(
+            "TypeScript: the example runs after installing {source}"
+        ));
+    }
+    Ok(())
+}
+
+/// Runs a copy of an example in `project`, against a new broker.
+fn run_example(binary: &Path, interpreter: &Path, example: &str, project: &Path) -> Result<()> {
+    let example = repo::root().join(example);
+    let copy = project.join(example.file_name().expect("it is a file"));
+    fs::copy(&example, &copy)?;
+    let broker = Broker::start("library-example", binary)?;
+    let mut command = without_settings(Path::new("timeout"));
+    command.arg("120").arg(interpreter).arg(copy).current_dir(project);
+    let output = repo::output(command.env("LANEWAY_URL", &broker.url))?;
+    ensure!(
+        output.contains("customer"),
+        "the example handled no order: {output:?}"
+    );
+    Ok(())
+}
+
+/// Installs from the last commit, not from the working tree.
+fn git_url() -> String {
+    format!("git+file://{}", repo::root().display())
+}
+
+fn has_python(languages: &[Language]) -> bool {
+    languages.contains(&Language::Python) || languages.contains(&Language::PythonSync)
+}
+
+fn folder() -> PathBuf {
+    repo::target_dir().join("xtask/libraries")
+}
+
+fn python() -> PathBuf {
+    folder().join("python/bin/python")
+}
+
+fn python_module(module: &str) -> Command {
+    let mut command = without_settings(&python());
+    command
+        .current_dir(repo::root().join(PYTHON))
+        .args(["-m", module]);
+    command
+}
+
+fn npm(folder: &Path) -> Command {
+    let mut command = without_settings(Path::new("npm"));
+    command.current_dir(folder).args(NPM_QUIET);
+    command
+}
+
+fn npm_install(project: &Path, source: &str) -> Result<()> {
+    // Without this file, npm would install into a project further up.
+    fs::write(project.join("package.json"), "{}")?;
+    run(npm(project).args(["install", source]))
+}
+
+fn find(folder: &Path, extension: &str) -> Result<PathBuf> {
+    let mut paths = fs::read_dir(folder)?.flatten().map(|entry| entry.path());
+    let found = paths.find(|path| path.extension().is_some_and(|found| found == extension));
+    found.with_context(|| format!("no .{extension} file in {}", folder.display()))
+}
