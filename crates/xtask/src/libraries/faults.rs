@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use laneway_rig::{Process, Signal, WAIT_MAX};
 
 use super::cluster::{Cluster, NODES};
-use super::subject::{Event, Kind, Subject, in_parallel};
+use super::subject::{Event, Kind, Subject, expect_exit, in_parallel};
 use crate::repo;
 
 const LANES: u64 = 4;
@@ -61,10 +61,12 @@ pub(super) fn rolling_restart(cluster: &mut Cluster, subjects: &[Subject]) -> Re
         cluster.restart(node)?;
         load.wait_for_sends()?;
     }
-    for (subject, running) in subjects.iter().zip(&mut load.workers) {
-        let mut old = std::mem::replace(running, worker(subject)?);
-        old.stop(WAIT_MAX)
-            .map_err(|error| error.context(subject.queue.clone()))?;
+    let mut old = std::mem::replace(&mut load.workers, in_parallel(subjects, worker)?);
+    for worker in &mut old {
+        worker.signal(Signal::TERM)?;
+    }
+    for (subject, worker) in subjects.iter().zip(&mut old) {
+        expect_exit(worker, 0).with_context(|| subject.queue.clone())?;
     }
     load.wait_for_sends()?;
     load.finish()
@@ -113,9 +115,7 @@ impl<'a> Load<'a> {
 
     fn finish(mut self) -> Result<()> {
         for (subject, producer) in self.subjects.iter().zip(&mut self.producers) {
-            producer
-                .kill()
-                .map_err(|error| error.context(subject.queue.clone()))?;
+            producer.kill().with_context(|| subject.queue.clone())?;
         }
         in_parallel(self.subjects, |subject| {
             wait_until_handled(subject)?;
