@@ -1,10 +1,10 @@
-//! docs/clients.md shows programs that run.
+//! docs/queen-clients.md shows programs that run.
 
 use std::process::Command;
 
 use crate::broker::Broker;
 
-const PAGE: &str = include_str!("../../../../docs/clients.md");
+const PAGE: &str = include_str!("../../../../docs/queen-clients.md");
 
 #[test]
 fn programs_are_shown_as_they_are() {
@@ -29,7 +29,7 @@ fn programs_are_shown_as_they_are() {
         let program: String = lines.map(|line| format!("{line}\n")).collect();
         assert!(
             PAGE.contains(&format!("```{language}\n{program}```\n")),
-            "docs/clients.md shows another {language} program than the one that is run"
+            "docs/queen-clients.md shows another {language} program than the one that is run"
         );
     }
 }
