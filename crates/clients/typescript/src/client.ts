@@ -1,0 +1,87 @@
+import { checkInteger } from './errors.js';
+import { LaneQueue } from './lane-queue.js';
+import { MessageQueue } from './message-queue.js';
+import type { Context } from './queue.js';
+import { SendBuffer } from './send-buffer.js';
+import { Transaction } from './transaction.js';
+import { Transport } from './transport.js';
+
+export interface ClientOptions {
+  /** The nodes, as a list or separated by commas. The default is `LANEWAY_URL`, or else `http://127.0.0.1:6632`. */
+  urls?: string | readonly string[];
+  /** An API key or JWT. The default is `LANEWAY_TOKEN`. */
+  token?: string;
+  /** A PEM file with the certificates to trust instead of the public ones. The default is `LANEWAY_CA_FILE`. */
+  caFile?: string;
+  /** The time that a node has for one request. The default is 10,000. */
+  timeoutMs?: number;
+  /** How long a call is retried. The default and the maximum are 60,000, because the broker remembers a request no longer. */
+  deliveryTimeoutMs?: number;
+  /** The most messages that wait for confirmation. Further sends wait for room. The default is 10,000. */
+  bufferMessages?: number;
+  /** The same limit in bytes. The default is 32 MiB. */
+  bufferBytes?: number;
+  /** Gets the warnings of workers. The default is `console`. */
+  logger?: { warn(text: string): void };
+}
+
+/** A connection to one cluster. Share one in a process. */
+export class Client {
+  readonly #context: Context;
+  // One handle per queue keeps a lane's order across all callers.
+  readonly #laneQueues = new Map<string, LaneQueue>();
+  readonly #messageQueues = new Map<string, MessageQueue>();
+  #closing: Promise<void> | undefined;
+
+  constructor(options: ClientOptions = {}) {
+    const { env } = process;
+    const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console } = options;
+    const buffer = new SendBuffer(
+      checkInteger('bufferMessages', options.bufferMessages ?? 10_000, 1, Number.MAX_SAFE_INTEGER),
+      checkInteger('bufferBytes', options.bufferBytes ?? 32 << 20, 1, Number.MAX_SAFE_INTEGER),
+    );
+    const transport = new Transport({
+      urls: (typeof urls === 'string' ? urls.split(',') : urls).map((url) => url.trim()).filter(Boolean),
+      token: (options.token ?? env.LANEWAY_TOKEN)?.trim(),
+      caFile: options.caFile ?? env.LANEWAY_CA_FILE,
+      timeoutMs: checkInteger('timeoutMs', options.timeoutMs ?? 10_000, 1, 600_000),
+      deliveryTimeoutMs: checkInteger('deliveryTimeoutMs', options.deliveryTimeoutMs ?? 60_000, 1, 60_000),
+    });
+    this.#context = { transport, buffer, workers: new Map(), warn: (text) => logger.warn(`laneway: ${printable(text)}`) };
+  }
+
+  /** `T` is the type of the payloads. It is not checked at run time. */
+  laneQueue<T = unknown>(name: string): LaneQueue<T> {
+    if (!this.#laneQueues.has(name)) this.#laneQueues.set(name, new LaneQueue(this.#context, name));
+    return this.#laneQueues.get(name) as LaneQueue<T>;
+  }
+
+  /** `T` is the type of the payloads. It is not checked at run time. */
+  messageQueue<T = unknown>(name: string): MessageQueue<T> {
+    if (!this.#messageQueues.has(name)) this.#messageQueues.set(name, new MessageQueue(this.#context, name));
+    return this.#messageQueues.get(name) as MessageQueue<T>;
+  }
+
+  transaction(): Transaction {
+    return new Transaction(this.#context.transport);
+  }
+
+  /** Stops the client's workers, waits for them and for all sends, and closes the connections. A handler must not await it. */
+  close(): Promise<void> {
+    return (this.#closing ??= this.#close());
+  }
+
+  async #close(): Promise<void> {
+    const { workers, buffer, transport } = this.#context;
+    // Workers come first, because their last handlers may still send.
+    for (const worker of workers.keys()) worker.stop();
+    await Promise.allSettled(workers.values());
+    await buffer.close();
+    await transport.close();
+  }
+}
+
+/** An error's text can come from a payload. It must not control a terminal, or pass for a log line of its own. */
+function printable(text: string): string {
+  return text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (char) => (char === '\n' ? '\n  ' : '\uFFFD'));
+}

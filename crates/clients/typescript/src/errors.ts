@@ -1,0 +1,128 @@
+/** The errors that the library throws, and those that a handler throws to choose what happens to its message. */
+
+import { inspect } from 'node:util';
+
+interface Details {
+  code: string;
+  status?: number | undefined;
+  retryable?: boolean;
+  cause?: unknown;
+}
+
+/** The base of every error that the library throws. */
+export class LanewayError extends Error {
+  /** The broker's code, such as `queue_not_found`, or the library's own, such as `cannot_connect`. */
+  readonly code: string;
+  /** The HTTP status, if the broker rejected the whole request. */
+  readonly status: number | undefined;
+  /** Whether repeating the call is safe and may succeed. */
+  readonly retryable: boolean;
+
+  constructor(message: string, { code, status, retryable = false, cause }: Details) {
+    super(message, cause === undefined ? undefined : { cause });
+    this.name = new.target.name;
+    this.code = code;
+    this.status = status;
+    this.retryable = retryable;
+  }
+}
+
+/** An argument or a message is invalid or too large. */
+export class InvalidRequestError extends LanewayError {}
+
+/** The token is missing, wrong or revoked, or lacks a permission. */
+export class AuthError extends LanewayError {}
+
+/** The queue or dead letter does not exist. */
+export class NotFoundError extends LanewayError {}
+
+/** A queue exists with other settings, or a transaction was rolled back. */
+export class ConflictError extends LanewayError {}
+
+/** No node could carry out the call within the delivery timeout. Nothing was changed. */
+export class UnavailableError extends LanewayError {
+  /**
+   * Whether the attempt may have taken effect. A call that ends that way throws `OutcomeUnknownError` instead.
+   * @internal
+   */
+  readonly maybeApplied: boolean;
+
+  constructor(message: string, details: Details & { maybeApplied?: boolean }) {
+    super(message, { ...details, retryable: true });
+    this.maybeApplied = details.maybeApplied ?? false;
+  }
+}
+
+/** The call may or may not have taken effect. A send is `retryable` only if it had a `dedupId`. */
+export class OutcomeUnknownError extends LanewayError {
+  /** The failure of the last attempt. */
+  declare readonly cause: LanewayError;
+
+  constructor(cause: LanewayError, retryable: boolean) {
+    super(`the request may or may not have been applied: ${cause.message}`, { code: 'outcome_unknown', status: cause.status, retryable, cause });
+  }
+}
+
+/** Thrown by a handler: deliver the message again after `delayMs`. It counts as an attempt. */
+export class RetryAfter extends Error {
+  override readonly name = 'RetryAfter';
+  readonly delayMs: number;
+
+  constructor(delayMs: number, reason = `retry after ${delayMs} ms`) {
+    super(reason);
+    this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 12 * 3_600_000);
+  }
+}
+
+/** Thrown by a handler: dead-letter the message now, with this reason. */
+export class DeadLetter extends Error {
+  override readonly name = 'DeadLetter';
+}
+
+/** The status that a code has as the error of a whole request. The result of one message has no status. */
+const ITEM_STATUS = new Map([
+  ['no_leader', 503],
+  ['retry', 503],
+  ['outcome_unknown', 503],
+  ['internal', 500],
+  ['overloaded', 429],
+  ['rate_limited', 429],
+  ['bad_request', 400],
+  ['invalid_request', 400],
+  ['message_too_large', 413],
+  ['payload_too_large', 413],
+  ['name_too_long', 413],
+  ['queue_not_found', 404],
+  ['queue_deleted', 404],
+]);
+
+/** The error for a response of the broker. */
+export function errorOf(code: string, message: string, status?: number): LanewayError {
+  const details = { code, status };
+  const kind = status ?? ITEM_STATUS.get(code) ?? 0;
+  // These last until someone frees space or raises a quota, so a send does not wait for them.
+  if (code === 'limit_reached' || code === 'storage_full') return new LanewayError(message, { ...details, retryable: true });
+  if (kind >= 500) return new UnavailableError(message, { ...details, maybeApplied: code !== 'no_leader' && code !== 'retry' });
+  if (kind === 408 || kind === 429) return new UnavailableError(message, details);
+  if (kind === 400 || kind === 413) return new InvalidRequestError(message, details);
+  if (kind === 401 || kind === 403) return new AuthError(message, details);
+  if (kind === 404) return new NotFoundError(message, details);
+  return kind === 409 ? new ConflictError(message, details) : new LanewayError(message, details);
+}
+
+export function invalid(message: string): InvalidRequestError {
+  return new InvalidRequestError(message, { code: 'invalid_argument' });
+}
+
+export function checkInteger(name: string, value: number, min: number, max: number): number {
+  if (!Number.isInteger(value) || value < min || value > max) {
+    throw invalid(`${name} must be an integer from ${min} to ${max}, not ${inspect(value)}`);
+  }
+  return value;
+}
+
+/** JavaScript can throw any value. */
+export function textOf(thrown: unknown): string {
+  if (thrown instanceof Error) return String(thrown.message || thrown.name);
+  return typeof thrown === 'string' ? thrown : inspect(thrown);
+}

@@ -1,0 +1,115 @@
+/** A queue that keeps messages in order per lane, for any number of consumer groups. */
+
+import { randomUUID } from 'node:crypto';
+
+import { errorOf, invalid } from './errors.js';
+import { Producer, type Sent, type Sink } from './producer.js';
+import { type Context, Queue, type QueueInfo, type WorkOptions, toJson, toSeconds } from './queue.js';
+import { Router } from './routing.js';
+import { activeTraceparent } from './tracing.js';
+import type { Transport } from './transport.js';
+import type { PushItem } from './wire.js';
+import { LaneSource } from './worker/lane-source.js';
+
+const DEFAULT_LANE = 'Default';
+
+export interface LaneSendOptions {
+  /** Messages of one lane are handled in the order of the calls to `send`. The default is `Default`. */
+  lane?: string;
+  /** A lane stores each id once within the queue's deduplication window. */
+  dedupId?: string;
+}
+
+export interface LaneWorkOptions extends WorkOptions {
+  /** The consumer group. Each group gets every message. Workers without one share a group. */
+  group?: string;
+  /** Where a new group starts. The default is `oldest`. */
+  start?: 'oldest' | 'new';
+}
+
+export interface LaneQueueSettings {
+  /** How many failures are retried before a message becomes a dead letter. The default is 3. */
+  retryLimit?: number;
+  /** The delay after a first failure, which doubles with each further one. The default is none. */
+  retryDelayMs?: number;
+  /** Where the doubling stops. */
+  retryDelayMaxMs?: number;
+  /** How long a lane remembers a `dedupId`. The default is an hour. */
+  dedupWindowMs?: number;
+  /** Deletes messages at this age once every group has handled them. By default they are kept for ever. */
+  completedRetentionMs?: number;
+}
+
+export class LaneQueue<T = unknown> extends Queue<T, LaneWorkOptions> {
+  readonly #producer: Producer;
+
+  /** @internal */
+  constructor(context: Context, name: string) {
+    super(context, 'lane', name);
+    const { transport, buffer } = context;
+    this.#producer = new Producer(transport, buffer, new Router(transport, 'lane', name), pushSink(transport));
+  }
+
+  /** Resolves when the message is durable. The first send creates the queue and the lane. */
+  async send(data: T, options: LaneSendOptions = {}): Promise<Sent> {
+    const item = pushItem(this.name, data, options);
+    return this.#producer.send({ json: toJson(data, item), lane: item.partition, repeatable: Boolean(options.dedupId), traceparent: activeTraceparent() });
+  }
+
+  /** Creates the queue, or changes the given settings of an existing one. */
+  async create(settings: LaneQueueSettings = {}): Promise<void> {
+    const completedRetentionSeconds = toSeconds('completedRetentionMs', settings.completedRetentionMs);
+    const options = {
+      retryLimit: settings.retryLimit,
+      dedupWindowSeconds: toSeconds('dedupWindowMs', settings.dedupWindowMs),
+      retentionEnabled: completedRetentionSeconds ? true : undefined,
+      completedRetentionSeconds,
+    };
+    await this.transport.call('POST /api/v1/configure', { body: { queue: this.name, mode: 'merge', options } });
+    const { retryDelayMs: retryBackoffMs, retryDelayMaxMs: retryBackoffMaxMs } = settings;
+    if ((retryBackoffMs ?? retryBackoffMaxMs) === undefined) return;
+    await this.transport.call('PATCH /api/v1/resources/queues/{queue}/controls', { parameter: this.name, body: { retryBackoffMs, retryBackoffMaxMs } });
+  }
+
+  async info(): Promise<QueueInfo> {
+    // The totals cover all lanes, however few are listed.
+    const { totals } = await this.transport.call('GET /api/v1/resources/queues/{queue}', { parameter: this.name, query: { limit: 1 } });
+    return { name: this.name, pending: totals.pending, inFlight: totals.processing, deadLetters: totals.deadLetter };
+  }
+
+  /** @internal */
+  protected source(leaseSeconds: number, { group, start = 'oldest' }: LaneWorkOptions = {}): LaneSource {
+    if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
+    if (start === 'new' && !group) throw invalid("start: 'new' needs a group");
+    return new LaneSource(this.transport, this.name, leaseSeconds, group, start);
+  }
+
+  /** @internal */
+  protected deadLetterStore(): Promise<{ queue: string }> {
+    return Promise.resolve({ queue: this.name });
+  }
+}
+
+/** @internal */
+export function pushItem(queue: string, payload: unknown, { lane, dedupId }: LaneSendOptions): Required<PushItem> {
+  // A lane given as 42 and as '42' must be one lane here too, or two requests could overtake each other.
+  return { queue, partition: String(lane ?? '') || DEFAULT_LANE, payload, transactionId: dedupId || randomUUID() };
+}
+
+/** The request id covers queues whose deduplication is off. The transaction ids cover a request that a hung node applies much later. */
+function pushSink(transport: Transport): Sink {
+  return {
+    messagesMax: 1_000,
+    async store(messages, requestId, node) {
+      const traceparent = messages[0]?.traceparent;
+      const results = await transport.request('POST /api/v1/push', {
+        body: `{"items":[${messages.map((message) => message.json).join(',')}]}`,
+        headers: { 'x-laneway-request-id': requestId, ...(traceparent && { traceparent }) },
+        node,
+      });
+      return results.map(({ status, message_id: id, code, error }) =>
+        status === 'error' ? errorOf(code ?? 'internal', error ?? 'the message was rejected') : { id, duplicate: status === 'duplicate' },
+      );
+    },
+  };
+}

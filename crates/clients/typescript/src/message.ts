@@ -1,0 +1,67 @@
+/** What a handler receives. */
+
+/** One delivery of a message. `T` is the type that you expect of its payload, and is not checked. */
+export interface Message<T = unknown> {
+  readonly id: string;
+  readonly queue: string;
+  /** The lane or FIFO group. A message of a standard queue has none. */
+  readonly lane: string | undefined;
+  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. */
+  readonly data: T;
+  /** The payload as text. */
+  readonly body: string;
+  /** 1 for a first delivery. On a lane it counts the deliveries of the batch that the message came in. */
+  readonly attempt: number;
+  /** A message of a lane queue has at most `traceparent`. */
+  readonly attributes: Readonly<Record<string, string>>;
+  /** Aborts when the lease is lost or the shutdown timeout passes. The handler should then stop, because the message comes again. */
+  readonly signal: AbortSignal;
+}
+
+/** Returning acknowledges the message, and throwing fails it. */
+export type Handler<T = unknown> = (message: Message<T>) => unknown;
+
+type Fields = Omit<Message, 'body' | 'signal'> & { body?: string };
+
+/** `R` is what the broker needs to settle the delivery. */
+export class Delivery<R> implements Message {
+  readonly id: string;
+  readonly queue: string;
+  readonly lane: string | undefined;
+  readonly data: unknown;
+  readonly attempt: number;
+  readonly attributes: Readonly<Record<string, string>>;
+  /** The state of a transaction that acknowledges this message. */
+  transaction: 'committing' | 'committed' | undefined;
+  readonly #receipt: R;
+  #body: string | undefined;
+  // Created on demand, because it costs more than the rest of a delivery.
+  #controller: AbortController | undefined;
+
+  constructor(fields: Fields, receipt: R) {
+    this.id = fields.id;
+    this.queue = fields.queue;
+    this.lane = fields.lane;
+    this.data = fields.data;
+    this.attempt = fields.attempt;
+    this.attributes = fields.attributes;
+    this.#body = fields.body;
+    this.#receipt = receipt;
+  }
+
+  get receipt(): R {
+    return this.#receipt;
+  }
+
+  get body(): string {
+    return (this.#body ??= JSON.stringify(this.data));
+  }
+
+  get signal(): AbortSignal {
+    return (this.#controller ??= new AbortController()).signal;
+  }
+
+  cancel(reason: Error): void {
+    (this.#controller ??= new AbortController()).abort(reason);
+  }
+}

@@ -1,0 +1,185 @@
+/** What both kinds of queue have in common. */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { LanewayError, checkInteger, invalid, textOf } from './errors.js';
+import type { Handler } from './message.js';
+import type { SendBuffer } from './send-buffer.js';
+import type { Transport } from './transport.js';
+import type { QueueKind } from './wire.js';
+import { QueueWorker, type Worker } from './worker.js';
+import { parseJson } from './worker/message-source.js';
+import type { Source } from './worker/source.js';
+
+const PAGE_SIZE = 100;
+const TASK_POLL_MS = 100;
+const HOUR_MS = 3_600_000;
+const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
+
+export interface WorkOptions {
+  /** How many handlers run at once. The default is 1. */
+  concurrency?: number;
+  /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30,000. */
+  leaseMs?: number;
+  /** How long a worker that stops waits for running handlers before it cancels them. The default is 30,000. */
+  shutdownTimeoutMs?: number;
+}
+
+export interface QueueInfo {
+  readonly name: string;
+  /** Messages that wait for a worker, including delayed ones. On a lane queue, those of the slowest group. */
+  readonly pending: number;
+  readonly inFlight: number;
+  readonly deadLetters: number;
+}
+
+export interface DeadLetterInfo {
+  /** The argument for `replay`. */
+  readonly id: string;
+  readonly lane: string | undefined;
+  /** The consumer group or the message queue in which it failed. */
+  readonly origin: string;
+  readonly error: string;
+  readonly attempts: number;
+  readonly failedAt: Date;
+  /** The first 64 KiB of the payload, as text. */
+  readonly body: string;
+  /** The payload, unless `body` is cut off or is not JSON. */
+  readonly data: unknown;
+}
+
+/**
+ * What the queues of one client share.
+ * @internal
+ */
+export interface Context {
+  readonly transport: Transport;
+  readonly buffer: SendBuffer;
+  readonly warn: (text: string) => void;
+  /** The running workers, each with the promise of its `run`. */
+  readonly workers: Map<Worker, Promise<void>>;
+}
+
+export abstract class Queue<T, Options extends WorkOptions> {
+  readonly name: string;
+  readonly #context: Context;
+  readonly #kind: QueueKind;
+
+  /** @internal */
+  constructor(context: Context, kind: QueueKind, name: string) {
+    // Half of a surrogate pair has no form in a URL.
+    if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name)) throw invalid('a queue name must be text that is not empty');
+    this.name = name;
+    this.#context = context;
+    this.#kind = kind;
+  }
+
+  abstract info(): Promise<QueueInfo>;
+
+  /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
+  async work(handler: Handler<T>, options?: Options): Promise<void> {
+    const worker = this.worker(handler, options);
+    const stop = (): void => {
+      for (const signal of SIGNALS) process.off(signal, stop);
+      worker.stop();
+    };
+    for (const signal of SIGNALS) process.on(signal, stop);
+    try {
+      await worker.run();
+    } finally {
+      stop();
+    }
+  }
+
+  /** Like `work`, for an application that handles signals itself. */
+  worker(handler: Handler<T>, options?: Options): Worker {
+    if (typeof handler !== 'function') throw invalid('the handler must be a function');
+    const { transport, warn, workers } = this.#context;
+    const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
+    const leaseMs = checkInteger('leaseMs', options?.leaseMs ?? 30_000, 1_000, 6 * HOUR_MS);
+    const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 30_000, 0, 24 * HOUR_MS);
+    const source = this.source(Math.ceil(leaseMs / 1000), options);
+    const worker = new QueueWorker(transport, source, handler as Handler, { concurrency, shutdownTimeoutMs, warn });
+    let running: Promise<void> | undefined;
+    return {
+      run: () => {
+        if (!running) workers.set(worker, (running = worker.run().finally(() => workers.delete(worker))));
+        return running;
+      },
+      stop: () => worker.stop(),
+    };
+  }
+
+  /** Lists the queue's dead letters, newest first. */
+  async *deadLetters(): AsyncGenerator<DeadLetterInfo, void> {
+    const { queue, origin } = await this.deadLetterStore();
+    let cursor: string | undefined;
+    do {
+      const query = { kind: this.#kind, queue, limit: PAGE_SIZE, cursor };
+      const page = await this.#context.transport.call('GET /v1/dead-letters/messages', { query });
+      for (const letter of page.messages) {
+        if (origin !== undefined && letter.origin !== origin) continue;
+        const { id, error, attempts, preview: body } = letter;
+        const data = Buffer.byteLength(body) < letter.payloadBytes ? undefined : parseJson(body);
+        yield { id, lane: letter.orderingKey ?? undefined, origin: letter.origin, error, attempts, failedAt: new Date(letter.failedAt), body, data };
+      }
+      cursor = page.nextCursor ?? undefined;
+    } while (cursor);
+  }
+
+  /** Sends one dead letter back to the queue, or all of them if called without an argument. Returns their number once they are back. */
+  async replay(...letter: [] | [id: string]): Promise<number> {
+    const { transport } = this.#context;
+    const { queue, origin } = await this.deadLetterStore();
+    const query = { kind: this.#kind, queue };
+    if (letter.length > 0) {
+      // An id that is undefined by mistake must not replay everything.
+      if (!letter[0]) throw invalid('the id of a dead letter must be text that is not empty');
+      await transport.call('POST /v1/dead-letters/messages/{letter}/replay', { parameter: letter[0], query, body: {} });
+      return 1;
+    }
+    let task = await transport.call('POST /v1/dead-letters/tasks/replay', { query, body: { origin } });
+    while (task.status === 'running' || task.status === 'cancelling') {
+      await sleep(TASK_POLL_MS);
+      task = await transport.call('GET /v1/dead-letters/tasks/{task}', { parameter: task.id ?? '' });
+    }
+    if (task.status === 'done') return task.processed;
+    throw new LanewayError(`the replay ended after ${task.processed} dead letters: ${task.failure ?? task.status}`, { code: 'replay_incomplete' });
+  }
+
+  /** @internal */
+  protected get transport(): Transport {
+    return this.#context.transport;
+  }
+
+  /** @internal */
+  protected abstract source(leaseSeconds: number, options: Options | undefined): Source<unknown>;
+
+  /**
+   * The queue that holds the dead letters, and the origin that tells them from those of other queues.
+   * @internal
+   */
+  protected abstract deadLetterStore(): Promise<{ queue: string; origin?: string }>;
+}
+
+/**
+ * Returns the JSON text of `value`, which is or contains `payload`.
+ * @internal
+ */
+export function toJson(payload: unknown, value: unknown = payload): string {
+  // JSON.stringify would leave these out without an error.
+  if (['undefined', 'function', 'symbol'].includes(typeof payload)) throw invalid(`a payload must be a JSON value, not ${typeof payload}`);
+  try {
+    return JSON.stringify(value);
+  } catch (error) {
+    throw invalid(`a payload must be a JSON value: ${textOf(error)}`);
+  }
+}
+
+/**
+ * The broker counts in whole seconds.
+ * @internal
+ */
+export function toSeconds(name: string, ms: number | undefined): number | undefined {
+  return ms === undefined ? undefined : Math.ceil(checkInteger(name, ms, 0, Number.MAX_SAFE_INTEGER) / 1000);
+}

@@ -1,0 +1,73 @@
+/** Acknowledges and sends messages of lane queues in one commit. */
+
+import { ConflictError, InvalidRequestError, invalid } from './errors.js';
+import { type LaneQueue, type LaneSendOptions, pushItem } from './lane-queue.js';
+import { Delivery, type Message } from './message.js';
+import { toJson } from './queue.js';
+import { activeTraceparent } from './tracing.js';
+import type { Transport } from './transport.js';
+import type { Operation } from './wire.js';
+import type { LaneReceipt } from './worker/lane-source.js';
+
+export class Transaction {
+  readonly #transport: Transport;
+  /** As JSON text, so that a later change to a payload has no effect. */
+  readonly #operations: string[] = [];
+  readonly #acked: Delivery<unknown>[] = [];
+  #hasOwnIds = false;
+  #commit: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** Acknowledges the message that a handler is working on. After the commit, its worker does not settle it again. */
+  ack(message: Message): this {
+    if (!(message instanceof Delivery) || typeof message.receipt !== 'object') {
+      throw invalid('a transaction can acknowledge only a message of a lane queue');
+    }
+    this.#add(toJson({ type: 'ack', ...(message.receipt as LaneReceipt), status: 'completed' } satisfies Operation));
+    this.#acked.push(message);
+    return this;
+  }
+
+  /** Sends to a lane queue. It does not wait for earlier calls of that queue's own `send`. */
+  send<T>(queue: LaneQueue<T> | string, data: T, options: LaneSendOptions = {}): this {
+    const name = typeof queue === 'string' ? queue : queue.name;
+    this.#add(toJson(data, { type: 'push', ...pushItem(name, data, options) } satisfies Operation));
+    this.#hasOwnIds ||= Boolean(options.dedupId);
+    return this;
+  }
+
+  /** Applies all of it or nothing. It throws `ConflictError` if a lease has ended or a `dedupId` is a duplicate. */
+  commit(): Promise<void> {
+    return (this.#commit ??= this.#send());
+  }
+
+  #add(operation: string): void {
+    if (this.#commit) throw invalid('the transaction has been committed');
+    this.#operations.push(operation);
+  }
+
+  async #send(): Promise<void> {
+    if (this.#operations.length === 0) return;
+    const traceparent = activeTraceparent();
+    const request = { body: `{"operations":[${this.#operations.join(',')}]}`, headers: { ...(traceparent && { traceparent }) } };
+    const open = this.#acked.filter((delivery) => !delivery.transaction);
+    let committed = false;
+    for (const delivery of open) delivery.transaction = 'committing';
+    try {
+      await this.#transport.retry({ repeatable: false }, async (node, outcomeUnknown) => {
+        const { success, reason, error } = await this.#transport.request('POST /api/v1/transaction', { ...request, node });
+        // Only an earlier attempt can have stored the ids that were generated here.
+        if (success || (reason === 'duplicate' && outcomeUnknown && !this.#hasOwnIds)) return;
+        const Failure = reason === 'bad_request' ? InvalidRequestError : ConflictError;
+        throw new Failure(`the transaction was rolled back: ${error ?? reason}`, { code: reason ?? 'conflict' });
+      });
+      committed = true;
+    } finally {
+      for (const delivery of open) delivery.transaction = committed ? 'committed' : undefined;
+    }
+  }
+}

@@ -1,0 +1,267 @@
+/** HTTP requests to the nodes of one cluster, with failover. */
+
+import { X509Certificate } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { Pool } from 'undici';
+
+import { LanewayError, OutcomeUnknownError, UnavailableError, errorOf, invalid, textOf } from './errors.js';
+import type { Routes } from './wire.js';
+
+const AVOID_FAILED_MS = 5_000;
+/** Longer, because each try of a hung node costs a whole timeout. */
+const AVOID_HUNG_MS = 30_000;
+const BACKOFF_FIRST_MS = 25;
+const BACKOFF_MAX_MS = 2_000;
+const RESPONSE_BYTES_MAX = 256 << 20;
+/** These failures precede the request, so it was not applied. */
+const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
+const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
+
+export interface TransportOptions {
+  urls: readonly string[];
+  token: string | undefined;
+  caFile: string | undefined;
+  timeoutMs: number;
+  deliveryTimeoutMs: number;
+}
+
+type Part<R extends keyof Routes, K extends string> = Routes[R] extends Record<K, infer T> ? T : never;
+
+export interface Request<R extends keyof Routes> {
+  /** The value of the route's one path parameter. */
+  parameter?: string;
+  query?: Part<R, 'query'>;
+  /** A string is JSON text already. */
+  body?: Part<R, 'body'> | string;
+  headers?: Record<string, string>;
+  /** The index of a URL. By default, the node in use. */
+  node?: number;
+  /** The length of a long poll, which adds to the timeout. */
+  waitMs?: number;
+  signal?: AbortSignal;
+}
+
+export interface Retry {
+  deadline?: number;
+  /** The node to prefer while it is healthy. */
+  node?: number;
+  /** Whether the caller can repeat the call after an unknown outcome. */
+  repeatable: boolean;
+}
+
+interface Node {
+  readonly origin: string;
+  readonly basePath: string;
+  readonly pool: Pool;
+  avoidUntil: number;
+}
+
+export class Transport {
+  readonly deliveryTimeoutMs: number;
+  readonly #timeoutMs: number;
+  readonly #nodes: Node[];
+  readonly #headers: Record<string, string> = { 'content-type': 'application/json' };
+  #current: number;
+  #closed = false;
+
+  constructor({ urls, token, caFile, timeoutMs, deliveryTimeoutMs }: TransportOptions) {
+    if (urls.length === 0) throw invalid('urls is empty');
+    if (token) {
+      if (!/^[!-~]+$/.test(token)) throw invalid('the token must consist of visible ASCII characters');
+      this.#headers.authorization = `Bearer ${token}`;
+    }
+    const ca = caFile ? readCertificates(caFile) : undefined;
+    this.#nodes = urls.map((text) => {
+      const { origin, pathname } = parseUrl(text, ca !== undefined);
+      // undici's own timeouts are off, because one timer covers the whole request. A Pool follows no redirects.
+      const pool = new Pool(origin, {
+        connect: { ca, timeout: timeoutMs },
+        headersTimeout: 0,
+        bodyTimeout: 0,
+        maxResponseSize: RESPONSE_BYTES_MAX,
+      });
+      return { origin, basePath: pathname.replace(/\/+$/, ''), pool, avoidUntil: 0 };
+    });
+    this.#current = Math.floor(Math.random() * urls.length);
+    this.#timeoutMs = timeoutMs;
+    this.deliveryTimeoutMs = deliveryTimeoutMs;
+  }
+
+  get nodeCount(): number {
+    return this.#nodes.length;
+  }
+
+  /** Returns `preferred` or the next healthy node. If all have failed lately, it is the one that is due first. */
+  pick(preferred: number = this.#current): number {
+    const now = performance.now();
+    let best = preferred;
+    for (let step = 0; step < this.#nodes.length; step++) {
+      const index = (preferred + step) % this.#nodes.length;
+      if (this.#node(index).avoidUntil <= now) return index;
+      if (this.#node(index).avoidUntil < this.#node(best).avoidUntil) best = index;
+    }
+    return best % this.#nodes.length;
+  }
+
+  /** Makes one attempt. It throws only `LanewayError`. */
+  async request<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
+    return (await this.exchange(route, request)).body;
+  }
+
+  /** Like `request`, and also returns the approximate size of the response. */
+  async exchange<R extends keyof Routes>(
+    route: R,
+    request: Request<R>,
+  ): Promise<{ body: Routes[R]['response']; bytes: number }> {
+    this.ensureOpen();
+    const node = this.#node(request.node ?? this.pick());
+    try {
+      const { status, text } = await this.#fetch(node, route, request);
+      return { body: parseResponse(status, text) as Routes[R]['response'], bytes: text.length };
+    } catch (error) {
+      if (error instanceof UnavailableError && !request.signal?.aborted) {
+        const avoidMs = error.code === 'no_response' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
+        node.avoidUntil = performance.now() + avoidMs;
+      }
+      throw error;
+    }
+  }
+
+  /** Repeats `attempt` over the nodes until it succeeds, fails for good or reaches the deadline. */
+  async retry<T>(retry: Retry, attempt: (node: number, outcomeUnknown: boolean) => Promise<T>): Promise<T> {
+    const deadline = retry.deadline ?? performance.now() + this.deliveryTimeoutMs;
+    let outcomeUnknown = false;
+    let untrusted = 0;
+    for (let failures = 0; ; failures++) {
+      try {
+        return await attempt(this.pick(retry.node), outcomeUnknown);
+      } catch (error) {
+        if (!(error instanceof LanewayError) || error instanceof OutcomeUnknownError) throw error;
+        outcomeUnknown ||= error instanceof UnavailableError && error.maybeApplied;
+        if (error.code === 'tls') untrusted++;
+        const delayMs = backoffMs(failures);
+        const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
+        if (!transient || performance.now() + delayMs >= deadline) {
+          throw outcomeUnknown ? new OutcomeUnknownError(error, retry.repeatable) : error;
+        }
+        await sleep(delayMs);
+      }
+    }
+  }
+
+  /** Sends a request that does no harm when it is repeated. */
+  call<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
+    return this.retry({ repeatable: true }, (node) => this.request(route, { ...request, node }));
+  }
+
+  ensureOpen(): void {
+    if (this.#closed) throw closedError();
+  }
+
+  /** Ends all connections, including those with a request in flight. */
+  async close(): Promise<void> {
+    this.#closed = true;
+    await Promise.all(this.#nodes.map((node) => node.pool.destroy()));
+  }
+
+  #node(index: number): Node {
+    return this.#nodes[index % this.#nodes.length] as Node;
+  }
+
+  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>): Promise<{ status: number; text: string }> {
+    const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PATCH', string];
+    const path = template.replace(/{\w+}/, () => encodeURIComponent(request.parameter ?? ''));
+    const limitMs = this.#timeoutMs + (request.waitMs ?? 0);
+    const controller = new AbortController();
+    const abort = (): void => controller.abort();
+    const timer = setTimeout(abort, limitMs);
+    request.signal?.addEventListener('abort', abort);
+    try {
+      const response = await node.pool.request({
+        method,
+        path: node.basePath + path + queryString(request.query ?? {}),
+        headers: { ...this.#headers, ...request.headers },
+        body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
+        signal: controller.signal,
+      });
+      return { status: response.statusCode, text: await response.body.text() };
+    } catch (cause) {
+      const system = (cause as NodeJS.ErrnoException).code ?? '';
+      const [code, what] = classify(system, controller.signal.aborted);
+      const detail = code === 'no_response' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
+      const maybeApplied = method !== 'GET' && (code === 'no_response' || code === 'connection_lost');
+      throw new UnavailableError(`${what} ${node.origin}: ${detail}`, { code, maybeApplied, cause });
+    } finally {
+      clearTimeout(timer);
+      request.signal?.removeEventListener('abort', abort);
+    }
+  }
+}
+
+/** Exponential backoff with jitter. */
+export function backoffMs(failures: number): number {
+  return Math.min(BACKOFF_FIRST_MS * 2 ** failures, BACKOFF_MAX_MS) * (0.5 + Math.random() / 2);
+}
+
+export function closedError(): LanewayError {
+  return new LanewayError('the client is closed', { code: 'closed' });
+}
+
+function classify(systemCode: string, timedOut: boolean): [code: string, what: string] {
+  if (timedOut) return ['no_response', 'no response from'];
+  if (TLS_FAILURE.test(systemCode)) return ['tls', 'no trusted TLS connection to'];
+  if (CONNECT_FAILURE.test(systemCode)) return ['cannot_connect', 'cannot connect to'];
+  return ['connection_lost', 'lost the connection to'];
+}
+
+function queryString(query: object): string {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined);
+  if (given.length === 0) return '';
+  return `?${given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}`;
+}
+
+function parseResponse(status: number, text: string): unknown {
+  if (status === 204) return undefined;
+  let body: unknown;
+  try {
+    body = JSON.parse(text);
+  } catch {
+    // A proxy can respond with a page of its own.
+  }
+  if (status < 300) {
+    if (typeof body === 'object' && body !== null) return body;
+    throw new UnavailableError('the response is not JSON', { code: 'bad_response', status, maybeApplied: true });
+  }
+  if (status < 400) {
+    throw new LanewayError(`the server sent a redirect (${status}), which is not followed: fix the URL`, { code: 'redirect', status });
+  }
+  // Queen's routes send {error, code}, and /v1 sends {error: {message, code}}.
+  const { error, code } = (body ?? {}) as { error?: string | { message?: string; code?: string } | null; code?: string };
+  const detail = typeof error === 'object' ? error : { message: error, code };
+  throw errorOf(detail?.code ?? `http_${status}`, detail?.message ?? `HTTP status ${status}`, status);
+}
+
+/** With a CA file only HTTPS is allowed, so that a forgotten scheme cannot expose a token. */
+function parseUrl(text: string, hasCa: boolean): URL {
+  const full = text.includes('://') ? text : `${hasCa ? 'https' : 'http'}://${text}`;
+  const url = URL.canParse(full) ? new URL(full) : undefined;
+  // The text is not quoted, because it may hold a secret.
+  if (!url || !['http:', 'https:'].includes(url.protocol) || url.username || url.password || url.search || url.hash) {
+    throw invalid('a URL must be host:port, or an http:// or https:// URL without credentials or a query');
+  }
+  if (hasCa && url.protocol !== 'https:') throw invalid(`a CA file needs an https:// URL, not ${url.origin}`);
+  return url;
+}
+
+function readCertificates(path: string): Buffer {
+  try {
+    const pem = readFileSync(path);
+    // Node.js would ignore an invalid file, and then distrust every node.
+    new X509Certificate(pem);
+    return pem;
+  } catch (error) {
+    throw invalid(`cannot read PEM certificates from ${path}: ${textOf(error)}`);
+  }
+}

@@ -1,0 +1,210 @@
+/** The parts of the HTTP API that the library uses. A test checks them against the broker's OpenAPI document. */
+
+export type QueueKind = 'lane' | 'message';
+
+export interface Routes {
+  'GET /v1/routing': { query: QueueQuery; response: Routing };
+
+  'POST /api/v1/push': { body: { items: PushItem[] }; response: PushResult[] };
+  'GET /api/v1/pop/queue/{queue}': { query: PopQuery; response: { messages: PoppedMessage[] } | undefined };
+  'POST /api/v1/pop/queue/{queue}': { query: PopQuery; body: AckBatch; response: { messages: PoppedMessage[]; acks: AckResult[] } };
+  'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
+  'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { success: boolean } };
+  'POST /api/v1/transaction': { body: { operations: Operation[] }; response: TransactionResponse };
+  'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
+  'PATCH /api/v1/resources/queues/{queue}/controls': { body: Controls; response: unknown };
+  'GET /api/v1/resources/queues/{queue}': { query: { limit: number }; response: LaneQueueDetail };
+
+  'POST /v1/queues': { body: QueueRequest; response: unknown };
+  'GET /v1/queues/{id}': { response: MessageQueueDetail };
+  'POST /v1/queues/{id}/messages': { body: { messages: SendMessage[] }; response: { messages: SendResult[] } };
+  'POST /v1/queues/{id}/receive': { body: ReceiveRequest; response: { messages: ReceivedMessage[]; acks?: SettleResult[] } };
+  'POST /v1/queues/{id}/ack': { body: { receipts: string[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/release': { body: { receipts: string[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/nack': { body: { receipts: Nack[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/dead-letter': { body: { receipts: Omit<Nack, 'delay'>[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/visibility': { body: { receipts: { receipt: string; visibilityTimeout: number }[] }; response: SettleResponse };
+
+  'GET /v1/dead-letters/messages': { query: QueueQuery & { limit: number; cursor?: string }; response: Letters };
+  'POST /v1/dead-letters/messages/{letter}/replay': { query: QueueQuery; body: object; response: unknown };
+  'POST /v1/dead-letters/tasks/replay': { query: QueueQuery; body: { origin?: string }; response: Task };
+  'GET /v1/dead-letters/tasks/{task}': { response: Task };
+}
+
+interface QueueQuery {
+  kind: QueueKind;
+  queue: string;
+}
+
+export interface Routing {
+  node: number;
+  slots: number[];
+  leaders: (number | null)[];
+  queue?: { seed: string; slot?: number | null } | null;
+}
+
+export interface PushItem {
+  queue: string;
+  partition?: string;
+  payload: unknown;
+  transactionId: string;
+}
+
+export interface PushResult {
+  message_id: string;
+  status: 'queued' | 'duplicate' | 'error';
+  error?: string | null;
+  code?: string | null;
+}
+
+export interface PopQuery {
+  consumerGroup?: string;
+  subscriptionMode: 'all' | 'new';
+  partitions: number;
+  leaseSeconds: number;
+  batch?: number;
+  wait?: boolean;
+  timeout?: number;
+}
+
+export interface PoppedMessage {
+  id: string;
+  transactionId: string;
+  data: unknown;
+  partition: string;
+  partitionId: string;
+  leaseId: string;
+  consumerGroup: string;
+  deliveryAttempt: number;
+  /** Only if the node has tracing on. */
+  traceparent?: string | null;
+}
+
+export interface Ack {
+  transactionId: string;
+  partitionId: string;
+  leaseId: string;
+  consumerGroup: string;
+  status: string;
+  error?: string;
+}
+
+interface AckBatch {
+  acknowledgments: Ack[];
+}
+
+export interface AckResult {
+  success: boolean;
+  error?: string | null;
+}
+
+export type Operation = ({ type: 'ack' } & Ack) | ({ type: 'push' } & PushItem);
+
+interface TransactionResponse {
+  success: boolean;
+  reason?: string | null;
+  error?: string | null;
+}
+
+interface LaneOptions {
+  retryLimit?: number;
+  dedupWindowSeconds?: number;
+  retentionEnabled?: boolean;
+  completedRetentionSeconds?: number;
+}
+
+interface Controls {
+  retryBackoffMs?: number;
+  retryBackoffMaxMs?: number;
+}
+
+interface LaneQueueDetail {
+  totals: { pending: number; processing: number; deadLetter: number };
+}
+
+interface QueueRequest {
+  name: string;
+  type?: 'standard' | 'fifo';
+  retention?: number;
+  contentBasedDeduplication?: boolean;
+  redrive?: { deadLetterQueue: string; maxReceiveCount: number };
+  retry?: { delay: number; backoff: 'exponential'; maxDelay?: number };
+}
+
+interface MessageQueueDetail {
+  name: string;
+  redrive?: { deadLetterQueue: string } | null;
+  approximate?: { visible: number; inFlight: number; delayed: number; deadLettered: number } | null;
+}
+
+export interface SendMessage {
+  body: string;
+  attributes?: Record<string, string>;
+  delay?: number;
+  groupId?: string;
+  dedupId?: string;
+}
+
+interface ErrorDetail {
+  code: string;
+  message: string;
+  retryable: boolean;
+}
+
+export interface SendResult {
+  messageId?: string | null;
+  duplicate?: boolean | null;
+  error?: ErrorDetail | null;
+}
+
+interface ReceiveRequest {
+  maxMessages: number;
+  waitTime: number;
+  visibilityTimeout: number;
+  ack?: string[];
+}
+
+export interface ReceivedMessage {
+  messageId: string;
+  body: string;
+  attributes: Record<string, string>;
+  receiveCount: number;
+  groupId?: string | null;
+  receipt: string;
+}
+
+export interface Nack {
+  receipt: string;
+  error: string;
+  delay?: number;
+}
+
+export interface SettleResponse {
+  results: SettleResult[];
+}
+
+export interface SettleResult {
+  ok: boolean;
+  error?: ErrorDetail | null;
+}
+
+interface Letters {
+  messages: {
+    id: string;
+    orderingKey?: string | null;
+    origin: string;
+    error: string;
+    attempts: number;
+    failedAt: string;
+    preview: string;
+    payloadBytes: number;
+  }[];
+  nextCursor?: string | null;
+}
+
+interface Task {
+  id?: string | null;
+  status: string;
+  processed: number;
+  failure?: string | null;
+}

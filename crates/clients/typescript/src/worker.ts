@@ -1,0 +1,313 @@
+/** Runs a handler for the messages of one queue. */
+
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { inspect } from 'node:util';
+
+import { AuthError, DeadLetter, LanewayError, RetryAfter, UnavailableError, textOf } from './errors.js';
+import type { Delivery, Handler } from './message.js';
+import { inTrace } from './tracing.js';
+import { type Transport, backoffMs } from './transport.js';
+import { Leases, TICK_MS } from './worker/leases.js';
+import { Prefetch } from './worker/prefetch.js';
+import { Settler } from './worker/settler.js';
+import { type Batch, type Ending, type Source, toBatches } from './worker/source.js';
+
+const LONG_POLL_MS = 10_000;
+const RECEIVES_MAX = 4;
+/** The worker receives no more while this many batches wait for an ack or a `RetryAfter`. */
+const UNSETTLED_MAX = 10_000;
+/** A prefetched message that has not started after this time goes back, so that another worker can take it. */
+const HOLD_MS_MAX = 5_000;
+/** Handlers that never wait for I/O would otherwise keep timers, signals and responses from being processed. */
+const TURN_MS_MAX = 20;
+/** Aborting a poll whose response is on its way would leave its messages leased, so a busy queue gets time to respond. */
+const POLL_GRACE_MS = 250;
+/** The time after the last handler, or after the shutdown timeout, for the last acks. */
+const FLUSH_MS = 10_000;
+const WARN_INTERVAL_MS = 10_000;
+const ERROR_CHARS_MAX = 1_024;
+const RELEASE: Ending = { action: 'release' };
+
+/** Consumes one queue. It does not handle signals. */
+export interface Worker {
+  /** Resolves once the worker has stopped. It rejects with an error that a retry cannot fix, such as a revoked key. */
+  run(): Promise<void>;
+  /** Stops receiving, lets running handlers finish, and returns the other messages without using an attempt. */
+  stop(): void;
+}
+
+export interface WorkerSettings {
+  readonly concurrency: number;
+  readonly shutdownTimeoutMs: number;
+  readonly warn: (text: string) => void;
+}
+
+export class QueueWorker<R> implements Worker {
+  readonly #source: Source<R>;
+  readonly #handler: Handler;
+  readonly #settings: WorkerSettings;
+  readonly #prefetch: Prefetch;
+  readonly #settler: Settler<R>;
+  readonly #leases: Leases<R>;
+  readonly #ready = new Set<Batch<R>>();
+  readonly #running = new Set<Batch<R>>();
+  /** A lane can come again while a handler that lost its lease is still running. */
+  readonly #runningLanes = new Set<string>();
+  /** The messages of ready and running batches that are not finished. */
+  #unfinished = 0;
+  /** The sizes of the receives in flight. */
+  readonly #requested: number[] = [];
+  #lastReceive: 'full' | 'short' | 'empty' = 'short';
+  #poll: AbortController | undefined;
+  #receiveFailures = 0;
+  #receiveAt = 0;
+  #turnAt = 0;
+  #warnedAt = -Infinity;
+  #scheduled = false;
+  #stoppedAt: number | undefined;
+  #flushUntil = Infinity;
+  #fatal: Error | undefined;
+  #finish: (() => void) | undefined;
+
+  constructor(transport: Transport, source: Source<R>, handler: Handler, settings: WorkerSettings) {
+    this.#source = source;
+    this.#handler = handler;
+    this.#settings = settings;
+    this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax);
+    const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
+    const failed = (error: unknown): boolean => this.#noteError(error);
+    this.#leases = new Leases(transport, source, { lost, failed });
+    this.#settler = new Settler(source, { lost, failed, settled: (batch) => this.#leases.delete(batch), wake: () => this.#schedule() });
+  }
+
+  async run(): Promise<void> {
+    const timer = setInterval(() => this.#tick(), TICK_MS);
+    await new Promise<void>((resolve) => {
+      this.#finish = resolve;
+      this.#schedule();
+    });
+    this.#finish = undefined;
+    clearInterval(timer);
+    this.#settler.close();
+    if (this.#fatal) throw this.#fatal;
+  }
+
+  stop(): void {
+    if (this.#stoppedAt !== undefined) return;
+    this.#stoppedAt = performance.now();
+    for (const batch of this.#leases.batches()) this.#giveBack(batch);
+    this.#schedule();
+  }
+
+  /** Runs `pump` once the handlers of this turn are done, so that their acks travel together. */
+  #schedule(): void {
+    if (this.#scheduled) return;
+    this.#scheduled = true;
+    setImmediate(() => {
+      this.#scheduled = false;
+      if (this.#finish) this.#pump();
+    });
+  }
+
+  #pump(): void {
+    this.#turnAt = performance.now();
+    for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
+    this.#settler.flush();
+    if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0) this.#finish?.();
+  }
+
+  #tick(): void {
+    const now = performance.now();
+    this.#leases.tick(now);
+    for (const batch of this.#leases.batches()) {
+      if (batch.postponed && now >= batch.postponed.until) this.#giveBack(batch);
+    }
+    for (const batch of this.#ready) {
+      if (this.#isOverdue(batch, now)) this.#giveBack(batch);
+    }
+    if (this.#stoppedAt !== undefined) this.#tickShutdown(now, now - this.#stoppedAt);
+    this.#schedule();
+  }
+
+  #tickShutdown(now: number, elapsedMs: number): void {
+    if (elapsedMs >= POLL_GRACE_MS) this.#poll?.abort();
+    if (this.#running.size === 0 || elapsedMs >= this.#settings.shutdownTimeoutMs || this.#fatal instanceof AuthError) {
+      for (const batch of this.#running) this.#cancel(batch, 'shutdown', 'the worker is stopping');
+      this.#flushUntil = Math.min(this.#flushUntil, now + FLUSH_MS);
+    }
+    if (now >= this.#flushUntil) {
+      this.#warn('stopped with unsettled messages, which come again when their leases end');
+      this.#finish?.();
+    }
+  }
+
+  #nextReceive(): number {
+    const parallelMax = this.#lastReceive === 'full' ? RECEIVES_MAX : 1;
+    const batches = this.#ready.size + this.#running.size;
+    if (this.#stoppedAt !== undefined || this.#turnAt < this.#receiveAt) return 0;
+    if (this.#requested.length >= parallelMax || this.#leases.size - batches >= UNSETTLED_MAX) return 0;
+    return this.#prefetch.next(this.#unfinished, batches, this.#requested);
+  }
+
+  async #receive(limit: number): Promise<void> {
+    const acks = this.#settler.takeAcks();
+    const poll = this.#lastReceive === 'empty' && acks.length === 0 ? (this.#poll = new AbortController()) : undefined;
+    const requestedAt = performance.now();
+    this.#requested.push(limit);
+    try {
+      const { deliveries, bytes, verdicts } = await this.#source.receive({ limit, acks, waitMs: poll ? LONG_POLL_MS : 0, signal: poll?.signal });
+      this.#settler.apply(acks, verdicts);
+      this.#receiveFailures = 0;
+      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
+      // A node that is shutting down ends polls at once.
+      if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
+      if (deliveries.length > 0) this.#accept(deliveries, bytes, requestedAt);
+    } catch (error) {
+      this.#settler.apply(acks, []);
+      this.#lastReceive = 'short';
+      this.#receiveAt = performance.now() + backoffMs(this.#receiveFailures++);
+      if (!poll?.signal.aborted && !this.#noteError(error)) this.#fail(error);
+    }
+    if (poll) this.#poll = undefined;
+    this.#requested.splice(this.#requested.indexOf(limit), 1);
+    this.#schedule();
+  }
+
+  #accept(deliveries: Delivery<R>[], bytes: number, requestedAt: number): void {
+    const batches = toBatches(deliveries);
+    this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined);
+    this.#leases.add(batches, requestedAt);
+    this.#unfinished += deliveries.length;
+    for (const batch of batches) {
+      this.#ready.add(batch);
+      if (this.#stoppedAt !== undefined) this.#giveBack(batch);
+    }
+    this.#turnAt = performance.now();
+    for (let batch = this.#claim(); batch; batch = this.#claim()) void this.#occupySlot(batch);
+  }
+
+  /** Moves the next batch that can start from `ready` to `running`. */
+  #claim(): Batch<R> | undefined {
+    if (this.#running.size >= this.#settings.concurrency) return undefined;
+    for (const batch of this.#ready) {
+      if (batch.lane !== undefined) {
+        if (this.#runningLanes.has(batch.lane)) continue;
+        this.#runningLanes.add(batch.lane);
+      }
+      this.#ready.delete(batch);
+      this.#running.add(batch);
+      return batch;
+    }
+    return undefined;
+  }
+
+  async #occupySlot(first: Batch<R>): Promise<void> {
+    for (let batch: Batch<R> | undefined = first; batch; batch = this.#claim()) {
+      for (let delivery = batch.current; delivery && !batch.ending && !batch.postponed; delivery = batch.current) {
+        if (performance.now() - this.#turnAt > TURN_MS_MAX) {
+          await nextTurn();
+          this.#turnAt = performance.now();
+        }
+        const now = performance.now();
+        const mustStop = batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
+        const ending = mustStop ? RELEASE : await this.#handle(batch, delivery, now);
+        if (ending) {
+          this.#end(batch, ending);
+        } else {
+          this.#unfinished--;
+          batch.completed++;
+          if (delivery.transaction === 'committed') batch.confirmed = batch.completed;
+        }
+        this.#settler.update(batch);
+        this.#schedule();
+      }
+      this.#running.delete(batch);
+      if (batch.lane !== undefined) this.#runningLanes.delete(batch.lane);
+    }
+  }
+
+  /** Returns nothing if the message is completed. */
+  async #handle(batch: Batch<R>, delivery: Delivery<R>, startedAt: number): Promise<Ending | undefined> {
+    try {
+      await inTrace(delivery.attributes.traceparent, () => this.#handler(delivery));
+      return undefined;
+    } catch (thrown) {
+      const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);
+      if (delivery.transaction !== 'committed') {
+        if (batch.cancelled) return RELEASE;
+        if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
+        if (thrown instanceof DeadLetter) return { action: 'deadLetter', error };
+      }
+      this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
+      return delivery.transaction === 'committed' ? undefined : { action: 'fail', error };
+    } finally {
+      this.#prefetch.noteHandled(performance.now() - startedAt);
+    }
+  }
+
+  #isOverdue(batch: Batch<R>, now: number): boolean {
+    if (now - batch.receivedAt <= HOLD_MS_MAX) return false;
+    this.#prefetch.reset();
+    return true;
+  }
+
+  #end(batch: Batch<R>, ending: Ending): void {
+    this.#unfinished -= batch.deliveries.length - batch.completed;
+    const delayMs = ending.action === 'fail' && !this.#source.delaysRetries ? ending.delayMs : undefined;
+    if (delayMs && this.#stoppedAt === undefined) {
+      batch.postponed = { ending, until: performance.now() + delayMs };
+      // Settling a lane needs only the failed message and the next, so the rest can leave memory.
+      batch.deliveries.splice(batch.completed + 2);
+    } else {
+      batch.ending = ending;
+    }
+  }
+
+  /** Ends a batch that waits for a handler or for a `RetryAfter`. It leaves other batches alone. */
+  #giveBack(batch: Batch<R>): void {
+    if (this.#ready.delete(batch)) {
+      this.#end(batch, RELEASE);
+    } else if (batch.postponed) {
+      batch.ending = batch.postponed.ending;
+      batch.postponed = undefined;
+    } else {
+      return;
+    }
+    this.#settler.update(batch);
+  }
+
+  /** Stops work on a batch. What was completed is still acknowledged, in case the broker has kept the lease. */
+  #cancel(batch: Batch<R>, code: string, reason: string): void {
+    const { current } = batch;
+    // A transaction that acknowledges the last message of a batch ends the lease itself.
+    if (batch.cancelled || (current?.transaction && code === 'lease_lost')) return;
+    batch.cancelled = true;
+    this.#giveBack(batch);
+    if (!current || !this.#running.has(batch)) return;
+    this.#warn(`cancelled the handler of message ${current.id}: ${reason}`);
+    current.cancel(new LanewayError(reason, { code }));
+  }
+
+  /** Logs a failed request, and returns whether a retry can help. */
+  #noteError(error: unknown): boolean {
+    if (error instanceof AuthError) {
+      this.#fail(error);
+      return false;
+    }
+    const transient = error instanceof UnavailableError || (error instanceof LanewayError && error.retryable);
+    if (performance.now() - this.#warnedAt >= WARN_INTERVAL_MS && this.#finish) {
+      this.#warnedAt = performance.now();
+      this.#warn(`a request failed${transient ? ' and is retried' : ''}: ${textOf(error)}`);
+    }
+    return transient;
+  }
+
+  #fail(error: unknown): void {
+    this.#fatal ??= error as Error;
+    this.stop();
+  }
+
+  #warn(text: string): void {
+    this.#settings.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
+  }
+}

@@ -1,0 +1,98 @@
+/** Receives from a lane queue for one consumer group. */
+
+import { Delivery } from '../message.js';
+import type { Transport } from '../transport.js';
+import type { Ack, AckResult, PopQuery, PoppedMessage } from '../wire.js';
+import { type Batch, type Receive, type Received, type Settlement, type Source, type Verdict, mergeVerdicts } from './source.js';
+
+const LANES_PER_POP_MAX = 64;
+const STATUS = { release: 'retry', fail: 'failed', deadLetter: 'dlq' } as const;
+/** The results of an ack have no code. Any other text is the failure of a partition, which a retry can overcome. */
+const REJECTED = /^(invalid or expired lease|transaction is unresolvable|partition not found|partitionId is not|dlq rejected)/;
+
+export type LaneReceipt = Required<Pick<Ack, 'transactionId' | 'partitionId' | 'leaseId' | 'consumerGroup'>>;
+
+export class LaneSource implements Source<LaneReceipt> {
+  readonly queue: string;
+  readonly leaseMs: number;
+  readonly receiveMax = 500;
+  readonly delaysRetries = false;
+  readonly #transport: Transport;
+  readonly #query: PopQuery;
+
+  constructor(transport: Transport, queue: string, leaseSeconds: number, group: string | undefined, start: 'oldest' | 'new') {
+    this.queue = queue;
+    this.leaseMs = leaseSeconds * 1000;
+    this.#transport = transport;
+    this.#query = {
+      consumerGroup: group,
+      subscriptionMode: start === 'new' ? 'new' : 'all',
+      partitions: LANES_PER_POP_MAX,
+      leaseSeconds,
+    };
+  }
+
+  weight(): number {
+    return 1;
+  }
+
+  async receive({ limit, acks, waitMs, signal }: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
+    const request = { parameter: this.queue, query: { ...this.#query, batch: limit } };
+    if (acks.length > 0) {
+      const { acknowledgments, judge } = encode(acks);
+      const { body, bytes } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', { ...request, body: { acknowledgments } });
+      return { deliveries: body.messages.map((message) => this.#delivery(message)), bytes, verdicts: judge(body.acks) };
+    }
+    const query = waitMs > 0 ? { ...request.query, wait: true, timeout: waitMs } : request.query;
+    const { body, bytes } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', { ...request, query, waitMs, signal });
+    return { deliveries: body?.messages.map((message) => this.#delivery(message)) ?? [], bytes, verdicts: [] };
+  }
+
+  async settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
+    const { acknowledgments, judge } = encode(settlements);
+    return judge(await this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments } }));
+  }
+
+  async renew(batches: readonly Batch<LaneReceipt>[], node: number): Promise<Verdict[]> {
+    // The lanes of one pop share a lease id.
+    const parameter = batches[0]?.deliveries[0]?.receipt.leaseId;
+    const body = { seconds: this.leaseMs / 1000 };
+    const { success } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', { parameter, body, node });
+    return batches.map(() => (success ? 'ok' : 'lost'));
+  }
+
+  #delivery(message: PoppedMessage): Delivery<LaneReceipt> {
+    const { id, data, transactionId, partitionId, leaseId, consumerGroup, traceparent } = message;
+    const attributes: Record<string, string> = traceparent ? { traceparent } : {};
+    return new Delivery(
+      { id, queue: this.queue, lane: message.partition, data, attempt: message.deliveryAttempt, attributes },
+      { transactionId, partitionId, leaseId, consumerGroup },
+    );
+  }
+}
+
+function encode(settlements: readonly Settlement<LaneReceipt>[]): { acknowledgments: Ack[]; judge: (results: AckResult[]) => Verdict[] } {
+  const acknowledgments: Ack[] = [];
+  const owners: number[] = [];
+  for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
+    const add = (index: number, status: string, error?: string): void => {
+      const delivery = batch.deliveries[index];
+      if (!delivery) return;
+      acknowledgments.push({ ...delivery.receipt, status, error });
+      owners.push(owner);
+    };
+    // Completing a message completes those before it.
+    if (to > from) add(to - 1, 'completed');
+    if (!ending) continue;
+    add(to, STATUS[ending.action], 'error' in ending ? ending.error : undefined);
+    // This matters only if a transaction with an unknown outcome did settle message `to`: it then frees the lane.
+    add(to + 1, 'retry');
+  }
+  const judge = (results: AckResult[]): Verdict[] =>
+    mergeVerdicts(settlements.map(() => 'ok'), owners, (index) => {
+      const result = results[index];
+      if (result?.success) return 'ok';
+      return REJECTED.test(result?.error ?? '') ? 'lost' : 'retry';
+    });
+  return { acknowledgments, judge };
+}

@@ -1,0 +1,86 @@
+/** Renews the leases of all batches that a worker holds, and reports those that end. */
+
+import type { Transport } from '../transport.js';
+import type { Batch, Source } from './source.js';
+
+/** How often a worker calls `tick`. */
+export const TICK_MS = 100;
+const RETRY_MS_MAX = 2_000;
+
+export interface LeaseEvents<R> {
+  lost(batch: Batch<R>): void;
+  failed(error: unknown): void;
+}
+
+export class Leases<R> {
+  readonly #transport: Transport;
+  readonly #source: Source<R>;
+  readonly #events: LeaseEvents<R>;
+  /** Each batch, with a token of the receive that returned it. */
+  readonly #held = new Map<Batch<R>, object>();
+
+  constructor(transport: Transport, source: Source<R>, events: LeaseEvents<R>) {
+    this.#transport = transport;
+    this.#source = source;
+    this.#events = events;
+  }
+
+  get size(): number {
+    return this.#held.size;
+  }
+
+  batches(): Iterable<Batch<R>> {
+    return this.#held.keys();
+  }
+
+  /** The lease began between `requestedAt` and now. If that is long ago, an early renewal finds out whether it still holds. */
+  add(batches: readonly Batch<R>[], requestedAt: number): void {
+    const receive = {};
+    for (const batch of batches) {
+      batch.expiresAt = batch.receivedAt + this.#source.leaseMs;
+      batch.renewAt = requestedAt + this.#source.leaseMs / 3;
+      this.#held.set(batch, receive);
+    }
+  }
+
+  delete(batch: Batch<R>): void {
+    this.#held.delete(batch);
+  }
+
+  tick(now: number): void {
+    const due = new Map<object, Batch<R>[]>();
+    for (const [batch, receive] of this.#held) {
+      if (now + TICK_MS >= batch.expiresAt) this.#events.lost(batch);
+      if (now < batch.renewAt) continue;
+      const batches = due.get(receive);
+      if (batches) batches.push(batch);
+      else due.set(receive, [batch]);
+    }
+    for (const batches of due.values()) void this.#renew(batches, now);
+  }
+
+  async #renew(batches: Batch<R>[], now: number): Promise<void> {
+    const { leaseMs } = this.#source;
+    // A hung node may take longer to time out than the lease lasts. So the next attempt does not wait for this one, and uses another node.
+    const node = this.#transport.pick(this.#transport.pick() + (batches[0]?.renewals ?? 0));
+    for (const batch of batches) {
+      batch.renewals++;
+      batch.renewAt = now + Math.min(leaseMs / 6, RETRY_MS_MAX);
+    }
+    try {
+      const verdicts = await this.#source.renew(batches, node);
+      for (const [index, batch] of batches.entries()) {
+        if (verdicts[index] === 'lost') {
+          batch.renewAt = Infinity;
+          if (this.#held.has(batch)) this.#events.lost(batch);
+        } else if (verdicts[index] === 'ok') {
+          batch.expiresAt = Math.max(batch.expiresAt, now + leaseMs);
+          batch.renewAt = now + leaseMs / 3;
+          batch.renewals = 0;
+        }
+      }
+    } catch (error) {
+      this.#events.failed(error);
+    }
+  }
+}

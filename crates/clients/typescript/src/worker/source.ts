@@ -1,0 +1,110 @@
+/** What a worker needs of a kind of queue. */
+
+import type { Delivery } from '../message.js';
+
+/** What happens to the first message of a batch that was not completed. Those after it are released. */
+export type Ending =
+  | { readonly action: 'release' }
+  | { readonly action: 'fail'; readonly error: string; readonly delayMs?: number }
+  | { readonly action: 'deadLetter'; readonly error: string };
+
+/** The messages of one lane or FIFO group from one receive, or a single message of a standard queue. */
+export class Batch<R> {
+  readonly deliveries: Delivery<R>[];
+  readonly lane: string | undefined;
+  readonly receivedAt = performance.now();
+  /** How many messages the handler has completed. */
+  completed = 0;
+  /** How many of those need no further acknowledgment. */
+  confirmed = 0;
+  ending: Ending | undefined;
+  /** A failure that waits for the delay of a `RetryAfter`. */
+  postponed: { readonly ending: Ending; readonly until: number } | undefined;
+  /** Whether a settlement is in flight or waits for a retry. */
+  settling = false;
+  /** Whether the worker must not start another message of this batch. */
+  cancelled = false;
+  expiresAt = 0;
+  renewAt = 0;
+  /** Renewals sent since the last successful one. */
+  renewals = 0;
+
+  constructor(first: Delivery<R>) {
+    this.deliveries = [first];
+    this.lane = first.lane;
+  }
+
+  /** The message that is being handled, or is next. */
+  get current(): Delivery<R> | undefined {
+    return this.deliveries[this.completed];
+  }
+}
+
+/** A snapshot of what the broker has yet to learn about a batch. Sending it twice does no harm. */
+export interface Settlement<R> {
+  readonly batch: Batch<R>;
+  /** The messages `[from, to)` are completed, and the ending applies to message `to`. */
+  readonly from: number;
+  readonly to: number;
+  readonly ending: Ending | undefined;
+}
+
+/** The broker's response for one batch: it was applied, its lease has ended, or it must be sent again. */
+export type Verdict = 'ok' | 'lost' | 'retry';
+
+export interface Receive<R> {
+  readonly limit: number;
+  /** Settlements without an ending. A receive that carries any cannot wait. */
+  readonly acks: readonly Settlement<R>[];
+  readonly waitMs: number;
+  readonly signal?: AbortSignal;
+}
+
+export interface Received<R> {
+  readonly deliveries: Delivery<R>[];
+  readonly bytes: number;
+  readonly verdicts: Verdict[];
+}
+
+/** Each method makes one attempt, and returns one verdict for each settlement or batch. */
+export interface Source<R> {
+  readonly queue: string;
+  readonly leaseMs: number;
+  readonly receiveMax: number;
+  /** Whether the broker can delay a failed message. If not, the worker holds it for the delay. */
+  readonly delaysRetries: boolean;
+  /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
+  weight(batch: Batch<R>): number;
+  receive(receive: Receive<R>): Promise<Received<R>>;
+  settle(settlements: readonly Settlement<R>[]): Promise<Verdict[]>;
+  /** The batches must come from one receive. */
+  renew(batches: readonly Batch<R>[], node: number): Promise<Verdict[]>;
+}
+
+export const REQUEST_WEIGHT_MAX = 100;
+
+/** Groups the deliveries of one receive by lane, in their order. */
+export function toBatches<R>(deliveries: readonly Delivery<R>[]): Batch<R>[] {
+  const batches: Batch<R>[] = [];
+  const lanes = new Map<string, Batch<R>>();
+  for (const delivery of deliveries) {
+    const known = delivery.lane === undefined ? undefined : lanes.get(delivery.lane);
+    if (known) {
+      known.deliveries.push(delivery);
+      continue;
+    }
+    const batch = new Batch(delivery);
+    batches.push(batch);
+    if (delivery.lane !== undefined) lanes.set(delivery.lane, batch);
+  }
+  return batches;
+}
+
+/** Combines the verdicts of items into those of their owners. `owners[i]` is the index of item i's owner. */
+export function mergeVerdicts(verdicts: Verdict[], owners: readonly number[], ofItem: (index: number) => Verdict): Verdict[] {
+  for (const [index, owner] of owners.entries()) {
+    const verdict = ofItem(index);
+    if (verdict !== 'ok' && verdicts[owner] !== 'retry') verdicts[owner] = verdict;
+  }
+  return verdicts;
+}

@@ -1,0 +1,115 @@
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { inspect } from 'node:util';
+
+import { trace } from '@opentelemetry/api';
+import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node';
+import { Client, ConflictError, InvalidRequestError, RetryAfter, verifyWebhook } from 'laneway';
+import { startBroker } from 'laneway/testing';
+
+import { connect, createQueue, drain, isSend, startProxy, until, url } from './support.mjs';
+
+test('CommonJS and ES modules get the same classes', () => {
+  assert.equal(createRequire(import.meta.url)('laneway').RetryAfter, RetryAfter);
+});
+
+test('the environment names the nodes and the token, which is neither printed nor redirected', async (t) => {
+  const elsewhere = await startProxy(t);
+  const proxy = await startProxy(t, () => ({ status: 307, headers: { location: elsewhere.url } }));
+  Object.assign(process.env, { LANEWAY_URL: ` ${proxy.url.replace('http://', '')}/base/, `, LANEWAY_TOKEN: 'secret\n' });
+  const client = connect(t, { urls: undefined });
+  delete process.env.LANEWAY_URL;
+  delete process.env.LANEWAY_TOKEN;
+  const error = await client.laneQueue('a').send(1).catch((thrown) => thrown);
+  assert.equal(error.code, 'redirect');
+  assert.deepEqual(proxy.requests.map(({ path, headers }) => [path, headers.authorization]), [['/base/api/v1/push', 'Bearer secret']]);
+  assert.deepEqual(elsewhere.requests, []);
+  assert.doesNotMatch(inspect([client, client.laneQueue('a'), error], { depth: null, showHidden: true, getters: true }), /secret/);
+});
+
+test('bad options are rejected without quoting a secret', (t) => {
+  const options = [{ urls: 'http://me:secret@host' }, { urls: 'ftp://host' }, { urls: [] }, { token: 'a secret' }, { timeoutMs: NaN }, { caFile: 'package.json' }];
+  for (const bad of options) {
+    assert.throws(() => new Client({ urls: url, ...bad }), (error) => error instanceof InvalidRequestError && !inspect(error).includes('secret'));
+  }
+  const client = connect(t);
+  assert.throws(() => client.laneQueue(''), InvalidRequestError);
+  for (const bad of [{ concurrency: 0 }, { leaseMs: 30 }, { start: 'latest' }]) {
+    assert.throws(() => client.laneQueue('a').worker(() => {}, bad), InvalidRequestError);
+  }
+  assert.throws(() => new RetryAfter(-1), InvalidRequestError);
+});
+
+test('a private CA is trusted only if it is given', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'laneway-ca-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  execFileSync(process.env.LANEWAY_BINARY || 'laneway', ['init', join(folder, 'c'), '--nodes', '1'], { stdio: 'pipe' });
+  const [cert, key] = ['tls.crt', 'tls.key'].map((name) => readFileSync(join(folder, 'c/node-1', name)));
+  const proxy = await startProxy(t, undefined, { cert, key });
+  const caFile = join(folder, 'c/ca.crt');
+  await assert.rejects(connect(t, { urls: proxy.url }).laneQueue('tls').send(1), { code: 'tls' });
+  await connect(t, { urls: proxy.url.replace('https://', ''), caFile }).laneQueue('tls').send(1);
+  assert.equal(proxy.requests.length, 1);
+  assert.throws(() => new Client({ urls: url, caFile }), /needs an https/);
+});
+
+test('create can be repeated, and reports other settings', async (t) => {
+  const client = connect(t);
+  const settings = { deadLetterQueue: 'jobs-dead', maxReceives: 2, retryDelayMs: 1000, retryDelayMaxMs: 5000, retentionMs: 60_000 };
+  await client.messageQueue('jobs').create(settings);
+  await client.messageQueue('jobs').create(settings);
+  await assert.rejects(client.messageQueue('jobs').create({ ...settings, maxReceives: 3 }), ConflictError);
+  await client.laneQueue('a/b c').create({ retryLimit: 7, retryDelayMs: 500 });
+  await client.laneQueue('a/b c').create({ completedRetentionMs: 60_000 });
+  const read = async (path) => (await fetch(`${url}/api/v1/resources/queues/a%2Fb%20c${path}`)).json();
+  const { options } = await read('');
+  assert.deepEqual([options.retryLimit, options.retentionEnabled, options.completedRetentionSeconds], [7, true, 60]);
+  assert.equal((await read('/controls')).retryBackoffMs, 500);
+});
+
+test("a handler runs in its sender's trace", async (t) => {
+  new NodeTracerProvider().register();
+  const proxy = await startProxy(t);
+  const client = connect(t, { urls: proxy.url });
+  const traced = (send) => trace.getTracer('test').startActiveSpan('send', (span) => send(span.spanContext().traceId).then(() => span.spanContext().traceId));
+
+  const jobs = await createQueue(client, 'standard');
+  await Promise.all([traced(jobs.send), traced(jobs.send), jobs.send('none')]);
+  const pairs = [];
+  await drain(jobs.queue, ({ data }) => pairs.push([data, trace.getActiveSpan()?.spanContext().traceId ?? 'none']));
+  assert.equal(pairs.length, 3);
+  for (const [sent, seen] of pairs) assert.equal(seen, sent);
+
+  // A lane takes the context from the request, so different traces cannot share one.
+  const lanes = await createQueue(client, 'lane');
+  const ids = await Promise.all([traced(lanes.send), traced(lanes.send)]);
+  assert.deepEqual(proxy.requests.filter(isSend).slice(-2).map(({ headers }) => headers.traceparent.split('-')[1]), ids);
+});
+
+test("verifyWebhook accepts the broker's signature and nothing else", async (t) => {
+  const receiver = await startProxy(t, () => ({ status: 200 }));
+  const { queue, send } = await createQueue(connect(t), 'standard');
+  const secret = 'a-secret-of-sufficient-length';
+  await fetch(`${url}/v1/queues/${queue.name}/subscriptions`, { method: 'POST', body: JSON.stringify({ url: receiver.url, secret }) });
+  await send('é');
+  await until(() => receiver.requests.length > 0);
+  const { headers: { 'laneway-signature': header }, body } = receiver.requests[0];
+  verifyWebhook(secret, header, body);
+  verifyWebhook(secret, header, Buffer.from(body));
+  for (const bad of [['other', header, body], [secret, header, '"e"'], [secret, undefined, body], [secret, header, body, -1]]) {
+    assert.throws(() => verifyWebhook(...bad), { code: 'bad_signature' });
+  }
+});
+
+test('startBroker stops its broker, and explains a missing binary', async () => {
+  const broker = await startBroker();
+  assert((await fetch(`${broker.url}/readyz`)).ok);
+  await broker.stop();
+  await assert.rejects(fetch(`${broker.url}/readyz`));
+  await assert.rejects(startBroker({ binary: join(tmpdir(), 'no-such-laneway') }), /LANEWAY_BINARY/);
+});
