@@ -22,5 +22,5 @@ const worker = emails.worker(
 );
 await worker.run();
 
-for await (const letter of emails.deadLetters()) console.log(`dead letter ${letter.body}: ${letter.error}`);
+for (const letter of await emails.deadLetters()) console.log(`dead letter ${letter.body}: ${letter.error}`);
 await client.close();

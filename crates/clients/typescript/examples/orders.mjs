@@ -5,7 +5,7 @@ const client = new Client();
 /** @type {import('laneway').LaneQueue<{ step: string }>} */
 const orders = client.laneQueue('orders');
 
-const customers = ['ada', 'grace', 'linus'];
+const customers = ['customer-1', 'customer-2', 'customer-3'];
 const steps = ['placed', 'paid', 'shipped'];
 // A lane keeps the order of the calls, so the sends need not wait for each other.
 await Promise.all(customers.flatMap((customer) => steps.map((step) => orders.send({ step }, { lane: customer }))));

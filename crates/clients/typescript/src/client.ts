@@ -47,7 +47,12 @@ export class Client {
       timeoutMs: checkInteger('timeoutMs', options.timeoutMs ?? 10_000, 1, 600_000),
       deliveryTimeoutMs: checkInteger('deliveryTimeoutMs', options.deliveryTimeoutMs ?? 60_000, 1, 60_000),
     });
-    this.#context = { transport, buffer, workers: new Map(), warn: (text) => logger.warn(`laneway: ${printable(text)}`) };
+    this.#context = {
+      transport,
+      buffer,
+      workers: new Map(),
+      warn: (text) => logger.warn(`laneway: ${printable(text)}`),
+    };
   }
 
   /** `T` is the type of the payloads. It is not checked at run time. */

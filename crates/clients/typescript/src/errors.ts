@@ -11,7 +11,7 @@ interface Details {
 
 /** The base of every error that the library throws. */
 export class LanewayError extends Error {
-  /** The broker's code, such as `queue_not_found`, or the library's own, such as `cannot_connect`. */
+  /** The broker's code, such as `queue_not_found`, or the library's own, such as `timeout`. */
   readonly code: string;
   /** The HTTP status, if the broker rejected the whole request. */
   readonly status: number | undefined;
@@ -36,8 +36,11 @@ export class AuthError extends LanewayError {}
 /** The queue or dead letter does not exist. */
 export class NotFoundError extends LanewayError {}
 
-/** A queue exists with other settings, or a transaction was rolled back. */
-export class ConflictError extends LanewayError {}
+/** The transaction was rolled back. The code is `ack_rejected`, `duplicate` or `bad_request`. */
+export class TransactionError extends LanewayError {}
+
+/** The signature of a webhook request is malformed, wrong or too old. */
+export class SignatureError extends LanewayError {}
 
 /** No node could carry out the call within the delivery timeout. Nothing was changed. */
 export class UnavailableError extends LanewayError {
@@ -59,7 +62,12 @@ export class OutcomeUnknownError extends LanewayError {
   declare readonly cause: LanewayError;
 
   constructor(cause: LanewayError, retryable: boolean) {
-    super(`the request may or may not have been applied: ${cause.message}`, { code: 'outcome_unknown', status: cause.status, retryable, cause });
+    super(`the request may or may not have been applied: ${cause.message}`, {
+      code: 'outcome_unknown',
+      status: cause.status,
+      retryable,
+      cause,
+    });
   }
 }
 
@@ -101,13 +109,14 @@ export function errorOf(code: string, message: string, status?: number): Laneway
   const details = { code, status };
   const kind = status ?? ITEM_STATUS.get(code) ?? 0;
   // These last until someone frees space or raises a quota, so a send does not wait for them.
-  if (code === 'limit_reached' || code === 'storage_full') return new LanewayError(message, { ...details, retryable: true });
-  if (kind >= 500) return new UnavailableError(message, { ...details, maybeApplied: code !== 'no_leader' && code !== 'retry' });
+  if (code === 'limit_reached' || code === 'storage_full')
+    return new LanewayError(message, { ...details, retryable: true });
+  if (kind >= 500)
+    return new UnavailableError(message, { ...details, maybeApplied: code !== 'no_leader' && code !== 'retry' });
   if (kind === 408 || kind === 429) return new UnavailableError(message, details);
   if (kind === 400 || kind === 413) return new InvalidRequestError(message, details);
   if (kind === 401 || kind === 403) return new AuthError(message, details);
-  if (kind === 404) return new NotFoundError(message, details);
-  return kind === 409 ? new ConflictError(message, details) : new LanewayError(message, details);
+  return kind === 404 ? new NotFoundError(message, details) : new LanewayError(message, details);
 }
 
 export function invalid(message: string): InvalidRequestError {

@@ -1,20 +1,22 @@
 export { Client, type ClientOptions } from './client.js';
 export {
   AuthError,
-  ConflictError,
   DeadLetter,
   InvalidRequestError,
   LanewayError,
   NotFoundError,
   OutcomeUnknownError,
   RetryAfter,
+  SignatureError,
+  TransactionError,
   UnavailableError,
 } from './errors.js';
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
 export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
 export type { Sent } from './producer.js';
-export type { DeadLetterInfo, QueueInfo, WorkOptions } from './queue.js';
+export type { FailedMessage, WorkOptions } from './queue.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
+export type { LaneQueueInfo, MessageQueueInfo } from './wire.js';
 export type { Worker } from './worker.js';

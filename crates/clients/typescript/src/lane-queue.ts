@@ -4,11 +4,11 @@ import { randomUUID } from 'node:crypto';
 
 import { errorOf, invalid } from './errors.js';
 import { Producer, type Sent, type Sink } from './producer.js';
-import { type Context, Queue, type QueueInfo, type WorkOptions, toJson, toSeconds } from './queue.js';
+import { type Context, Queue, type WorkOptions, toJson, toSeconds } from './queue.js';
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { PushItem } from './wire.js';
+import type { LaneQueueInfo, PushItem } from './wire.js';
 import { LaneSource } from './worker/lane-source.js';
 
 const DEFAULT_LANE = 'Default';
@@ -21,8 +21,8 @@ export interface LaneSendOptions {
 }
 
 export interface LaneWorkOptions extends WorkOptions {
-  /** The consumer group. Each group gets every message. Workers without one share a group. */
-  group?: string;
+  /** The consumer group. Each group gets every message, and its workers share them. */
+  group: string;
   /** Where a new group starts. The default is `oldest`. */
   start?: 'oldest' | 'new';
 }
@@ -32,15 +32,13 @@ export interface LaneQueueSettings {
   retryLimit?: number;
   /** The delay after a first failure, which doubles with each further one. The default is none. */
   retryDelayMs?: number;
-  /** Where the doubling stops. */
-  retryDelayMaxMs?: number;
   /** How long a lane remembers a `dedupId`. The default is an hour. */
   dedupWindowMs?: number;
   /** Deletes messages at this age once every group has handled them. By default they are kept for ever. */
   completedRetentionMs?: number;
 }
 
-export class LaneQueue<T = unknown> extends Queue<T, LaneWorkOptions> {
+export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]> {
   readonly #producer: Producer;
 
   /** @internal */
@@ -53,7 +51,12 @@ export class LaneQueue<T = unknown> extends Queue<T, LaneWorkOptions> {
   /** Resolves when the message is durable. The first send creates the queue and the lane. */
   async send(data: T, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, data, options);
-    return this.#producer.send({ json: toJson(data, item), lane: item.partition, repeatable: Boolean(options.dedupId), traceparent: activeTraceparent() });
+    return this.#producer.send({
+      json: toJson(data, item),
+      lane: item.partition,
+      repeatable: Boolean(options.dedupId),
+      traceparent: activeTraceparent(),
+    });
   }
 
   /** Creates the queue, or changes the given settings of an existing one. */
@@ -66,21 +69,22 @@ export class LaneQueue<T = unknown> extends Queue<T, LaneWorkOptions> {
       completedRetentionSeconds,
     };
     await this.transport.call('POST /api/v1/configure', { body: { queue: this.name, mode: 'merge', options } });
-    const { retryDelayMs: retryBackoffMs, retryDelayMaxMs: retryBackoffMaxMs } = settings;
-    if ((retryBackoffMs ?? retryBackoffMaxMs) === undefined) return;
-    await this.transport.call('PATCH /api/v1/resources/queues/{queue}/controls', { parameter: this.name, body: { retryBackoffMs, retryBackoffMaxMs } });
+    if (settings.retryDelayMs === undefined) return;
+    await this.transport.call('PATCH /api/v1/resources/queues/{queue}/controls', {
+      parameter: this.name,
+      body: { retryBackoffMs: settings.retryDelayMs },
+    });
   }
 
-  async info(): Promise<QueueInfo> {
-    // The totals cover all lanes, however few are listed.
-    const { totals } = await this.transport.call('GET /api/v1/resources/queues/{queue}', { parameter: this.name, query: { limit: 1 } });
-    return { name: this.name, pending: totals.pending, inFlight: totals.processing, deadLetters: totals.deadLetter };
+  info(): Promise<LaneQueueInfo> {
+    return this.transport.call('GET /api/v1/resources/queues/{queue}', { parameter: this.name });
   }
 
   /** @internal */
-  protected source(leaseSeconds: number, { group, start = 'oldest' }: LaneWorkOptions = {}): LaneSource {
+  protected source(leaseSeconds: number, options: LaneWorkOptions | undefined): LaneSource {
+    const { group, start = 'oldest' } = options ?? {};
+    if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
-    if (start === 'new' && !group) throw invalid("start: 'new' needs a group");
     return new LaneSource(this.transport, this.name, leaseSeconds, group, start);
   }
 
@@ -108,7 +112,9 @@ function pushSink(transport: Transport): Sink {
         node,
       });
       return results.map(({ status, message_id: id, code, error }) =>
-        status === 'error' ? errorOf(code ?? 'internal', error ?? 'the message was rejected') : { id, duplicate: status === 'duplicate' },
+        status === 'error'
+          ? errorOf(code ?? 'internal', error ?? 'the message was rejected')
+          : { id, duplicate: status === 'duplicate' },
       );
     },
   };

@@ -1,15 +1,16 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
-import { UnavailableError, errorOf, invalid } from './errors.js';
+import { LanewayError, errorOf, invalid } from './errors.js';
 import { Producer, type Sent, type Sink } from './producer.js';
-import { type Context, Queue, type QueueInfo, type WorkOptions, toJson, toSeconds } from './queue.js';
+import { type Context, Queue, type WorkOptions, toJson, toSeconds } from './queue.js';
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { SendMessage } from './wire.js';
+import type { MessageQueueInfo, QueueSettings, SendMessage } from './wire.js';
 import { MessageSource } from './worker/message-source.js';
 
 const ATTRIBUTES_MAX = 10;
+const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
 
 export interface MessageSendOptions {
   /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. */
@@ -31,15 +32,13 @@ export interface MessageQueueSettings {
   maxReceives?: number;
   /** The delay after a first failure, which doubles with each further one. The default is none. */
   retryDelayMs?: number;
-  /** Where the doubling stops. */
-  retryDelayMaxMs?: number;
   /** How long a message is kept. The default is 4 days. */
   retentionMs?: number;
   /** FIFO only: the payload's hash is the default `dedupId`. */
   contentBasedDeduplication?: boolean;
 }
 
-export class MessageQueue<T = unknown> extends Queue<T, WorkOptions> {
+export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]> {
   readonly #producer: Producer;
 
   /** @internal */
@@ -52,38 +51,51 @@ export class MessageQueue<T = unknown> extends Queue<T, WorkOptions> {
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T, { group, dedupId, delayMs, attributes }: MessageSendOptions = {}): Promise<Sent> {
     const traceparent = activeTraceparent();
-    if (traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX) attributes = { traceparent, ...attributes };
+    if (traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX)
+      attributes = { traceparent, ...attributes };
     const groupId = group?.toString();
-    const message: SendMessage = { body: toJson(data), groupId, dedupId, delay: toSeconds('delayMs', delayMs), attributes };
+    const message: SendMessage = {
+      body: toJson(data),
+      groupId,
+      dedupId,
+      delay: toSeconds('delayMs', delayMs),
+      attributes,
+    };
     return this.#producer.send({ json: toJson(message), lane: groupId, repeatable: dedupId !== undefined });
   }
 
-  /** Creates the queue. It throws `ConflictError` if the queue exists with other settings. */
-  async create(settings: MessageQueueSettings = {}): Promise<void> {
-    const { deadLetterQueue, maxReceives, contentBasedDeduplication } = settings;
+  /** Creates the queue, or changes the given settings of an existing one. `fifo` cannot change. */
+  async create({
+    fifo,
+    deadLetterQueue,
+    maxReceives,
+    retryDelayMs,
+    retentionMs,
+    contentBasedDeduplication,
+  }: MessageQueueSettings = {}): Promise<void> {
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
-    const type = settings.fifo ? 'fifo' : 'standard';
-    const delay = toSeconds('retryDelayMs', settings.retryDelayMs);
-    const maxDelay = toSeconds('retryDelayMaxMs', settings.retryDelayMaxMs);
-    if (maxDelay !== undefined && delay === undefined) throw invalid('retryDelayMaxMs needs a retryDelayMs');
-    const retention = toSeconds('retentionMs', settings.retentionMs);
-    if (deadLetterQueue) await this.#createDeadLetterQueue(deadLetterQueue, type);
-    await this.transport.call('POST /v1/queues', {
-      body: {
-        name: this.name,
-        type,
-        retention,
-        contentBasedDeduplication,
-        redrive: deadLetterQueue ? { deadLetterQueue: `name:${deadLetterQueue}`, maxReceiveCount: maxReceives ?? 5 } : undefined,
-        retry: delay === undefined ? undefined : { delay, maxDelay, backoff: 'exponential' },
-      },
-    });
+    const type = fifo ? 'fifo' : 'standard';
+    const delay = toSeconds('retryDelayMs', retryDelayMs);
+    const body: QueueSettings = {
+      retention: toSeconds('retentionMs', retentionMs),
+      contentBasedDeduplication,
+      redrive: deadLetterQueue
+        ? { deadLetterQueue: `name:${deadLetterQueue}`, maxReceiveCount: maxReceives ?? 5 }
+        : undefined,
+      retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
+    };
+    // A dead letter keeps its age, so its queue gets the longest retention.
+    if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
+    if (
+      !(await this.#createOrMatch(this.name, type, body)) &&
+      Object.values(body).some((value) => value !== undefined)
+    ) {
+      await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
+    }
   }
 
-  async info(): Promise<QueueInfo> {
-    const { approximate: counts } = await this.transport.call('GET /v1/queues/{id}', { parameter: this.name });
-    if (!counts) throw new UnavailableError('the queue cannot be counted while a partition is down', { code: 'no_leader' });
-    return { name: this.name, pending: counts.visible + counts.delayed, inFlight: counts.inFlight, deadLetters: counts.deadLettered };
+  info(): Promise<MessageQueueInfo> {
+    return this.transport.call('GET /v1/queues/{id}', { parameter: this.name });
   }
 
   /** @internal */
@@ -93,19 +105,22 @@ export class MessageQueue<T = unknown> extends Queue<T, WorkOptions> {
 
   /** @internal */
   protected async deadLetterStore(): Promise<{ queue: string; origin?: string }> {
-    const { name, redrive } = await this.transport.call('GET /v1/queues/{id}', { parameter: this.name });
+    const { name, redrive } = await this.info();
     // It may be a dead-letter queue itself.
     if (!redrive) return { queue: name };
     const store = await this.transport.call('GET /v1/queues/{id}', { parameter: redrive.deadLetterQueue });
     return { queue: store.name, origin: name };
   }
 
-  async #createDeadLetterQueue(name: string, type: 'fifo' | 'standard'): Promise<void> {
+  /** Returns false if a queue of this type exists with other settings. */
+  async #createOrMatch(name: string, type: MessageQueueInfo['type'], settings: QueueSettings): Promise<boolean> {
     try {
-      // A dead letter keeps its age, so its queue gets the longest retention.
-      await this.transport.call('POST /v1/queues', { body: { name, type, retention: 14 * 24 * 3600 } });
+      await this.transport.call('POST /v1/queues', { body: { name, type, ...settings } });
+      return true;
     } catch (error) {
-      if ((error as { code?: string }).code !== 'queue_exists') throw error;
+      if (!(error instanceof LanewayError) || error.code !== 'queue_exists') throw error;
+      if ((await this.transport.call('GET /v1/queues/{id}', { parameter: name })).type !== type) throw error;
+      return false;
     }
   }
 }

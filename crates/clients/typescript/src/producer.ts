@@ -120,7 +120,11 @@ export class Producer {
     setImmediate(() => {
       this.#scheduled = false;
       for (const destination of this.#destinations.values()) {
-        while (destination.ready.size > 0 && destination.firstAttempts < REQUESTS_PER_NODE_MAX && this.#requests < REQUESTS_MAX) {
+        while (
+          destination.ready.size > 0 &&
+          destination.firstAttempts < REQUESTS_PER_NODE_MAX &&
+          this.#requests < REQUESTS_MAX
+        ) {
           void this.#sendNext(destination);
         }
       }
@@ -154,7 +158,11 @@ export class Producer {
     const fits = (next: Pending | undefined): next is Pending => {
       const [first] = messages;
       if (!next || !first) return next !== undefined;
-      return messages.length < this.#sink.messagesMax && bytes + next.bytes <= REQUEST_BYTES_MAX && next.traceparent === first.traceparent;
+      return (
+        messages.length < this.#sink.messagesMax &&
+        bytes + next.bytes <= REQUEST_BYTES_MAX &&
+        next.traceparent === first.traceparent
+      );
     };
     for (let lane = ready.first; lane && fits(lane.waiting.first); lane = ready.first) {
       ready.shift();
@@ -174,7 +182,9 @@ export class Producer {
     const requestId = randomUUID();
     try {
       if (performance.now() >= deadline) {
-        throw new UnavailableError('the delivery timeout passed behind earlier sends; nothing was stored', { code: 'delivery_timeout' });
+        throw new UnavailableError('the delivery timeout passed behind earlier sends; nothing was stored', {
+          code: 'delivery_timeout',
+        });
       }
       await this.#transport.retry({ deadline, node, repeatable: false }, async (picked, outcomeUnknown) => {
         try {
@@ -196,7 +206,11 @@ export class Producer {
         return;
       }
       for (const message of open) {
-        message.finish?.(error instanceof OutcomeUnknownError ? new OutcomeUnknownError(error.cause, message.repeatable) : (error as Error));
+        message.finish?.(
+          error instanceof OutcomeUnknownError
+            ? new OutcomeUnknownError(error.cause, message.repeatable)
+            : (error as Error),
+        );
       }
     }
   }
@@ -205,7 +219,10 @@ export class Producer {
 /** Finishes the messages that have a final result. If others are left, it throws, and the same request is sent again. */
 function finishAttempt(messages: Pending[], results: (Sent | LanewayError)[], outcomeUnknown: boolean): void {
   if (results.length !== messages.length) {
-    throw new UnavailableError('the response has the wrong number of results', { code: 'bad_response', maybeApplied: true });
+    throw new UnavailableError('the response has the wrong number of results', {
+      code: 'bad_response',
+      maybeApplied: true,
+    });
   }
   let transient: UnavailableError | undefined;
   for (const [index, result] of results.entries()) {

@@ -6,34 +6,25 @@ import { LanewayError, checkInteger, invalid, textOf } from './errors.js';
 import type { Handler } from './message.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
-import type { QueueKind } from './wire.js';
+import type { Letter, QueueKind } from './wire.js';
 import { QueueWorker, type Worker } from './worker.js';
-import { parseJson } from './worker/message-source.js';
 import type { Source } from './worker/source.js';
 
 const PAGE_SIZE = 100;
 const TASK_POLL_MS = 100;
-const HOUR_MS = 3_600_000;
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
 
 export interface WorkOptions {
   /** How many handlers run at once. The default is 1. */
   concurrency?: number;
-  /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30,000. */
-  leaseMs?: number;
-  /** How long a worker that stops waits for running handlers before it cancels them. The default is 30,000. */
+  /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30. */
+  leaseSeconds?: number;
+  /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
   shutdownTimeoutMs?: number;
 }
 
-export interface QueueInfo {
-  readonly name: string;
-  /** Messages that wait for a worker, including delayed ones. On a lane queue, those of the slowest group. */
-  readonly pending: number;
-  readonly inFlight: number;
-  readonly deadLetters: number;
-}
-
-export interface DeadLetterInfo {
+/** A dead letter. */
+export interface FailedMessage {
   /** The argument for `replay`. */
   readonly id: string;
   readonly lane: string | undefined;
@@ -44,8 +35,7 @@ export interface DeadLetterInfo {
   readonly failedAt: Date;
   /** The first 64 KiB of the payload, as text. */
   readonly body: string;
-  /** The payload, unless `body` is cut off or is not JSON. */
-  readonly data: unknown;
+  readonly isTruncated: boolean;
 }
 
 /**
@@ -60,7 +50,7 @@ export interface Context {
   readonly workers: Map<Worker, Promise<void>>;
 }
 
-export abstract class Queue<T, Options extends WorkOptions> {
+export abstract class Queue<T, Options extends [WorkOptions?]> {
   readonly name: string;
   readonly #context: Context;
   readonly #kind: QueueKind;
@@ -68,17 +58,16 @@ export abstract class Queue<T, Options extends WorkOptions> {
   /** @internal */
   constructor(context: Context, kind: QueueKind, name: string) {
     // Half of a surrogate pair has no form in a URL.
-    if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name)) throw invalid('a queue name must be text that is not empty');
+    if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name))
+      throw invalid('a queue name must be text that is not empty');
     this.name = name;
     this.#context = context;
     this.#kind = kind;
   }
 
-  abstract info(): Promise<QueueInfo>;
-
   /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
-  async work(handler: Handler<T>, options?: Options): Promise<void> {
-    const worker = this.worker(handler, options);
+  async work(handler: Handler<T>, ...options: Options): Promise<void> {
+    const worker = this.worker(handler, ...options);
     const stop = (): void => {
       for (const signal of SIGNALS) process.off(signal, stop);
       worker.stop();
@@ -92,13 +81,13 @@ export abstract class Queue<T, Options extends WorkOptions> {
   }
 
   /** Like `work`, for an application that handles signals itself. */
-  worker(handler: Handler<T>, options?: Options): Worker {
+  worker(handler: Handler<T>, ...[options]: Options): Worker {
     if (typeof handler !== 'function') throw invalid('the handler must be a function');
     const { transport, warn, workers } = this.#context;
     const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
-    const leaseMs = checkInteger('leaseMs', options?.leaseMs ?? 30_000, 1_000, 6 * HOUR_MS);
-    const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 30_000, 0, 24 * HOUR_MS);
-    const source = this.source(Math.ceil(leaseMs / 1000), options);
+    const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
+    const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
+    const source = this.source(leaseSeconds, options);
     const worker = new QueueWorker(transport, source, handler as Handler, { concurrency, shutdownTimeoutMs, warn });
     let running: Promise<void> | undefined;
     return {
@@ -110,41 +99,49 @@ export abstract class Queue<T, Options extends WorkOptions> {
     };
   }
 
-  /** Lists the queue's dead letters, newest first. */
-  async *deadLetters(): AsyncGenerator<DeadLetterInfo, void> {
+  /** The queue's newest dead letters. */
+  async deadLetters(limit = 100): Promise<FailedMessage[]> {
+    checkInteger('limit', limit, 0, Number.MAX_SAFE_INTEGER);
     const { queue, origin } = await this.deadLetterStore();
+    const found: FailedMessage[] = [];
     let cursor: string | undefined;
     do {
       const query = { kind: this.#kind, queue, limit: PAGE_SIZE, cursor };
-      const page = await this.#context.transport.call('GET /v1/dead-letters/messages', { query });
-      for (const letter of page.messages) {
-        if (origin !== undefined && letter.origin !== origin) continue;
-        const { id, error, attempts, preview: body } = letter;
-        const data = Buffer.byteLength(body) < letter.payloadBytes ? undefined : parseJson(body);
-        yield { id, lane: letter.orderingKey ?? undefined, origin: letter.origin, error, attempts, failedAt: new Date(letter.failedAt), body, data };
-      }
+      const page = await this.transport.call('GET /v1/dead-letters/messages', { query });
+      found.push(
+        ...page.messages.filter((letter) => origin === undefined || letter.origin === origin).map(toFailedMessage),
+      );
       cursor = page.nextCursor ?? undefined;
-    } while (cursor);
+    } while (cursor && found.length < limit);
+    return found.slice(0, limit);
   }
 
-  /** Sends one dead letter back to the queue, or all of them if called without an argument. Returns their number once they are back. */
-  async replay(...letter: [] | [id: string]): Promise<number> {
-    const { transport } = this.#context;
+  /**
+   * Sends one dead letter, or all, back to the queue, and returns how many. Every consumer group of a lane queue gets
+   * them again, unless you set `onlyFailedGroup`.
+   */
+  async replay(id?: string, { onlyFailedGroup }: { onlyFailedGroup?: boolean } = {}): Promise<number> {
+    if (id === '') throw invalid('the id of a dead letter must not be empty');
+    const { transport } = this;
     const { queue, origin } = await this.deadLetterStore();
     const query = { kind: this.#kind, queue };
-    if (letter.length > 0) {
-      // An id that is undefined by mistake must not replay everything.
-      if (!letter[0]) throw invalid('the id of a dead letter must be text that is not empty');
-      await transport.call('POST /v1/dead-letters/messages/{letter}/replay', { parameter: letter[0], query, body: {} });
+    if (id !== undefined) {
+      await transport.call('POST /v1/dead-letters/messages/{letter}/replay', {
+        parameter: id,
+        query,
+        body: { onlyFailedGroup },
+      });
       return 1;
     }
-    let task = await transport.call('POST /v1/dead-letters/tasks/replay', { query, body: { origin } });
+    let task = await transport.call('POST /v1/dead-letters/tasks/replay', { query, body: { origin, onlyFailedGroup } });
     while (task.status === 'running' || task.status === 'cancelling') {
       await sleep(TASK_POLL_MS);
       task = await transport.call('GET /v1/dead-letters/tasks/{task}', { parameter: task.id ?? '' });
     }
     if (task.status === 'done') return task.processed;
-    throw new LanewayError(`the replay ended after ${task.processed} dead letters: ${task.failure ?? task.status}`, { code: 'replay_incomplete' });
+    throw new LanewayError(`the replay ended after ${task.processed} dead letters: ${task.failure ?? task.status}`, {
+      code: 'replay_failed',
+    });
   }
 
   /** @internal */
@@ -153,7 +150,7 @@ export abstract class Queue<T, Options extends WorkOptions> {
   }
 
   /** @internal */
-  protected abstract source(leaseSeconds: number, options: Options | undefined): Source<unknown>;
+  protected abstract source(leaseSeconds: number, options: Options[0]): Source<unknown>;
 
   /**
    * The queue that holds the dead letters, and the origin that tells them from those of other queues.
@@ -162,13 +159,37 @@ export abstract class Queue<T, Options extends WorkOptions> {
   protected abstract deadLetterStore(): Promise<{ queue: string; origin?: string }>;
 }
 
+function toFailedMessage({
+  id,
+  orderingKey,
+  origin,
+  error,
+  attempts,
+  failedAt,
+  preview,
+  payloadBytes,
+}: Letter): FailedMessage {
+  const isTruncated = Buffer.byteLength(preview) < payloadBytes;
+  return {
+    id,
+    lane: orderingKey ?? undefined,
+    origin,
+    error,
+    attempts,
+    failedAt: new Date(failedAt),
+    body: preview,
+    isTruncated,
+  };
+}
+
 /**
  * Returns the JSON text of `value`, which is or contains `payload`.
  * @internal
  */
 export function toJson(payload: unknown, value: unknown = payload): string {
   // JSON.stringify would leave these out without an error.
-  if (['undefined', 'function', 'symbol'].includes(typeof payload)) throw invalid(`a payload must be a JSON value, not ${typeof payload}`);
+  if (['undefined', 'function', 'symbol'].includes(typeof payload))
+    throw invalid(`a payload must be a JSON value, not ${typeof payload}`);
   try {
     return JSON.stringify(value);
   } catch (error) {

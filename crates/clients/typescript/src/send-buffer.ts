@@ -45,7 +45,8 @@ export class SendBuffer {
   #admit(): void {
     for (let next = this.#waiting.first; next; next = this.#waiting.first) {
       // An empty buffer takes a message of any size, which would otherwise wait for ever.
-      if (this.#messages > 0 && (this.#messages >= this.#messagesMax || this.#bytes + next.bytes > this.#bytesMax)) return;
+      if (this.#messages > 0 && (this.#messages >= this.#messagesMax || this.#bytes + next.bytes > this.#bytesMax))
+        return;
       this.#waiting.shift();
       this.#messages++;
       this.#bytes += next.bytes;

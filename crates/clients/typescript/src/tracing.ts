@@ -4,6 +4,9 @@ import { createRequire } from 'node:module';
 
 import type * as OpenTelemetry from '@opentelemetry/api';
 
+import { textOf } from './errors.js';
+import type { Handler, Message } from './message.js';
+
 const api = load();
 
 function load(): typeof OpenTelemetry | undefined {
@@ -21,11 +24,31 @@ export function activeTraceparent(): string | undefined {
   return `00-${span.traceId}-${span.spanId}-01`;
 }
 
-/** Runs `action` in the sender's trace. */
-export function inTrace<T>(traceparent: string | undefined, action: () => T): T {
-  if (!api || traceparent === undefined) return action();
-  const [, traceId, spanId, flags] = /^00-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})$/.exec(traceparent) ?? [];
-  if (!traceId || !spanId || !flags) return action();
-  const parent = { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true };
-  return api.context.with(api.trace.setSpanContext(api.ROOT_CONTEXT, parent), action);
+/** Calls the handler, in a span of the sender's trace if the message has one. */
+export function callTraced(handler: Handler, message: Message): unknown {
+  const parent = api && parseTraceparent(message.attributes.traceparent);
+  if (!api || !parent) return handler(message);
+  const attributes = {
+    'messaging.system': 'laneway',
+    'messaging.operation.name': 'process',
+    'messaging.destination.name': message.queue,
+    'messaging.message.id': message.id,
+  };
+  const options = { kind: api.SpanKind.CONSUMER, attributes };
+  const context = api.trace.setSpanContext(api.ROOT_CONTEXT, parent);
+  return api.trace.getTracer('laneway').startActiveSpan(`process ${message.queue}`, options, context, async (span) => {
+    try {
+      await handler(message);
+    } catch (error) {
+      span.setStatus({ code: api.SpanStatusCode.ERROR, message: textOf(error) });
+      throw error;
+    } finally {
+      span.end();
+    }
+  });
+}
+
+function parseTraceparent(text = ''): OpenTelemetry.SpanContext | undefined {
+  const [, traceId, spanId, flags] = /^00-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})$/.exec(text) ?? [];
+  return traceId && spanId && flags ? { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true } : undefined;
 }

@@ -1,6 +1,6 @@
 /** Acknowledges and sends messages of lane queues in one commit. */
 
-import { ConflictError, InvalidRequestError, invalid } from './errors.js';
+import { TransactionError, invalid } from './errors.js';
 import { type LaneQueue, type LaneSendOptions, pushItem } from './lane-queue.js';
 import { Delivery, type Message } from './message.js';
 import { toJson } from './queue.js';
@@ -40,7 +40,7 @@ export class Transaction {
     return this;
   }
 
-  /** Applies all of it or nothing. It throws `ConflictError` if a lease has ended or a `dedupId` is a duplicate. */
+  /** Applies all of it or nothing. It throws `TransactionError` if a lease has ended or a `dedupId` is a duplicate. */
   commit(): Promise<void> {
     return (this.#commit ??= this.#send());
   }
@@ -53,17 +53,24 @@ export class Transaction {
   async #send(): Promise<void> {
     if (this.#operations.length === 0) return;
     const traceparent = activeTraceparent();
-    const request = { body: `{"operations":[${this.#operations.join(',')}]}`, headers: { ...(traceparent && { traceparent }) } };
+    const request = {
+      body: `{"operations":[${this.#operations.join(',')}]}`,
+      headers: { ...(traceparent && { traceparent }) },
+    };
     const open = this.#acked.filter((delivery) => !delivery.transaction);
     let committed = false;
     for (const delivery of open) delivery.transaction = 'committing';
     try {
       await this.#transport.retry({ repeatable: false }, async (node, outcomeUnknown) => {
-        const { success, reason, error } = await this.#transport.request('POST /api/v1/transaction', { ...request, node });
+        const { success, reason, error } = await this.#transport.request('POST /api/v1/transaction', {
+          ...request,
+          node,
+        });
         // Only an earlier attempt can have stored the ids that were generated here.
         if (success || (reason === 'duplicate' && outcomeUnknown && !this.#hasOwnIds)) return;
-        const Failure = reason === 'bad_request' ? InvalidRequestError : ConflictError;
-        throw new Failure(`the transaction was rolled back: ${error ?? reason}`, { code: reason ?? 'conflict' });
+        throw new TransactionError(`the transaction was rolled back: ${error ?? reason}`, {
+          code: reason ?? 'unknown',
+        });
       });
       committed = true;
     } finally {

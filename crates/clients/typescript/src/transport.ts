@@ -122,7 +122,7 @@ export class Transport {
       return { body: parseResponse(status, text) as Routes[R]['response'], bytes: text.length };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {
-        const avoidMs = error.code === 'no_response' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
+        const avoidMs = error.code === 'timeout' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
         node.avoidUntil = performance.now() + avoidMs;
       }
       throw error;
@@ -140,7 +140,7 @@ export class Transport {
       } catch (error) {
         if (!(error instanceof LanewayError) || error instanceof OutcomeUnknownError) throw error;
         outcomeUnknown ||= error instanceof UnavailableError && error.maybeApplied;
-        if (error.code === 'tls') untrusted++;
+        if (error.code === 'certificate') untrusted++;
         const delayMs = backoffMs(failures);
         const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
         if (!transient || performance.now() + delayMs >= deadline) {
@@ -170,7 +170,11 @@ export class Transport {
     return this.#nodes[index % this.#nodes.length] as Node;
   }
 
-  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>): Promise<{ status: number; text: string }> {
+  async #fetch<R extends keyof Routes>(
+    node: Node,
+    route: R,
+    request: Request<R>,
+  ): Promise<{ status: number; text: string }> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PATCH', string];
     const path = template.replace(/{\w+}/, () => encodeURIComponent(request.parameter ?? ''));
     const limitMs = this.#timeoutMs + (request.waitMs ?? 0);
@@ -190,8 +194,8 @@ export class Transport {
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
       const [code, what] = classify(system, controller.signal.aborted);
-      const detail = code === 'no_response' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
-      const maybeApplied = method !== 'GET' && (code === 'no_response' || code === 'connection_lost');
+      const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
+      const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
       throw new UnavailableError(`${what} ${node.origin}: ${detail}`, { code, maybeApplied, cause });
     } finally {
       clearTimeout(timer);
@@ -210,10 +214,10 @@ export function closedError(): LanewayError {
 }
 
 function classify(systemCode: string, timedOut: boolean): [code: string, what: string] {
-  if (timedOut) return ['no_response', 'no response from'];
-  if (TLS_FAILURE.test(systemCode)) return ['tls', 'no trusted TLS connection to'];
-  if (CONNECT_FAILURE.test(systemCode)) return ['cannot_connect', 'cannot connect to'];
-  return ['connection_lost', 'lost the connection to'];
+  if (timedOut) return ['timeout', 'no response from'];
+  if (TLS_FAILURE.test(systemCode)) return ['certificate', 'no trusted TLS connection to'];
+  if (CONNECT_FAILURE.test(systemCode)) return ['connect', 'cannot connect to'];
+  return ['connection', 'lost the connection to'];
 }
 
 function queryString(query: object): string {
@@ -235,10 +239,16 @@ function parseResponse(status: number, text: string): unknown {
     throw new UnavailableError('the response is not JSON', { code: 'bad_response', status, maybeApplied: true });
   }
   if (status < 400) {
-    throw new LanewayError(`the server sent a redirect (${status}), which is not followed: fix the URL`, { code: 'redirect', status });
+    throw new LanewayError(`the server sent a redirect (${status}), which is not followed: fix the URL`, {
+      code: 'redirect',
+      status,
+    });
   }
   // Queen's routes send {error, code}, and /v1 sends {error: {message, code}}.
-  const { error, code } = (body ?? {}) as { error?: string | { message?: string; code?: string } | null; code?: string };
+  const { error, code } = (body ?? {}) as {
+    error?: string | { message?: string; code?: string } | null;
+    code?: string;
+  };
   const detail = typeof error === 'object' ? error : { message: error, code };
   throw errorOf(detail?.code ?? `http_${status}`, detail?.message ?? `HTTP status ${status}`, status);
 }

@@ -7,27 +7,49 @@ export interface Routes {
 
   'POST /api/v1/push': { body: { items: PushItem[] }; response: PushResult[] };
   'GET /api/v1/pop/queue/{queue}': { query: PopQuery; response: { messages: PoppedMessage[] } | undefined };
-  'POST /api/v1/pop/queue/{queue}': { query: PopQuery; body: AckBatch; response: { messages: PoppedMessage[]; acks: AckResult[] } };
+  'POST /api/v1/pop/queue/{queue}': {
+    query: PopQuery;
+    body: AckBatch;
+    response: { messages: PoppedMessage[]; acks: AckResult[] };
+  };
   'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
   'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { success: boolean } };
   'POST /api/v1/transaction': { body: { operations: Operation[] }; response: TransactionResponse };
   'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
-  'PATCH /api/v1/resources/queues/{queue}/controls': { body: Controls; response: unknown };
-  'GET /api/v1/resources/queues/{queue}': { query: { limit: number }; response: LaneQueueDetail };
+  'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };
+  'GET /api/v1/resources/queues/{queue}': { response: LaneQueueInfo };
 
-  'POST /v1/queues': { body: QueueRequest; response: unknown };
-  'GET /v1/queues/{id}': { response: MessageQueueDetail };
+  'POST /v1/queues': { body: QueueSettings & { name: string; type: MessageQueueInfo['type'] }; response: unknown };
+  'GET /v1/queues/{id}': { response: MessageQueueInfo };
+  'PATCH /v1/queues/{id}': { body: QueueSettings; response: unknown };
   'POST /v1/queues/{id}/messages': { body: { messages: SendMessage[] }; response: { messages: SendResult[] } };
-  'POST /v1/queues/{id}/receive': { body: ReceiveRequest; response: { messages: ReceivedMessage[]; acks?: SettleResult[] } };
+  'POST /v1/queues/{id}/receive': {
+    body: ReceiveRequest;
+    response: { messages: ReceivedMessage[]; acks?: SettleResult[] };
+  };
   'POST /v1/queues/{id}/ack': { body: { receipts: string[] }; response: SettleResponse };
   'POST /v1/queues/{id}/release': { body: { receipts: string[] }; response: SettleResponse };
   'POST /v1/queues/{id}/nack': { body: { receipts: Nack[] }; response: SettleResponse };
   'POST /v1/queues/{id}/dead-letter': { body: { receipts: Omit<Nack, 'delay'>[] }; response: SettleResponse };
-  'POST /v1/queues/{id}/visibility': { body: { receipts: { receipt: string; visibilityTimeout: number }[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/visibility': {
+    body: { receipts: { receipt: string; visibilityTimeout: number }[] };
+    response: SettleResponse;
+  };
 
-  'GET /v1/dead-letters/messages': { query: QueueQuery & { limit: number; cursor?: string }; response: Letters };
-  'POST /v1/dead-letters/messages/{letter}/replay': { query: QueueQuery; body: object; response: unknown };
-  'POST /v1/dead-letters/tasks/replay': { query: QueueQuery; body: { origin?: string }; response: Task };
+  'GET /v1/dead-letters/messages': {
+    query: QueueQuery & { limit: number; cursor?: string };
+    response: { messages: Letter[]; nextCursor?: string | null };
+  };
+  'POST /v1/dead-letters/messages/{letter}/replay': {
+    query: QueueQuery;
+    body: { onlyFailedGroup?: boolean };
+    response: unknown;
+  };
+  'POST /v1/dead-letters/tasks/replay': {
+    query: QueueQuery;
+    body: { origin?: string; onlyFailedGroup?: boolean };
+    response: Task;
+  };
   'GET /v1/dead-letters/tasks/{task}': { response: Task };
 }
 
@@ -58,7 +80,7 @@ export interface PushResult {
 }
 
 export interface PopQuery {
-  consumerGroup?: string;
+  consumerGroup: string;
   subscriptionMode: 'all' | 'new';
   partitions: number;
   leaseSeconds: number;
@@ -113,28 +135,41 @@ interface LaneOptions {
   completedRetentionSeconds?: number;
 }
 
-interface Controls {
-  retryBackoffMs?: number;
-  retryBackoffMaxMs?: number;
-}
-
-interface LaneQueueDetail {
-  totals: { pending: number; processing: number; deadLetter: number };
-}
-
-interface QueueRequest {
+/** The broker's description of a lane queue. It has further fields, which `/openapi.json` lists. */
+export interface LaneQueueInfo {
   name: string;
-  type?: 'standard' | 'fifo';
+  options: Required<LaneOptions>;
+  /** The lanes. */
+  partitions: { name: string }[];
+  /** `pending` follows the slowest group. */
+  totals: { total: number; pending: number; processing: number; completed: number; deadLetter: number };
+  retainedBytes: number;
+}
+
+export interface QueueSettings {
   retention?: number;
   contentBasedDeduplication?: boolean;
   redrive?: { deadLetterQueue: string; maxReceiveCount: number };
-  retry?: { delay: number; backoff: 'exponential'; maxDelay?: number };
+  retry?: { delay: number; backoff: 'exponential' };
 }
 
-interface MessageQueueDetail {
+/** The broker's description of a message queue. It has further fields, which `/openapi.json` lists. */
+export interface MessageQueueInfo {
   name: string;
-  redrive?: { deadLetterQueue: string } | null;
-  approximate?: { visible: number; inFlight: number; delayed: number; deadLettered: number } | null;
+  type: 'standard' | 'fifo';
+  paused: boolean;
+  /** In seconds. */
+  retention: number;
+  /** `deadLetterQueue` is an id. */
+  redrive?: { deadLetterQueue: string; maxReceiveCount: number } | null;
+  /** Null while a partition is down. */
+  approximate?: {
+    visible: number;
+    inFlight: number;
+    delayed: number;
+    deadLettered: number;
+    oldestVisibleAgeMs: number;
+  } | null;
 }
 
 export interface SendMessage {
@@ -188,18 +223,15 @@ export interface SettleResult {
   error?: ErrorDetail | null;
 }
 
-interface Letters {
-  messages: {
-    id: string;
-    orderingKey?: string | null;
-    origin: string;
-    error: string;
-    attempts: number;
-    failedAt: string;
-    preview: string;
-    payloadBytes: number;
-  }[];
-  nextCursor?: string | null;
+export interface Letter {
+  id: string;
+  orderingKey?: string | null;
+  origin: string;
+  error: string;
+  attempts: number;
+  failedAt: string;
+  preview: string;
+  payloadBytes: number;
 }
 
 interface Task {

@@ -5,7 +5,7 @@ import { inspect } from 'node:util';
 
 import { AuthError, DeadLetter, LanewayError, RetryAfter, UnavailableError, textOf } from './errors.js';
 import type { Delivery, Handler } from './message.js';
-import { inTrace } from './tracing.js';
+import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
@@ -77,7 +77,12 @@ export class QueueWorker<R> implements Worker {
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
-    this.#settler = new Settler(source, { lost, failed, settled: (batch) => this.#leases.delete(batch), wake: () => this.#schedule() });
+    this.#settler = new Settler(source, {
+      lost,
+      failed,
+      settled: (batch) => this.#leases.delete(batch),
+      wake: () => this.#schedule(),
+    });
   }
 
   async run(): Promise<void> {
@@ -113,7 +118,8 @@ export class QueueWorker<R> implements Worker {
     this.#turnAt = performance.now();
     for (let limit = this.#nextReceive(); limit > 0; limit = this.#nextReceive()) void this.#receive(limit);
     this.#settler.flush();
-    if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0) this.#finish?.();
+    if (this.#stoppedAt !== undefined && this.#leases.size + this.#requested.length + this.#running.size === 0)
+      this.#finish?.();
   }
 
   #tick(): void {
@@ -155,7 +161,12 @@ export class QueueWorker<R> implements Worker {
     const requestedAt = performance.now();
     this.#requested.push(limit);
     try {
-      const { deliveries, bytes, verdicts } = await this.#source.receive({ limit, acks, waitMs: poll ? LONG_POLL_MS : 0, signal: poll?.signal });
+      const { deliveries, bytes, verdicts } = await this.#source.receive({
+        limit,
+        acks,
+        waitMs: poll ? LONG_POLL_MS : 0,
+        signal: poll?.signal,
+      });
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
       this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
@@ -209,7 +220,8 @@ export class QueueWorker<R> implements Worker {
           this.#turnAt = performance.now();
         }
         const now = performance.now();
-        const mustStop = batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
+        const mustStop =
+          batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
         const ending = mustStop ? RELEASE : await this.#handle(batch, delivery, now);
         if (ending) {
           this.#end(batch, ending);
@@ -229,7 +241,7 @@ export class QueueWorker<R> implements Worker {
   /** Returns nothing if the message is completed. */
   async #handle(batch: Batch<R>, delivery: Delivery<R>, startedAt: number): Promise<Ending | undefined> {
     try {
-      await inTrace(delivery.attributes.traceparent, () => this.#handler(delivery));
+      await callTraced(this.#handler, delivery);
       return undefined;
     } catch (thrown) {
       const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);

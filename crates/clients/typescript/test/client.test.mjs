@@ -9,7 +9,7 @@ import { inspect } from 'node:util';
 
 import { trace } from '@opentelemetry/api';
 import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node';
-import { Client, ConflictError, InvalidRequestError, RetryAfter, verifyWebhook } from 'laneway';
+import { Client, InvalidRequestError, RetryAfter, SignatureError, verifyWebhook } from 'laneway';
 import { startBroker } from 'laneway/testing';
 
 import { connect, createQueue, drain, isSend, startProxy, until, url } from './support.mjs';
@@ -21,26 +21,48 @@ test('CommonJS and ES modules get the same classes', () => {
 test('the environment names the nodes and the token, which is neither printed nor redirected', async (t) => {
   const elsewhere = await startProxy(t);
   const proxy = await startProxy(t, () => ({ status: 307, headers: { location: elsewhere.url } }));
-  Object.assign(process.env, { LANEWAY_URL: ` ${proxy.url.replace('http://', '')}/base/, `, LANEWAY_TOKEN: 'secret\n' });
+  Object.assign(process.env, {
+    LANEWAY_URL: ` ${proxy.url.replace('http://', '')}/base/, `,
+    LANEWAY_TOKEN: 'secret\n',
+  });
   const client = connect(t, { urls: undefined });
   delete process.env.LANEWAY_URL;
   delete process.env.LANEWAY_TOKEN;
-  const error = await client.laneQueue('a').send(1).catch((thrown) => thrown);
+  const error = await client
+    .laneQueue('a')
+    .send(1)
+    .catch((thrown) => thrown);
   assert.equal(error.code, 'redirect');
-  assert.deepEqual(proxy.requests.map(({ path, headers }) => [path, headers.authorization]), [['/base/api/v1/push', 'Bearer secret']]);
+  assert.deepEqual(
+    proxy.requests.map(({ path, headers }) => [path, headers.authorization]),
+    [['/base/api/v1/push', 'Bearer secret']],
+  );
   assert.deepEqual(elsewhere.requests, []);
-  assert.doesNotMatch(inspect([client, client.laneQueue('a'), error], { depth: null, showHidden: true, getters: true }), /secret/);
+  assert.doesNotMatch(
+    inspect([client, client.laneQueue('a'), error], { depth: null, showHidden: true, getters: true }),
+    /secret/,
+  );
 });
 
 test('bad options are rejected without quoting a secret', (t) => {
-  const options = [{ urls: 'http://me:secret@host' }, { urls: 'ftp://host' }, { urls: [] }, { token: 'a secret' }, { timeoutMs: NaN }, { caFile: 'package.json' }];
+  const options = [
+    { urls: 'http://me:secret@host' },
+    { urls: 'ftp://host' },
+    { urls: [] },
+    { token: 'a secret' },
+    { timeoutMs: NaN },
+    { caFile: 'package.json' },
+  ];
   for (const bad of options) {
-    assert.throws(() => new Client({ urls: url, ...bad }), (error) => error instanceof InvalidRequestError && !inspect(error).includes('secret'));
+    assert.throws(
+      () => new Client({ urls: url, ...bad }),
+      (error) => error instanceof InvalidRequestError && !inspect(error).includes('secret'),
+    );
   }
   const client = connect(t);
   assert.throws(() => client.laneQueue(''), InvalidRequestError);
-  for (const bad of [{ concurrency: 0 }, { leaseMs: 30 }, { start: 'latest' }]) {
-    assert.throws(() => client.laneQueue('a').worker(() => {}, bad), InvalidRequestError);
+  for (const bad of [{ concurrency: 0 }, { leaseSeconds: 30_000 }, { group: undefined }, { start: 'latest' }]) {
+    assert.throws(() => client.laneQueue('a').worker(() => {}, { group: 'g', ...bad }), InvalidRequestError);
   }
   assert.throws(() => new RetryAfter(-1), InvalidRequestError);
 });
@@ -52,18 +74,23 @@ test('a private CA is trusted only if it is given', async (t) => {
   const [cert, key] = ['tls.crt', 'tls.key'].map((name) => readFileSync(join(folder, 'c/node-1', name)));
   const proxy = await startProxy(t, undefined, { cert, key });
   const caFile = join(folder, 'c/ca.crt');
-  await assert.rejects(connect(t, { urls: proxy.url }).laneQueue('tls').send(1), { code: 'tls' });
-  await connect(t, { urls: proxy.url.replace('https://', ''), caFile }).laneQueue('tls').send(1);
+  await assert.rejects(connect(t, { urls: proxy.url }).laneQueue('tls').send(1), { code: 'certificate' });
+  await connect(t, { urls: proxy.url.replace('https://', ''), caFile })
+    .laneQueue('tls')
+    .send(1);
   assert.equal(proxy.requests.length, 1);
   assert.throws(() => new Client({ urls: url, caFile }), /needs an https/);
 });
 
-test('create can be repeated, and reports other settings', async (t) => {
+test('create can be repeated, and changes only the given settings', async (t) => {
   const client = connect(t);
-  const settings = { deadLetterQueue: 'jobs-dead', maxReceives: 2, retryDelayMs: 1000, retryDelayMaxMs: 5000, retentionMs: 60_000 };
+  const settings = { deadLetterQueue: 'jobs-dead', maxReceives: 2, retryDelayMs: 1000, retentionMs: 60_000 };
   await client.messageQueue('jobs').create(settings);
   await client.messageQueue('jobs').create(settings);
-  await assert.rejects(client.messageQueue('jobs').create({ ...settings, maxReceives: 3 }), ConflictError);
+  await client.messageQueue('jobs').create({ deadLetterQueue: 'jobs-dead', maxReceives: 3 });
+  const { redrive, retention } = await client.messageQueue('jobs').info();
+  assert.deepEqual([redrive.maxReceiveCount, retention], [3, 60]);
+  await assert.rejects(client.messageQueue('jobs').create({ fifo: true }), { code: 'queue_exists' });
   await client.laneQueue('a/b c').create({ retryLimit: 7, retryDelayMs: 500 });
   await client.laneQueue('a/b c').create({ completedRetentionMs: 60_000 });
   const read = async (path) => (await fetch(`${url}/api/v1/resources/queues/a%2Fb%20c${path}`)).json();
@@ -76,7 +103,10 @@ test("a handler runs in its sender's trace", async (t) => {
   new NodeTracerProvider().register();
   const proxy = await startProxy(t);
   const client = connect(t, { urls: proxy.url });
-  const traced = (send) => trace.getTracer('test').startActiveSpan('send', (span) => send(span.spanContext().traceId).then(() => span.spanContext().traceId));
+  const traced = (send) =>
+    trace
+      .getTracer('test')
+      .startActiveSpan('send', (span) => send(span.spanContext().traceId).then(() => span.spanContext().traceId));
 
   const jobs = await createQueue(client, 'standard');
   await Promise.all([traced(jobs.send), traced(jobs.send), jobs.send('none')]);
@@ -88,21 +118,38 @@ test("a handler runs in its sender's trace", async (t) => {
   // A lane takes the context from the request, so different traces cannot share one.
   const lanes = await createQueue(client, 'lane');
   const ids = await Promise.all([traced(lanes.send), traced(lanes.send)]);
-  assert.deepEqual(proxy.requests.filter(isSend).slice(-2).map(({ headers }) => headers.traceparent.split('-')[1]), ids);
+  assert.deepEqual(
+    proxy.requests
+      .filter(isSend)
+      .slice(-2)
+      .map(({ headers }) => headers.traceparent.split('-')[1]),
+    ids,
+  );
 });
 
 test("verifyWebhook accepts the broker's signature and nothing else", async (t) => {
   const receiver = await startProxy(t, () => ({ status: 200 }));
   const { queue, send } = await createQueue(connect(t), 'standard');
   const secret = 'a-secret-of-sufficient-length';
-  await fetch(`${url}/v1/queues/${queue.name}/subscriptions`, { method: 'POST', body: JSON.stringify({ url: receiver.url, secret }) });
+  await fetch(`${url}/v1/queues/${queue.name}/subscriptions`, {
+    method: 'POST',
+    body: JSON.stringify({ url: receiver.url, secret }),
+  });
   await send('é');
   await until(() => receiver.requests.length > 0);
-  const { headers: { 'laneway-signature': header }, body } = receiver.requests[0];
+  const {
+    headers: { 'laneway-signature': header },
+    body,
+  } = receiver.requests[0];
   verifyWebhook(secret, header, body);
   verifyWebhook(secret, header, Buffer.from(body));
-  for (const bad of [['other', header, body], [secret, header, '"e"'], [secret, undefined, body], [secret, header, body, -1]]) {
-    assert.throws(() => verifyWebhook(...bad), { code: 'bad_signature' });
+  for (const bad of [
+    ['other', header, body],
+    [secret, header, '"e"'],
+    [secret, undefined, body],
+    [secret, header, body, -1],
+  ]) {
+    assert.throws(() => verifyWebhook(...bad), SignatureError);
   }
 });
 

@@ -21,13 +21,19 @@ type Unknown<Ours, Theirs> = unknown extends Theirs
     : Ours extends object
       ? string extends keyof Ours
         ? never
-        : { [K in keyof Ours]-?: K extends keyof NonNullable<Theirs> ? Unknown<Ours[K], NonNullable<Theirs>[K]> : K }[keyof Ours]
+        : {
+            [K in keyof Ours]-?: K extends keyof NonNullable<Theirs> ? Unknown<Ours[K], NonNullable<Theirs>[K]> : K;
+          }[keyof Ours]
       : never;
 
 /** A node adds this field only with tracing on, and the document leaves it out. */
 type Undocumented = 'traceparent';
 
-type Conforms<From, To, Ours, Theirs> = [From] extends [To] ? ([Unknown<Ours, Theirs>] extends [Undocumented] ? true : false) : false;
+type Conforms<From, To, Ours, Theirs> = [From] extends [To]
+  ? [Unknown<Ours, Theirs>] extends [Undocumented]
+    ? true
+    : false
+  : false;
 type Sends<Ours, Theirs> = Conforms<Ours, Theirs, Ours, Theirs>;
 type Reads<Ours, Theirs> = Conforms<Theirs, Ours, Ours, Theirs>;
 
@@ -37,4 +43,6 @@ type None<T extends never> = T;
 export type Missing = None<{ [R in Route]: [Operation<R>] extends [never] ? R : never }[Route]>;
 export type Bodies = None<{ [R in Route]: Sends<Get<Routes[R], 'body'>, Body<R>> extends true ? never : R }[Route]>;
 export type Queries = None<{ [R in Route]: Sends<Get<Routes[R], 'query'>, Query<R>> extends true ? never : R }[Route]>;
-export type Responses = None<{ [R in Route]: Reads<Routes[R]['response'], Response<R>> extends true ? never : R }[Route]>;
+export type Responses = None<
+  { [R in Route]: Reads<Routes[R]['response'], Response<R>> extends true ? never : R }[Route]
+>;

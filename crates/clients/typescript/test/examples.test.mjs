@@ -6,18 +6,26 @@ import { promisify } from 'node:util';
 
 import { connect, contents, isDrained, url } from './support.mjs';
 
-const node = (...args) => promisify(execFile)(process.execPath, args, { env: { LANEWAY_URL: url, PORT: '0' }, timeout: 120_000, killSignal: 'SIGKILL' });
+const node = (...args) =>
+  promisify(execFile)(process.execPath, args, {
+    env: { LANEWAY_URL: url, PORT: '0' },
+    timeout: 120_000,
+    killSignal: 'SIGKILL',
+  });
 
 test('orders', async () => {
   const { stdout } = await node('examples/orders.mjs');
-  for (const customer of ['ada', 'grace', 'linus']) {
+  for (const customer of ['customer-1', 'customer-2', 'customer-3']) {
     assert.deepEqual(stdout.match(new RegExp(`(?<=${customer}: ).*`, 'g')), ['placed', 'paid', 'shipped']);
   }
 });
 
 test('jobs', async () => {
   const { stdout } = await node('examples/jobs.mjs');
-  assert.match(stdout, /ada@example.com on attempt 1\n.*busy@example.com on attempt 2\ndead letter {"to":"nobody"}: .*not an address/);
+  assert.match(
+    stdout,
+    /ada@example.com on attempt 1\n.*busy@example.com on attempt 2\ndead letter {"to":"nobody"}: .*not an address/,
+  );
 });
 
 test('web', async (t) => {
@@ -25,7 +33,10 @@ test('web', async (t) => {
   t.after(() => server.child.kill());
   const [line] = await Promise.race([once(server.child.stdout, 'data'), server]);
   const post = async (query) => (await fetch(`${/http\S+/.exec(line)}/signups${query}`, { method: 'POST' })).status;
-  assert.deepEqual([await post('?email=ada@example.com'), await post('?email=ada@example.com'), await post('')], [202, 202, 400]);
+  assert.deepEqual(
+    [await post('?email=ada@example.com'), await post('?email=ada@example.com'), await post('')],
+    [202, 202, 400],
+  );
   server.child.kill();
   await server;
   assert.deepEqual(await contents(connect(t).messageQueue('signups')), [{ email: 'ada@example.com' }]);
@@ -34,12 +45,15 @@ test('web', async (t) => {
 test('a CommonJS worker finishes its handler after SIGTERM, and its process then ends', async (t) => {
   const queue = connect(t).laneQueue('signals');
   await queue.send(1);
-  const { stdout } = await node('--eval', `
+  const { stdout } = await node(
+    '--eval',
+    `
     new (require('laneway').Client)().laneQueue('signals').work(async ({ signal }) => {
       process.kill(process.pid, 'SIGTERM');
       await require('node:timers/promises').setTimeout(500, undefined, { signal });
       console.log('finished');
-    })`);
+    }, { group: 'g' })`,
+  );
   assert.equal(stdout, 'finished\n');
   assert(await isDrained(queue));
 });

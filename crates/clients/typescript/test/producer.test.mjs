@@ -14,7 +14,11 @@ for (const kind of ['lane', 'fifo']) {
     assert(sends < 100, `${sends} requests`);
     const lanes = {};
     await drain(queue, ({ lane, data }) => (lanes[lane] ??= []).push(data), { concurrency: 4 });
-    for (const lane of range(5)) assert.deepEqual(lanes[`l${lane}`], range(200).map((n) => n * 5 + lane));
+    for (const lane of range(5))
+      assert.deepEqual(
+        lanes[`l${lane}`],
+        range(200).map((n) => n * 5 + lane),
+      );
   });
 
   test(`${kind}: an invalid message fails alone`, async (t) => {
@@ -41,7 +45,10 @@ test('a dedupId and deduplication by content report a duplicate', async (t) => {
   const client = connect(t);
   const byContent = client.messageQueue('by-content');
   await byContent.create({ fifo: true, contentBasedDeduplication: true });
-  for (const send of [() => client.laneQueue('by-id').send(1, { dedupId: 'x' }), () => byContent.send(1, { group: 'a' })]) {
+  for (const send of [
+    () => client.laneQueue('by-id').send(1, { dedupId: 'x' }),
+    () => byContent.send(1, { group: 'a' }),
+  ]) {
     const first = await send();
     assert.deepEqual([first.duplicate, await send()], [false, { id: first.id, duplicate: true }]);
   }
@@ -70,12 +77,14 @@ test('sends leave a node that is down or hangs', async (t) => {
 
 test('a send goes to the leader of its lane', async (t) => {
   // The slots are xxh3_64(seed + name) % 1024, as the reference implementation computes them.
-  const slots = { 'customer-42': 6, 'é': 155 };
+  const slots = { 'customer-42': 6, é: 155 };
   const table = range(1024).map((slot) => Object.values(slots).indexOf(slot) + 1);
   const nodes = [];
   for (const node of [1, 2, 3]) {
     const routing = { node, slots: table, leaders: [1, 2, 3], queue: { seed: '0100000000000000', slot: null } };
-    nodes.push(await startProxy(t, ({ path }) => (path.startsWith('/v1/routing') ? { status: 200, body: routing } : undefined)));
+    nodes.push(
+      await startProxy(t, ({ path }) => (path.startsWith('/v1/routing') ? { status: 200, body: routing } : undefined)),
+    );
   }
   const queue = connect(t, { urls: nodes.map((node) => node.url) }).laneQueue('routed');
   await until(async () => {
@@ -92,7 +101,11 @@ test('a final failure says whether the message may be stored', async (t) => {
   fault = 'lose';
   await assert.rejects(queue.send(1), { constructor: OutcomeUnknownError, code: 'outcome_unknown', retryable: false });
   await assert.rejects(queue.send(1, { dedupId: 'x' }), { constructor: OutcomeUnknownError, retryable: true });
-  await assert.rejects(connect(t).messageQueue('missing').send(1), { constructor: NotFoundError, code: 'queue_not_found', status: 404 });
+  await assert.rejects(connect(t).messageQueue('missing').send(1), {
+    constructor: NotFoundError,
+    code: 'queue_not_found',
+    status: 404,
+  });
 });
 
 test('a full buffer makes sends wait, and close flushes them', async (t) => {
@@ -104,7 +117,10 @@ test('a full buffer makes sends wait, and close flushes them', async (t) => {
     for (const n of range(6)) queue.send('x'.repeat(1000), { lane: `l${n}` }).then(() => sent++);
     await client.close();
     assert.equal(sent, 6);
-    assert.deepEqual(proxy.requests.map(({ body }) => JSON.parse(body).items.length), [2, 2, 2]);
+    assert.deepEqual(
+      proxy.requests.map(({ body }) => JSON.parse(body).items.length),
+      [2, 2, 2],
+    );
     await assert.rejects(queue.send(1), { code: 'closed' });
   }
 });

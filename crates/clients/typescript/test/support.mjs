@@ -28,7 +28,11 @@ let queues = 0;
 export async function createQueue(client, kind, attempts = 3) {
   const name = `q${queues++}`;
   const queue = kind === 'lane' ? client.laneQueue(name) : client.messageQueue(name);
-  await queue.create(kind === 'lane' ? { retryLimit: attempts - 1 } : { fifo: kind === 'fifo', deadLetterQueue: `${name}-dead`, maxReceives: attempts });
+  await queue.create(
+    kind === 'lane'
+      ? { retryLimit: attempts - 1 }
+      : { fifo: kind === 'fifo', deadLetterQueue: `${name}-dead`, maxReceives: attempts },
+  );
   const send = (data, lane = 'a') => queue.send(data, { lane: { lane }, fifo: { group: lane }, standard: {} }[kind]);
   return { queue, send };
 }
@@ -41,14 +45,24 @@ export async function until(condition) {
   }
 }
 
+export async function counts(queue) {
+  const { totals, approximate } = await queue.info();
+  if (totals) return { pending: totals.pending, inFlight: totals.processing, deadLetters: totals.deadLetter };
+  return {
+    pending: approximate.visible + approximate.delayed,
+    inFlight: approximate.inFlight,
+    deadLetters: approximate.deadLettered,
+  };
+}
+
 export async function isDrained(queue) {
-  const { pending, inFlight } = await queue.info();
+  const { pending, inFlight } = await counts(queue);
   return pending + inFlight === 0;
 }
 
 /** Runs a worker until the queue is empty. */
 export async function drain(queue, handler, options) {
-  const worker = queue.worker(handler, options);
+  const worker = queue.worker(handler, { group: 'g', ...options });
   try {
     await Promise.race([worker.run(), until(() => isDrained(queue))]);
   } finally {
@@ -63,12 +77,6 @@ export async function contents(queue) {
   return seen;
 }
 
-export async function collect(iterable) {
-  const items = [];
-  for await (const item of iterable) items.push(item);
-  return items;
-}
-
 /**
  * Forwards to the broker. `fault(request)` may return `{status, body, headers}` to respond itself, 'hang' to never respond,
  * or 'lose' to forward the request and lose the response.
@@ -81,10 +89,14 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
     const action = await fault(request);
     if (action === 'hang') return;
     if (action?.status) return outgoing.writeHead(action.status, action.headers).end(JSON.stringify(action.body));
-    const upstream = http.request(url + request.path, { method: incoming.method, headers: incoming.headers, agent: false }, (response) => {
-      if (action === 'lose') outgoing.destroy();
-      else response.pipe(outgoing.writeHead(response.statusCode));
-    });
+    const upstream = http.request(
+      url + request.path,
+      { method: incoming.method, headers: incoming.headers, agent: false },
+      (response) => {
+        if (action === 'lose') outgoing.destroy();
+        else response.pipe(outgoing.writeHead(response.statusCode));
+      },
+    );
     upstream.on('error', () => outgoing.destroy()).end(request.body);
     outgoing.on('close', () => upstream.destroy());
   };

@@ -3,9 +3,21 @@ import { once } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { AuthError, ConflictError, DeadLetter, NotFoundError, RetryAfter } from 'laneway';
+import { AuthError, DeadLetter, NotFoundError, RetryAfter, TransactionError } from 'laneway';
 
-import { NO_LEADER, collect, connect, contents, createQueue, drain, isDrained, range, startProxy, until, url } from './support.mjs';
+import {
+  NO_LEADER,
+  connect,
+  contents,
+  counts,
+  createQueue,
+  drain,
+  isDrained,
+  range,
+  startProxy,
+  until,
+  url,
+} from './support.mjs';
 
 const isRenewal = ({ path }) => /\/(extend|visibility)$/.test(path);
 const hasAcks = ({ path, body }) => path.endsWith('/ack') || /"(ack|acknowledgments)":/.test(body);
@@ -23,12 +35,14 @@ for (const kind of ['lane', 'fifo', 'standard']) {
       if (data === 30) throw new DeadLetter('rejected');
     });
     assert.deepEqual(sorted(seen), range(40).toSpliced(20, 0, 20));
-    await until(async () => (await queue.info()).deadLetters === 2);
-    const letters = (await collect(queue.deadLetters())).sort((a, b) => a.data - b.data);
-    assert.deepEqual(letters.map(({ data }) => data), [20, 30]);
+    await until(async () => (await counts(queue)).deadLetters === 2);
+    const letters = (await queue.deadLetters()).sort((a, b) => a.body - b.body);
+    assert.deepEqual(
+      letters.map(({ body }) => body),
+      ['20', '30'],
+    );
     assert.match(letters[0].error, /poison/);
     assert.match(letters[1].error, /rejected/);
-    await assert.rejects(queue.replay(undefined), { code: 'invalid_argument' });
     assert.deepEqual([await queue.replay(letters[0].id), await queue.replay()], [1, 1]);
     assert.deepEqual(sorted(await contents(queue)), [20, 30]);
   });
@@ -37,13 +51,20 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     const { queue, send } = await createQueue(connect(t), kind);
     await send('slow');
     const starts = [];
-    await drain(queue, async ({ data, attempt }) => {
-      starts.push({ data, attempt, at: performance.now() });
-      if (starts.length > 1) return;
-      await send('other', 'b');
-      throw new RetryAfter(3000);
-    }, { leaseMs: 2000 });
-    assert.deepEqual(starts.map(({ data, attempt }) => `${data} ${attempt}`), ['slow 1', 'other 1', 'slow 2']);
+    await drain(
+      queue,
+      async ({ data, attempt }) => {
+        starts.push({ data, attempt, at: performance.now() });
+        if (starts.length > 1) return;
+        await send('other', 'b');
+        throw new RetryAfter(3000);
+      },
+      { leaseSeconds: 2 },
+    );
+    assert.deepEqual(
+      starts.map(({ data, attempt }) => `${data} ${attempt}`),
+      ['slow 1', 'other 1', 'slow 2'],
+    );
     assert(starts[2].at - starts[0].at >= 2900);
   });
 
@@ -53,7 +74,7 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind);
     await send(1);
     let starts = 0;
-    await drain(queue, ({ signal }) => sleep(5000, starts++, { signal }), { leaseMs: 4000, concurrency: 2 });
+    await drain(queue, ({ signal }) => sleep(5000, starts++, { signal }), { leaseSeconds: 4, concurrency: 2 });
     assert.equal(starts, 1);
   });
 
@@ -62,18 +83,24 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind);
     await send(1);
     const events = [];
-    await drain(queue, async ({ signal }) => {
-      if (events.push('start') > 1) return;
-      await once(signal, 'abort');
-      events.push(signal.reason.code);
-      throw signal.reason;
-    }, { leaseMs: 2000 });
+    await drain(
+      queue,
+      async ({ signal }) => {
+        if (events.push('start') > 1) return;
+        await once(signal, 'abort');
+        events.push(signal.reason.code);
+        throw signal.reason;
+      },
+      { leaseSeconds: 2 },
+    );
     assert.deepEqual(events, ['start', 'lease_lost', 'start']);
   });
 
   test(`${kind}: acks survive failed requests, and travel with receives`, async (t) => {
     let acks = 0;
-    const proxy = await startProxy(t, (request) => (hasAcks(request) && ++acks <= 3 ? (request.path.includes('/ack') ? 'lose' : NO_LEADER) : undefined));
+    const proxy = await startProxy(t, (request) =>
+      hasAcks(request) && ++acks <= 3 ? (request.path.includes('/ack') ? 'lose' : NO_LEADER) : undefined,
+    );
     const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind);
     await Promise.all(range(500).map((n) => send(n)));
     assert.deepEqual(sorted(await contents(queue)), range(500));
@@ -85,15 +112,18 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     const { queue, send } = await createQueue(connect(t), kind, 1);
     await Promise.all(range(200).map((n) => send(n)));
     const seen = [];
-    const worker = queue.worker(async ({ data, signal }) => {
-      if (seen.length === 100) {
-        worker.stop();
-        await sleep(300, undefined, { signal });
-      }
-      seen.push(data);
-    }, { leaseMs: 600_000 });
+    const worker = queue.worker(
+      async ({ data, signal }) => {
+        if (seen.length === 100) {
+          worker.stop();
+          await sleep(300, undefined, { signal });
+        }
+        seen.push(data);
+      },
+      { group: 'g', leaseSeconds: 600 },
+    );
     await worker.run();
-    assert.deepEqual(await queue.info(), { name: queue.name, pending: 99, inFlight: 0, deadLetters: 0 });
+    assert.deepEqual(await counts(queue), { pending: 99, inFlight: 0, deadLetters: 0 });
     assert.deepEqual(sorted([...seen, ...(await contents(queue))]), range(200));
   });
 
@@ -101,14 +131,18 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     const { queue, send } = await createQueue(connect(t), kind, 1);
     await Promise.all(range(30).map((n) => send(n, `l${n % 6}`)));
     const lanes = [];
-    const worker = queue.worker(({ lane, signal }) => sleep(600_000, lanes.push(lane), { signal }), { concurrency: 4, shutdownTimeoutMs: 0 });
+    const worker = queue.worker(({ lane, signal }) => sleep(600_000, lanes.push(lane), { signal }), {
+      group: 'g',
+      concurrency: 4,
+      shutdownTimeoutMs: 0,
+    });
     const running = worker.run();
     await until(() => lanes.length === 4);
     assert.equal(new Set(lanes).size, kind === 'standard' ? 1 : 4);
-    assert.equal((await queue.info()).inFlight, 4);
+    assert.equal((await counts(queue)).inFlight, 4);
     worker.stop();
     await running;
-    assert.deepEqual(await queue.info(), { name: queue.name, pending: 30, inFlight: 0, deadLetters: 0 });
+    assert.deepEqual(await counts(queue), { pending: 30, inFlight: 0, deadLetters: 0 });
   });
 }
 
@@ -116,9 +150,11 @@ test('prefetched messages go back when the handler turns slow', async (t) => {
   const { queue, send } = await createQueue(connect(t), 'standard');
   await Promise.all(range(500).map((n) => send(n)));
   let handled = 0;
-  const worker = queue.worker(({ signal }) => (++handled > 200 ? once(signal, 'abort') : undefined), { shutdownTimeoutMs: 0 });
+  const worker = queue.worker(({ signal }) => (++handled > 200 ? once(signal, 'abort') : undefined), {
+    shutdownTimeoutMs: 0,
+  });
   const running = worker.run();
-  await until(async () => handled > 200 && (await queue.info()).pending === 299);
+  await until(async () => handled > 200 && (await counts(queue)).pending === 299);
   worker.stop();
   await running;
 });
@@ -127,13 +163,16 @@ test('a lease that the broker has ended cancels the handler', async (t) => {
   const { queue, send } = await createQueue(connect(t), 'lane');
   await send(1);
   let reason;
-  const worker = queue.worker(async ({ signal }) => {
-    const aborted = once(signal, 'abort');
-    await fetch(`${url}/api/v1/resources/queues/${queue.name}/purge`, { method: 'POST' });
-    await aborted;
-    reason = signal.reason.code;
-    worker.stop();
-  }, { leaseMs: 3000 });
+  const worker = queue.worker(
+    async ({ signal }) => {
+      const aborted = once(signal, 'abort');
+      await fetch(`${url}/api/v1/resources/queues/${queue.name}/purge`, { method: 'POST' });
+      await aborted;
+      reason = signal.reason.code;
+      worker.stop();
+    },
+    { group: 'g', leaseSeconds: 3 },
+  );
   await worker.run();
   assert.equal(reason, 'lease_lost');
 });
@@ -151,7 +190,10 @@ test('each group gets every message, from the oldest by default', async (t) => {
   const { queue, send } = await createQueue(connect(t), 'lane');
   await send('old');
   const seen = { a: [], b: [] };
-  const workers = [queue.worker(({ data }) => seen.a.push(data), { group: 'a' }), queue.worker(({ data }) => seen.b.push(data), { group: 'b', start: 'new' })];
+  const workers = [
+    queue.worker(({ data }) => seen.a.push(data), { group: 'a' }),
+    queue.worker(({ data }) => seen.b.push(data), { group: 'b', start: 'new' }),
+  ];
   const running = workers.map((worker) => worker.run());
   await until(async () => (await send('new')) && seen.a.length > 1 && seen.b.length > 0);
   for (const worker of workers) worker.stop();
@@ -163,7 +205,10 @@ test('a body that is not JSON reaches the handler, and its error is logged safel
   const warnings = [];
   const { queue } = await createQueue(connect(t, { logger: { warn: (text) => warnings.push(text) } }), 'standard', 1);
   const message = { body: 'plain\x1b[2J\nforged', attributes: { a: 'b' } };
-  await fetch(`${url}/v1/queues/${queue.name}/messages`, { method: 'POST', body: JSON.stringify({ messages: [message] }) });
+  await fetch(`${url}/v1/queues/${queue.name}/messages`, {
+    method: 'POST',
+    body: JSON.stringify({ messages: [message] }),
+  });
   let seen;
   await drain(queue, ({ data, body, attributes }) => {
     seen = { data, body, attributes };
@@ -179,8 +224,18 @@ test('a revoked key or a missing queue ends the worker', async (t) => {
   const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), 'lane');
   await send(1);
   const revoke = () => (fault = { status: 401, body: { error: 'revoked', code: 'unauthorized' } });
-  await assert.rejects(queue.worker(revoke).run(), { constructor: AuthError, code: 'unauthorized', retryable: false });
-  await assert.rejects(connect(t).messageQueue('missing').worker(() => {}).run(), NotFoundError);
+  await assert.rejects(queue.worker(revoke, { group: 'g' }).run(), {
+    constructor: AuthError,
+    code: 'unauthorized',
+    retryable: false,
+  });
+  await assert.rejects(
+    connect(t)
+      .messageQueue('missing')
+      .worker(() => {})
+      .run(),
+    NotFoundError,
+  );
 });
 
 test('a transaction settles its message once, whatever the handler does next', async (t) => {
@@ -193,19 +248,24 @@ test('a transaction settles its message once, whatever the handler does next', a
     await client.transaction().ack(message).send(output, message.data).commit();
     if (message.data % 3 === 1) throw new Error('too late');
   });
-  assert.equal((await queue.info()).deadLetters, 0);
-  assert.deepEqual(await contents(output), range(60).filter((n) => n % 3 > 0));
+  assert.equal((await counts(queue)).deadLetters, 0);
+  assert.deepEqual(
+    await contents(output),
+    range(60).filter((n) => n % 3 > 0),
+  );
 });
 
 test('a transaction whose response is lost is applied once', async (t) => {
   let commits = 0;
-  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/transaction') && commits++ % 2 === 0 ? 'lose' : undefined));
+  const proxy = await startProxy(t, ({ path }) =>
+    path.endsWith('/transaction') && commits++ % 2 === 0 ? 'lose' : undefined,
+  );
   const client = connect(t, { urls: proxy.url });
   const { queue, send } = await createQueue(client, 'lane', 1);
   await Promise.all(range(20).map((n) => send(n)));
   await drain(queue, (message) => client.transaction().ack(message).send('once', message.data).commit());
   await client.transaction().send('once', 20).commit();
-  assert.equal((await queue.info()).deadLetters, 0);
+  assert.equal((await counts(queue)).deadLetters, 0);
   assert.deepEqual(await contents(client.laneQueue('once')), range(21));
 });
 
@@ -213,7 +273,10 @@ test('a transaction that is rolled back changes nothing', async (t) => {
   const client = connect(t);
   const queue = client.laneQueue('rolled-back');
   await queue.send(1, { dedupId: 'x' });
-  await assert.rejects(client.transaction().send(queue, 2).send(queue, 3, { dedupId: 'x' }).commit(), { constructor: ConflictError, code: 'duplicate' });
+  await assert.rejects(client.transaction().send(queue, 2).send(queue, 3, { dedupId: 'x' }).commit(), {
+    constructor: TransactionError,
+    code: 'duplicate',
+  });
   assert.deepEqual(await contents(queue), [1]);
 });
 

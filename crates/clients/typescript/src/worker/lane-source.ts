@@ -3,12 +3,21 @@
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Ack, AckResult, PopQuery, PoppedMessage } from '../wire.js';
-import { type Batch, type Receive, type Received, type Settlement, type Source, type Verdict, mergeVerdicts } from './source.js';
+import {
+  type Batch,
+  type Receive,
+  type Received,
+  type Settlement,
+  type Source,
+  type Verdict,
+  mergeVerdicts,
+} from './source.js';
 
 const LANES_PER_POP_MAX = 64;
 const STATUS = { release: 'retry', fail: 'failed', deadLetter: 'dlq' } as const;
 /** The results of an ack have no code. Any other text is the failure of a partition, which a retry can overcome. */
-const REJECTED = /^(invalid or expired lease|transaction is unresolvable|partition not found|partitionId is not|dlq rejected)/;
+const REJECTED =
+  /^(invalid or expired lease|transaction is unresolvable|partition not found|partitionId is not|dlq rejected)/;
 
 export type LaneReceipt = Required<Pick<Ack, 'transactionId' | 'partitionId' | 'leaseId' | 'consumerGroup'>>;
 
@@ -20,7 +29,7 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly #transport: Transport;
   readonly #query: PopQuery;
 
-  constructor(transport: Transport, queue: string, leaseSeconds: number, group: string | undefined, start: 'oldest' | 'new') {
+  constructor(transport: Transport, queue: string, leaseSeconds: number, group: string, start: 'oldest' | 'new') {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
@@ -40,11 +49,19 @@ export class LaneSource implements Source<LaneReceipt> {
     const request = { parameter: this.queue, query: { ...this.#query, batch: limit } };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
-      const { body, bytes } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', { ...request, body: { acknowledgments } });
+      const { body, bytes } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {
+        ...request,
+        body: { acknowledgments },
+      });
       return { deliveries: body.messages.map((message) => this.#delivery(message)), bytes, verdicts: judge(body.acks) };
     }
     const query = waitMs > 0 ? { ...request.query, wait: true, timeout: waitMs } : request.query;
-    const { body, bytes } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', { ...request, query, waitMs, signal });
+    const { body, bytes } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', {
+      ...request,
+      query,
+      waitMs,
+      signal,
+    });
     return { deliveries: body?.messages.map((message) => this.#delivery(message)) ?? [], bytes, verdicts: [] };
   }
 
@@ -71,7 +88,10 @@ export class LaneSource implements Source<LaneReceipt> {
   }
 }
 
-function encode(settlements: readonly Settlement<LaneReceipt>[]): { acknowledgments: Ack[]; judge: (results: AckResult[]) => Verdict[] } {
+function encode(settlements: readonly Settlement<LaneReceipt>[]): {
+  acknowledgments: Ack[];
+  judge: (results: AckResult[]) => Verdict[];
+} {
   const acknowledgments: Ack[] = [];
   const owners: number[] = [];
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
@@ -89,10 +109,14 @@ function encode(settlements: readonly Settlement<LaneReceipt>[]): { acknowledgme
     add(to + 1, 'retry');
   }
   const judge = (results: AckResult[]): Verdict[] =>
-    mergeVerdicts(settlements.map(() => 'ok'), owners, (index) => {
-      const result = results[index];
-      if (result?.success) return 'ok';
-      return REJECTED.test(result?.error ?? '') ? 'lost' : 'retry';
-    });
+    mergeVerdicts(
+      settlements.map(() => 'ok'),
+      owners,
+      (index) => {
+        const result = results[index];
+        if (result?.success) return 'ok';
+        return REJECTED.test(result?.error ?? '') ? 'lost' : 'retry';
+      },
+    );
   return { acknowledgments, judge };
 }

@@ -3,7 +3,15 @@
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult } from '../wire.js';
-import { type Batch, type Receive, type Received, type Settlement, type Source, type Verdict, mergeVerdicts } from './source.js';
+import {
+  type Batch,
+  type Receive,
+  type Received,
+  type Settlement,
+  type Source,
+  type Verdict,
+  mergeVerdicts,
+} from './source.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
 
@@ -57,7 +65,14 @@ export class MessageSource implements Source<string> {
       signal,
     });
     const deliveries = body.messages.map((message) => this.#delivery(message));
-    return { deliveries, bytes, verdicts: ack.judge(acks.map(() => 'ok'), body.acks) };
+    return {
+      deliveries,
+      bytes,
+      verdicts: ack.judge(
+        acks.map(() => 'ok'),
+        body.acks,
+      ),
+    };
   }
 
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
@@ -65,7 +80,10 @@ export class MessageSource implements Source<string> {
     const { ack, release, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
-    const send = async <T>(items: Items<T>, request: (body: { receipts: T[] }) => Promise<SettleResponse>): Promise<void> => {
+    const send = async <T>(
+      items: Items<T>,
+      request: (body: { receipts: T[] }) => Promise<SettleResponse>,
+    ): Promise<void> => {
       if (items.receipts.length > 0) items.judge(verdicts, (await request({ receipts: items.receipts })).results);
     };
     await Promise.all([
@@ -89,20 +107,40 @@ export class MessageSource implements Source<string> {
       }
     }
     const body = { receipts: items.receipts };
-    const { results } = await this.#transport.request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body, node });
+    const { results } = await this.#transport.request('POST /v1/queues/{id}/visibility', {
+      parameter: this.queue,
+      body,
+      node,
+    });
     // The ack of a completed message can overtake its renewal, which is no loss of the lease.
     const relevant = places.map(({ batch, index }, at) => (index < batch.completed ? { ok: true } : results[at]));
-    return items.judge(batches.map(() => 'ok'), relevant);
+    return items.judge(
+      batches.map(() => 'ok'),
+      relevant,
+    );
   }
 
   #delivery({ messageId, body, groupId, receiveCount, attributes, receipt }: ReceivedMessage): Delivery<string> {
     const lane = groupId ?? undefined;
-    return new Delivery({ id: messageId, queue: this.queue, lane, data: parseJson(body), body, attempt: receiveCount, attributes }, receipt);
+    return new Delivery(
+      { id: messageId, queue: this.queue, lane, data: parseJson(body), body, attempt: receiveCount, attributes },
+      receipt,
+    );
   }
 }
 
-function encode(settlements: readonly Settlement<string>[]): { ack: Items<string>; release: Items<string>; fail: Items<Nack>; deadLetter: Items<Nack> } {
-  const items = { ack: new Items<string>(), release: new Items<string>(), fail: new Items<Nack>(), deadLetter: new Items<Nack>() };
+function encode(settlements: readonly Settlement<string>[]): {
+  ack: Items<string>;
+  release: Items<string>;
+  fail: Items<Nack>;
+  deadLetter: Items<Nack>;
+} {
+  const items = {
+    ack: new Items<string>(),
+    release: new Items<string>(),
+    fail: new Items<Nack>(),
+    deadLetter: new Items<Nack>(),
+  };
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
     for (const { receipt } of batch.deliveries.slice(from, to)) items.ack.add(owner, receipt);
     if (!ending) continue;
@@ -119,7 +157,7 @@ function encode(settlements: readonly Settlement<string>[]): { ack: Items<string
   return items;
 }
 
-export function parseJson(text: string): unknown {
+function parseJson(text: string): unknown {
   try {
     return JSON.parse(text);
   } catch {

@@ -42,7 +42,11 @@ export class Prefetch {
   next(messages: number, batches: number, requested: readonly number[]): number {
     // A few quick messages prove little, so the estimate grows no faster than the evidence.
     const perHandler = Math.max(1, Math.min(Math.floor(HORIZON_MS / Math.max(this.#handlerMs, 0.001)), this.#samples));
-    const capacity = Math.min(this.#concurrency * perHandler, HELD_MAX, Math.floor(HELD_BYTES_MAX / this.#messageBytes));
+    const capacity = Math.min(
+      this.#concurrency * perHandler,
+      HELD_MAX,
+      Math.floor(HELD_BYTES_MAX / this.#messageBytes),
+    );
     const expected = requested.reduce((sum, size) => sum + size, 0);
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);

@@ -101,7 +101,11 @@ export function toBatches<R>(deliveries: readonly Delivery<R>[]): Batch<R>[] {
 }
 
 /** Combines the verdicts of items into those of their owners. `owners[i]` is the index of item i's owner. */
-export function mergeVerdicts(verdicts: Verdict[], owners: readonly number[], ofItem: (index: number) => Verdict): Verdict[] {
+export function mergeVerdicts(
+  verdicts: Verdict[],
+  owners: readonly number[],
+  ofItem: (index: number) => Verdict,
+): Verdict[] {
   for (const [index, owner] of owners.entries()) {
     const verdict = ofItem(index);
     if (verdict !== 'ok' && verdicts[owner] !== 'retry') verdicts[owner] = verdict;
