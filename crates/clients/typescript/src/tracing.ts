@@ -1,0 +1,54 @@
+/** Carries the W3C trace context from a send to its handler, if the application has installed `@opentelemetry/api`. */
+
+import { createRequire } from 'node:module';
+
+import type * as OpenTelemetry from '@opentelemetry/api';
+
+import { textOf } from './errors.js';
+import type { Handler, Message } from './message.js';
+
+const api = load();
+
+function load(): typeof OpenTelemetry | undefined {
+  try {
+    return createRequire(__filename)('@opentelemetry/api') as typeof OpenTelemetry;
+  } catch {
+    return undefined;
+  }
+}
+
+/** The context of the active span. Like the broker, it ignores a span that is not sampled. */
+export function activeTraceparent(): string | undefined {
+  const span = api?.trace.getSpanContext(api.context.active());
+  if (!span || !api?.isSpanContextValid(span) || !(span.traceFlags & 1)) return undefined;
+  return `00-${span.traceId}-${span.spanId}-01`;
+}
+
+/** Calls the handler, in a span of the sender's trace if the message has one. */
+export function callTraced(handler: Handler, message: Message): unknown {
+  const parent = api && parseTraceparent(message.attributes.traceparent);
+  if (!api || !parent) return handler(message);
+  const attributes = {
+    'messaging.system': 'laneway',
+    'messaging.operation.name': 'process',
+    'messaging.destination.name': message.queue,
+    'messaging.message.id': message.id,
+  };
+  const options = { kind: api.SpanKind.CONSUMER, attributes };
+  const context = api.trace.setSpanContext(api.ROOT_CONTEXT, parent);
+  return api.trace.getTracer('laneway').startActiveSpan(`process ${message.queue}`, options, context, async (span) => {
+    try {
+      await handler(message);
+    } catch (error) {
+      span.setStatus({ code: api.SpanStatusCode.ERROR, message: textOf(error) });
+      throw error;
+    } finally {
+      span.end();
+    }
+  });
+}
+
+function parseTraceparent(text = ''): OpenTelemetry.SpanContext | undefined {
+  const [, traceId, spanId, flags] = /^00-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})$/.exec(text) ?? [];
+  return traceId && spanId && flags ? { traceId, spanId, traceFlags: parseInt(flags, 16), isRemote: true } : undefined;
+}
