@@ -81,6 +81,23 @@ def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, 
     assert max(len(receive.get("ack", [])) for receive in receives()) > 2
 
 
+def test_prefetched_messages_go_to_other_workers_when_a_handler_turns_slow(client, name):
+    queue, seen, gate = Queue(client, "standard", name, attempts=1), [], threading.Event()
+    queue.fill(range(100))
+
+    def handle(message):
+        seen.append(message.data)
+        if len(seen) == 20:
+            gate.wait()
+
+    with queue.working(handle):
+        try:
+            wait_until(lambda: len(seen) == 20)
+            assert sorted(seen + [message.data for message in queue.take(80)]) == list(range(100))
+        finally:
+            gate.set()
+
+
 @each_kind
 @pytest.mark.parametrize("is_applied", [True, False])
 def test_failed_ack_is_retried_and_repeats_no_handler(proxy, proxied, kind, name, is_applied):

@@ -106,7 +106,7 @@ fn check_python(binary: &Path) -> Result<()> {
             .arg(archives.path()),
     )?;
     let wheel = find(archives.path(), "whl")?.display().to_string();
-    for source in [wheel, format!("{}#subdirectory={PYTHON}", git_url())] {
+    for source in [wheel, format!("{}#subdirectory={PYTHON}", git_url(&repo::root()))] {
         let project = tempfile::tempdir()?;
         let python = project.path().join("bin/python");
         run(Command::new("python3")
@@ -148,7 +148,8 @@ fn check_typescript(binary: &Path) -> Result<()> {
     run(npm(&package).args(["run", "lint"]))?;
     run(npm(&package).arg("test").env("LANEWAY_BINARY", binary))?;
     let archive = find(&folder().join("typescript"), "tgz")?.display().to_string();
-    for source in [archive, git_url()] {
+    let repository = tempfile::tempdir()?;
+    for source in [archive, typescript_branch(repository.path())?] {
         let project = tempfile::tempdir()?;
         npm_install(project.path(), &source)?;
         let example = format!("{TYPESCRIPT}/examples/orders.mjs");
@@ -176,9 +177,34 @@ fn run_example(binary: &Path, interpreter: &Path, example: &str, project: &Path)
     Ok(())
 }
 
+/// npm cannot install from a subfolder. As the manual does, this makes a branch of the package's folder, in a clone.
+fn typescript_branch(clone: &Path) -> Result<String> {
+    run(repo::command("git")
+        .args(["clone", "--quiet", "--bare", "--shared", "."])
+        .arg(clone))?;
+    let git = |args: &[&str]| {
+        let identity = ["-c", "user.name=xtask", "-c", "user.email=xtask@localhost"];
+        repo::output(
+            repo::command("git")
+                .arg("--git-dir")
+                .arg(clone)
+                .args(identity)
+                .args(args),
+        )
+    };
+    let commit = git(&[
+        "commit-tree",
+        "-m",
+        "TypeScript client",
+        &format!("HEAD:{TYPESCRIPT}"),
+    ])?;
+    git(&["branch", "--force", "typescript", commit.trim()])?;
+    Ok(format!("{}#typescript", git_url(clone)))
+}
+
 /// Installs from the last commit, not from the working tree.
-fn git_url() -> String {
-    format!("git+file://{}", repo::root().display())
+fn git_url(repository: &Path) -> String {
+    format!("git+file://{}", repository.display())
 }
 
 fn has_python(languages: &[Language]) -> bool {

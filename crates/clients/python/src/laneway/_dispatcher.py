@@ -22,6 +22,8 @@ StartHandler = Callable[[Message], "asyncio.Future[None]"]
 # A worker holds about as many messages as its handlers finish in this time.
 _PREFETCH_SECONDS = 1.0
 _PREFETCH_MAX = 1000
+# If handlers turn slow, messages that have waited this long for one go back, so that other workers get them.
+_WAIT_SECONDS_MAX = 5.0
 # Receiving pauses while this many messages wait in lanes whose retry is delayed.
 _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
@@ -48,6 +50,7 @@ class Dispatcher:
         self._held = self._held_in_delay = 0
         self._handled = 0
         self._mean_seconds = _PREFETCH_SECONDS
+        self._review: asyncio.TimerHandle | None = None
         self._is_ordered = False
         self._is_stopping = False
 
@@ -100,6 +103,16 @@ class Dispatcher:
             else:
                 future = self.running[batch] = self._start(batch.messages[0])
                 future.add_done_callback(partial(self._finished, batch, monotonic()))
+        if self._ready and not self._review:
+            self._review = asyncio.get_running_loop().call_later(_PREFETCH_SECONDS, self._release_stale)
+
+    def _release_stale(self) -> None:
+        self._review = None
+        while self._ready and monotonic() - self._ready[0].received >= _WAIT_SECONDS_MAX:
+            # The slow handlers have not finished, so the mean does not show them yet.
+            self._mean_seconds = max(self._mean_seconds, _PREFETCH_SECONDS)
+            self._close(self._ready.popleft())
+        self._dispatch()
 
     def _finished(self, batch: Batch, started: float, future: asyncio.Future[None]) -> None:
         del self.running[batch]

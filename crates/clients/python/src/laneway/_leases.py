@@ -7,6 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from time import monotonic
 
 from ._errors import LanewayError
 from ._message import Message
@@ -22,6 +23,7 @@ class Batch:
     # Those without an outcome, in order. The first may be running.
     messages: deque[Message] = field(default_factory=deque)
     lost: threading.Event = field(default_factory=threading.Event)
+    received: float = field(default_factory=monotonic)
 
 
 class Lease:

@@ -167,9 +167,17 @@ class AsyncWorker:
         taken: list[Settlement] = []
         rest: list[Settlement] = []
         source, verb = self._source, self._outbox[0].verb
+        # A lane's settlements keep their order: only its first unsettled message can be dead-lettered.
+        passed_over: set[str] = set()
         for settlement in self._outbox:
+            lane = settlement.message.lane
             fits = len(taken) < source.batch_max and (source.mixes_verbs or settlement.verb == verb)
-            (taken if fits else rest).append(settlement)
+            if fits and lane not in passed_over:
+                taken.append(settlement)
+            else:
+                rest.append(settlement)
+                if lane is not None:
+                    passed_over.add(lane)
         self._outbox = rest
         return taken
 
