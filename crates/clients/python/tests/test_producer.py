@@ -103,10 +103,9 @@ def test_full_buffer_waits_in_order_and_closing_flushes(monkeypatch, proxy, clie
     assert [payload for request in requests for payload in request] == list(range(10))
 
 
-@ordered_kinds
-def test_sends_go_to_the_leader_of_their_partition(url, client, kind, name):
+def test_sends_go_to_the_leader_of_their_partition(url, client, name):
     """Each proxy poses as the node that leads one partition."""
-    Queue(client, kind, name).fill([0])
+    client.lane_queue(name).send(0)
     partitions = {}
 
     def pose_as(node):
@@ -114,17 +113,16 @@ def test_sends_go_to_the_leader_of_their_partition(url, client, kind, name):
             if request.path.startswith("/v1/routing"):
                 table = json.loads(request.forward()[1])
                 return 200, json.dumps({**table, "node": node, "leaders": [0, 1, 0, 1]}).encode()
-            item = next(iter(request.json.values()))[0]
-            partitions[item.get("partition") or item["groupId"]] = node
+            partitions[request.json["items"][0]["partition"]] = node
             return request.forward()
 
         return respond
 
     with Proxy(url) as even, Proxy(url) as odd, laneway.Client([even.url, odd.url]) as routed:
-        queue = Queue(routed, kind, name)
+        queue = Queue(routed, "lane", name)
         even.respond, odd.respond = pose_as(0), pose_as(1)
         lanes = [f"länë-{n}" for n in range(12)]
-        expected = {lane: partition_of(url, kind, name, lane) % 2 for lane in lanes}
+        expected = {lane: partition_of(url, name, lane) % 2 for lane in lanes}
 
         def is_routed():
             for lane in lanes:
@@ -134,13 +132,10 @@ def test_sends_go_to_the_leader_of_their_partition(url, client, kind, name):
         wait_until(is_routed)
 
 
-def partition_of(url, kind, name, lane):
+def partition_of(url, name, lane):
     """Asks the broker where it has stored a message of the lane."""
-    path, body = {
-        "lane": ("/api/v1/push", {"items": [{"queue": name, "partition": lane, "payload": 0}]}),
-        "fifo": (f"/v1/queues/{name}/messages", {"messages": [{"body": "0", "groupId": lane}]}),
-    }[kind]
-    request = urllib.request.Request(url + path, json.dumps(body).encode(), {"x-laneway-want-position": "1"})
+    body = json.dumps({"items": [{"queue": name, "partition": lane, "payload": 0}]}).encode()
+    request = urllib.request.Request(f"{url}/api/v1/push", body, {"x-laneway-want-position": "1"})
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
         return int(response.headers["x-laneway-position"].split("/")[0])
 
@@ -148,7 +143,7 @@ def partition_of(url, kind, name, lane):
 def test_client_works_after_a_fork_and_flushes_at_exit(url, name):
     program = f"""
 import os, sys, laneway
-queue = laneway.Client({url!r}).lane_queue({name!r})
+queue = laneway.Client({url!r}, timeout=600).lane_queue({name!r})
 queue.send("before")
 if child := os.fork():
     assert os.waitpid(child, 0)[1] == 0

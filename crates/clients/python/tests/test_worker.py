@@ -232,8 +232,8 @@ def test_transaction_acks_and_pushes_once(proxy, proxied, name, loses_response):
 
     with carts.working(check_out):
         wait_until(lambda: len(done) >= 4 and proxied.lane_queue(name).info()["totals"]["completed"] == 5)
-    assert [message.data for message in Queue(proxied, "lane", f"{name}-invoices").take(5)] == list(range(5))
     assert sum(request.body.count(b'"status"') for request in proxy.requests) == 5 - len(done)
+    assert [message.data for message in Queue(proxied, "lane", f"{name}-invoices").take(5)] == list(range(5))
 
 
 def test_rolled_back_transaction_pushes_nothing(client, name):

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import queue
+import selectors
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -23,7 +24,9 @@ _NOT_ASYNC = "an async handler needs AsyncClient"
 
 class LoopThread:
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
+        # Not epoll, whose state a forked child shares: the child's exit would unregister the parent's sockets.
+        selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+        self.loop = asyncio.SelectorEventLoop(selector())
         self._thread = threading.Thread(target=self.loop.run_forever, name="laneway", daemon=True)
         self._thread.start()
         self._lock = threading.Lock()
