@@ -53,7 +53,7 @@ try {
     await Promise.all(Array.from({ length: job.lanes }, (_, index) => produce(`l${index}`)));
   } else {
     const group = job.kind === 'lane' ? { group: job.group } : {};
-    await queue.work(handle, { ...group, concurrency: job.concurrency, leaseMs: job.leaseSeconds && job.leaseSeconds * 1000 });
+    await queue.work(handle, { ...group, concurrency: job.concurrency, leaseSeconds: job.leaseSeconds });
   }
 } catch (error) {
   if (!(error instanceof LanewayError)) throw error;

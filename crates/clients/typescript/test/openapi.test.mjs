@@ -11,11 +11,14 @@ import { url } from './support.mjs';
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 const original = await (await fetch(`${url}/openapi.json`)).text();
 
+/** The document forbids further fields with `{not: {}}`, which the generator would read as allowing any. */
+const closeObjects = (key, value) => (key === 'additionalProperties' && value.not ? false : value);
+
 async function mismatches(document) {
   mkdirSync(path('../build'), { recursive: true });
   writeFileSync(
     path('../build/openapi.ts'),
-    astToString(await generate(JSON.parse(document), { defaultNonNullable: false, silent: true })),
+    astToString(await generate(JSON.parse(document, closeObjects), { defaultNonNullable: false, silent: true })),
   );
   const options = {
     strict: true,
