@@ -110,7 +110,12 @@ fn run_scenarios(args: &LibrariesArgs, binary: &Path, agents: &[Agent]) -> Resul
         }
         let outcome = match scenario {
             EachQueue(run) => subject::in_parallel(&subjects, run).map(drop),
-            WholeCluster(run) => run(&mut cluster, &subjects),
+            WholeCluster(run) => {
+                for subject in &mut subjects {
+                    subject.timeout_ms = faults::REQUEST_TIMEOUT_MS;
+                }
+                run(&mut cluster, &subjects)
+            }
         };
         let (queues, seconds) = (subjects.len(), started.elapsed().as_secs());
         match outcome {

@@ -17,7 +17,10 @@ const LANES: u64 = 4;
 /// Sends that an agent starts in a lane before it waits for them.
 const BURST: u64 = 4;
 
-const PAUSE_MS: u32 = 500;
+const PAUSE_MS: u32 = 700;
+
+/// Leaves time within a lease to give up on a hung node.
+pub(super) const REQUEST_TIMEOUT_MS: u32 = 4000;
 
 /// Outlasts a failover, so no handler has a reason to run twice. A receive whose response is lost delays its messages this long.
 const LEASE_SECONDS: u32 = 20;

@@ -17,7 +17,8 @@ const TYPESCRIPT: &str = "crates/clients/typescript";
 const AGENTS: &str = "chaos-tests/clients/libraries";
 
 const PIP_INSTALL: [&str; 3] = ["install", "--quiet", "--disable-pip-version-check"];
-const NPM_QUIET: [&str; 4] = [
+const NPM_OPTIONS: [&str; 5] = [
+    "--prefer-offline",
     "--no-audit",
     "--no-fund",
     "--no-update-notifier",
@@ -135,7 +136,8 @@ fn install_typescript() -> Result<PathBuf> {
         fs::remove_dir_all(&project)?;
     }
     fs::create_dir_all(&project)?;
-    run(npm(&package).arg("ci"))?;
+    // `npm pack` compiles the package, so `npm ci` need not.
+    run(npm(&package).args(["ci", "--ignore-scripts"]))?;
     repo::output(npm(&package).args(["pack", "--pack-destination"]).arg(&project))?;
     npm_install(&project, &find(&project, "tgz")?.display().to_string())?;
     let agent = project.join("agent.mjs");
@@ -229,7 +231,7 @@ fn python_module(module: &str) -> Command {
 
 fn npm(folder: &Path) -> Command {
     let mut command = without_settings(Path::new("npm"));
-    command.current_dir(folder).args(NPM_QUIET);
+    command.current_dir(folder).args(NPM_OPTIONS);
     command
 }
 

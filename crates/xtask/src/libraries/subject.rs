@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -21,8 +22,7 @@ use super::{Language, word};
 /// The lane of the messages that the driver sends.
 pub(super) const LANE: &str = "l0";
 const GROUP: &str = "g";
-const REQUEST_TIMEOUT_MS: u32 = 3000;
-const POLL_PAUSE: Duration = Duration::from_millis(100);
+const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Long enough for several timeouts and an expired lease on a busy machine.
 const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(120);
@@ -42,7 +42,7 @@ pub(super) struct Agent {
 }
 
 /// A line that an agent printed.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Event {
     #[serde(rename = "event")]
@@ -58,7 +58,11 @@ pub(super) struct Subject {
     pub(super) queue: String,
     pub(super) kind: Kind,
     pub(super) api: Api,
+    /// The agents' request timeout.
+    pub(super) timeout_ms: u32,
     agent: Agent,
+    /// The events that were read so far, and their length in the file.
+    parsed: Mutex<(Vec<Event>, usize)>,
     /// All agents of the queue append to one file, which so gives the order of events across processes.
     log: PathBuf,
 }
@@ -71,7 +75,10 @@ impl Subject {
             queue,
             kind,
             api: api.clone(),
+            // A receive that times out strands its messages for a whole lease, so a slow node must not cause that.
+            timeout_ms: 60_000,
             agent: agent.clone(),
+            parsed: Mutex::default(),
         }
     }
 
@@ -161,7 +168,7 @@ impl Subject {
     fn spawn(&self, token: &str, mut job: Value) -> Result<Process> {
         job["kind"] = word(&self.kind).into();
         job["queue"] = self.queue.clone().into();
-        job["timeoutMs"] = REQUEST_TIMEOUT_MS.into();
+        job["timeoutMs"] = self.timeout_ms.into();
         let mut command = without_settings(&self.agent.program);
         command.args(&self.agent.args).arg(job.to_string());
         command.env("LANEWAY_URL", self.api.urls.join(","));
@@ -170,9 +177,15 @@ impl Subject {
 
     pub(super) fn events(&self) -> Result<Vec<Event>> {
         let text = fs::read_to_string(self.log.with_extension("out"))?;
-        let complete = &text[..text.rfind('\n').unwrap_or(0)];
-        let parse = |line| serde_json::from_str(line).with_context(|| format!("unexpected line: {line}"));
-        complete.lines().map(parse).collect()
+        let (events, length) = &mut *self.parsed.lock().expect("steps do not panic");
+        for line in text[*length..]
+            .split_inclusive('\n')
+            .filter(|line| line.ends_with('\n'))
+        {
+            events.push(serde_json::from_str(line).with_context(|| format!("unexpected line: {line}"))?);
+            *length += line.len();
+        }
+        Ok(events.clone())
     }
 
     /// The message numbers of the events with this name, in order.

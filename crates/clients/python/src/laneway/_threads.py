@@ -24,7 +24,7 @@ _NOT_ASYNC = "an async handler needs AsyncClient"
 
 class LoopThread:
     def __init__(self) -> None:
-        # Not epoll, whose state a forked child shares: the child's exit would unregister the parent's sockets.
+        # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
         self.loop = asyncio.SelectorEventLoop(selector())
         self._thread = threading.Thread(target=self.loop.run_forever, name="laneway", daemon=True)
