@@ -93,8 +93,9 @@ fn check_python(binary: &Path) -> Result<()> {
         .args(options)
         .arg(&agent))?;
     run(python_module("mypy")
-        .args(["--strict", "src", "examples", "--cache-dir"])
-        .args([folder().join("mypy"), agent]))?;
+        .args(["--strict", "--cache-dir"])
+        .args([folder().join("mypy"), agent])
+        .args(["src", "examples"]))?;
     run(python_module("pytest")
         .args(["--quiet", "-p", "no:cacheprovider"])
         .env("LANEWAY_BINARY", binary))?;
