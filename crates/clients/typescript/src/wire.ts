@@ -1,0 +1,242 @@
+/** The parts of the HTTP API that the library uses. A test checks them against the broker's OpenAPI document. */
+
+export type QueueKind = 'lane' | 'message';
+
+export interface Routes {
+  'GET /v1/routing': { query: QueueQuery; response: Routing };
+
+  'POST /api/v1/push': { body: { items: PushItem[] }; response: PushResult[] };
+  'GET /api/v1/pop/queue/{queue}': { query: PopQuery; response: { messages: PoppedMessage[] } | undefined };
+  'POST /api/v1/pop/queue/{queue}': {
+    query: PopQuery;
+    body: AckBatch;
+    response: { messages: PoppedMessage[]; acks: AckResult[] };
+  };
+  'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
+  'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { success: boolean } };
+  'POST /api/v1/transaction': { body: { operations: Operation[] }; response: TransactionResponse };
+  'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
+  'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };
+  'GET /api/v1/resources/queues/{queue}': { response: LaneQueueInfo };
+
+  'POST /v1/queues': { body: QueueSettings & { name: string; type: MessageQueueInfo['type'] }; response: unknown };
+  'GET /v1/queues/{id}': { response: MessageQueueInfo };
+  'PATCH /v1/queues/{id}': { body: QueueSettings; response: unknown };
+  'POST /v1/queues/{id}/messages': { body: { messages: SendMessage[] }; response: { messages: SendResult[] } };
+  'POST /v1/queues/{id}/receive': {
+    body: ReceiveRequest;
+    response: { messages: ReceivedMessage[]; acks?: SettleResult[] };
+  };
+  'POST /v1/queues/{id}/ack': { body: { receipts: string[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/release': { body: { receipts: string[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/nack': { body: { receipts: Nack[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/dead-letter': { body: { receipts: Omit<Nack, 'delay'>[] }; response: SettleResponse };
+  'POST /v1/queues/{id}/visibility': {
+    body: { receipts: { receipt: string; visibilityTimeout: number }[] };
+    response: SettleResponse;
+  };
+
+  'GET /v1/dead-letters/messages': {
+    query: QueueQuery & { limit: number; cursor?: string };
+    response: { messages: Letter[]; nextCursor?: string | null };
+  };
+  'POST /v1/dead-letters/messages/{letter}/replay': {
+    query: QueueQuery;
+    body: { onlyFailedGroup?: boolean };
+    response: unknown;
+  };
+  'POST /v1/dead-letters/tasks/replay': {
+    query: QueueQuery;
+    body: { origin?: string; onlyFailedGroup?: boolean };
+    response: Task;
+  };
+  'GET /v1/dead-letters/tasks/{task}': { response: Task };
+}
+
+interface QueueQuery {
+  kind: QueueKind;
+  queue: string;
+}
+
+export interface Routing {
+  node: number;
+  slots: number[];
+  leaders: (number | null)[];
+  queue?: { seed: string; slot?: number | null } | null;
+}
+
+export interface PushItem {
+  queue: string;
+  partition?: string;
+  payload: unknown;
+  transactionId: string;
+}
+
+export interface PushResult {
+  message_id: string;
+  status: 'queued' | 'duplicate' | 'error';
+  error?: string | null;
+  code?: string | null;
+}
+
+export interface PopQuery {
+  consumerGroup: string;
+  subscriptionMode: 'all' | 'new';
+  partitions: number;
+  leaseSeconds: number;
+  batch?: number;
+  wait?: boolean;
+  timeout?: number;
+}
+
+export interface PoppedMessage {
+  id: string;
+  transactionId: string;
+  data: unknown;
+  partition: string;
+  partitionId: string;
+  leaseId: string;
+  consumerGroup: string;
+  deliveryAttempt: number;
+  /** Only if the node has tracing on. */
+  traceparent?: string | null;
+}
+
+export interface Ack {
+  transactionId: string;
+  partitionId: string;
+  leaseId: string;
+  consumerGroup: string;
+  status: string;
+  error?: string;
+}
+
+interface AckBatch {
+  acknowledgments: Ack[];
+}
+
+export interface AckResult {
+  success: boolean;
+  error?: string | null;
+}
+
+export type Operation = ({ type: 'ack' } & Ack) | ({ type: 'push' } & PushItem);
+
+interface TransactionResponse {
+  success: boolean;
+  reason?: string | null;
+  error?: string | null;
+}
+
+interface LaneOptions {
+  retryLimit?: number;
+  dedupWindowSeconds?: number;
+  retentionEnabled?: boolean;
+  completedRetentionSeconds?: number;
+}
+
+/** The broker's description of a lane queue. It has further fields, which `/openapi.json` lists. */
+export interface LaneQueueInfo {
+  name: string;
+  options: Required<LaneOptions>;
+  /** The lanes. */
+  partitions: { name: string }[];
+  /** `pending` follows the slowest group. */
+  totals: { total: number; pending: number; processing: number; completed: number; deadLetter: number };
+  retainedBytes: number;
+}
+
+export interface QueueSettings {
+  retention?: number;
+  contentBasedDeduplication?: boolean;
+  redrive?: { deadLetterQueue: string; maxReceiveCount: number };
+  retry?: { delay: number; backoff: 'exponential' };
+}
+
+/** The broker's description of a message queue. It has further fields, which `/openapi.json` lists. */
+export interface MessageQueueInfo {
+  name: string;
+  type: 'standard' | 'fifo';
+  paused: boolean;
+  /** In seconds. */
+  retention: number;
+  /** `deadLetterQueue` is an id. */
+  redrive?: { deadLetterQueue: string; maxReceiveCount: number } | null;
+  /** Null while a partition is down. */
+  approximate?: {
+    visible: number;
+    inFlight: number;
+    delayed: number;
+    deadLettered: number;
+    oldestVisibleAgeMs: number;
+  } | null;
+}
+
+export interface SendMessage {
+  body: string;
+  attributes?: Record<string, string>;
+  delay?: number;
+  groupId?: string;
+  dedupId?: string;
+}
+
+interface ErrorDetail {
+  code: string;
+  message: string;
+  retryable: boolean;
+}
+
+export interface SendResult {
+  messageId?: string | null;
+  duplicate?: boolean | null;
+  error?: ErrorDetail | null;
+}
+
+interface ReceiveRequest {
+  maxMessages: number;
+  waitTime: number;
+  visibilityTimeout: number;
+  ack?: string[];
+}
+
+export interface ReceivedMessage {
+  messageId: string;
+  body: string;
+  attributes: Record<string, string>;
+  receiveCount: number;
+  groupId?: string | null;
+  receipt: string;
+}
+
+export interface Nack {
+  receipt: string;
+  error: string;
+  delay?: number;
+}
+
+export interface SettleResponse {
+  results: SettleResult[];
+}
+
+export interface SettleResult {
+  ok: boolean;
+  error?: ErrorDetail | null;
+}
+
+export interface Letter {
+  id: string;
+  orderingKey?: string | null;
+  origin: string;
+  error: string;
+  attempts: number;
+  failedAt: string;
+  preview: string;
+  payloadBytes: number;
+}
+
+interface Task {
+  id?: string | null;
+  status: string;
+  processed: number;
+  failure?: string | null;
+}
