@@ -182,6 +182,8 @@ def measure(queue_url: str, worker: subprocess.Popen[bytes], seconds: float) -> 
     ended, after = drain(seconds, full * 0.2)
     if after == 0:
         raise RuntimeError("the queue ran empty: raise --messages")
+    if after == before:
+        raise RuntimeError("the worker acknowledged nothing during the measurement: raise --seconds")
     return (before - after) / (ended - started)
 
 

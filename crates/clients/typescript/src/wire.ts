@@ -13,7 +13,7 @@ export interface Routes {
     response: { messages: PoppedMessage[]; acks: AckResult[] };
   };
   'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
-  'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { success: boolean } };
+  'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { renewed: number } };
   'POST /api/v1/transaction': { body: { operations: Operation[] }; response: TransactionResponse };
   'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
   'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };

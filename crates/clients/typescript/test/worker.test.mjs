@@ -57,15 +57,15 @@ for (const kind of ['lane', 'fifo', 'standard']) {
         starts.push({ data, attempt, at: performance.now() });
         if (starts.length > 1) return;
         await send('other', 'b');
-        throw new RetryAfter(3000);
+        throw new RetryAfter(4000);
       },
-      { leaseSeconds: 2 },
+      { leaseSeconds: 3 },
     );
     assert.deepEqual(
       starts.map(({ data, attempt }) => `${data} ${attempt}`),
       ['slow 1', 'other 1', 'slow 2'],
     );
-    assert(starts[2].at - starts[0].at >= 2900);
+    assert(starts[2].at - starts[0].at >= 3900);
   });
 
   test(`${kind}: a handler can outlast its lease, even if a renewal hangs`, async (t) => {
@@ -175,6 +175,37 @@ test('a lease that the broker has ended cancels the handler', async (t) => {
   );
   await worker.run();
   assert.equal(reason, 'lease_lost');
+});
+
+test('when one lane of a pop loses its lease, only its handler is cancelled', async (t) => {
+  const { queue, send } = await createQueue(connect(t), 'lane');
+  // The quick messages raise the prefetch, so that one pop takes several of the other lanes.
+  await Promise.all(range(50).map(() => send('quick')));
+  const running = [];
+  const worker = queue.worker(
+    ({ data, lane, signal, receipt }) => {
+      if (data === 'quick') return;
+      running.push({ lane, signal, lease: receipt.leaseId });
+      return once(signal, 'abort');
+    },
+    { group: 'g', concurrency: 20, leaseSeconds: 4, shutdownTimeoutMs: 0 },
+  );
+  const stopped = worker.run();
+  await until(() => isDrained(queue));
+  await Promise.all(range(20).map((n) => send('slow', `l${n}`)));
+  await until(() => running.length === 20);
+  const victim = running.find((one) => running.some((other) => other !== one && other.lease === one.lease));
+  await fetch(`${url}/api/v1/resources/queues/${queue.name}/purge`, {
+    method: 'POST',
+    body: JSON.stringify({ partition: victim.lane }),
+  });
+  await until(() => victim.signal.aborted);
+  assert.deepEqual(
+    running.filter(({ signal }) => signal.aborted),
+    [victim],
+  );
+  worker.stop();
+  await stopped;
 });
 
 test('an idle worker long-polls, and acknowledges while it does', async (t) => {

@@ -1,5 +1,7 @@
 /** Receives from a lane queue for one consumer group. */
 
+import { randomUUID } from 'node:crypto';
+
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Ack, AckResult, PopQuery, PoppedMessage } from '../wire.js';
@@ -74,8 +76,23 @@ export class LaneSource implements Source<LaneReceipt> {
     // The lanes of one pop share a lease id.
     const parameter = batches[0]?.deliveries[0]?.receipt.leaseId;
     const body = { seconds: this.leaseMs / 1000 };
-    const { success } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', { parameter, body, node });
-    return batches.map(() => (success ? 'ok' : 'lost'));
+    const { renewed } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', { parameter, body, node });
+    if (renewed === 0) return batches.map(() => 'lost');
+    const working = batches.filter((batch) => batch.current && !batch.ending).length;
+    return renewed >= working ? batches.map(() => 'ok') : this.#findLost(batches, node);
+  }
+
+  /** A renewal only counts lanes. An ack for an id that no message has changes nothing, and its error shows whether the lane is still leased. */
+  async #findLost(batches: readonly Batch<LaneReceipt>[], node: number): Promise<Verdict[]> {
+    const transactionId = randomUUID();
+    const acknowledgments = batches.flatMap(({ deliveries }) =>
+      deliveries.slice(0, 1).map(({ receipt }) => ({ ...receipt, transactionId, status: 'completed' })),
+    );
+    const results = await this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments }, node });
+    return results.map(({ error }) => {
+      if (error?.startsWith('transaction is unresolvable')) return 'ok';
+      return REJECTED.test(error ?? '') ? 'lost' : 'retry';
+    });
   }
 
   #delivery(message: PoppedMessage): Delivery<LaneReceipt> {
