@@ -150,13 +150,21 @@ async fn pushed(asked: Asked) -> (u64, bool) {
 async fn duplicate_of_a_rejected_push_is_stored() {
     let partition = Partition::start(4).await;
     let doomed = partition.doom(Ask::Push(push("t"))).await;
-    // This one overtakes the first, and takes the offset that was predicted for it.
-    assert_eq!(pushed(partition.ask(Ask::Push(push("u")))).await, (1, false));
     let duplicate = partition.ask_and_see_it_wait(Ask::Push(push("t"))).await;
     let later = partition.ask_and_see_it_wait(Ask::Push(push("v"))).await;
     doomed.reject().await;
-    assert_eq!(pushed(duplicate).await, (2, false));
-    assert_eq!(pushed(later).await, (3, false));
+    assert_eq!(pushed(duplicate).await, (1, false));
+    assert_eq!(pushed(later).await, (2, false));
+}
+
+#[tokio::test]
+async fn entry_behind_a_rejected_one_takes_effect() {
+    let partition = Partition::start(4).await;
+    let doomed = partition.doom(Ask::Push(push("t"))).await;
+    assert_eq!(pushed(partition.ask(Ask::Push(push("u")))).await, (1, false));
+    // The first entry is not in the log, or it would have been applied by now. So its keys count no more.
+    assert_eq!(pushed(partition.ask(Ask::Push(push("t")))).await, (2, false));
+    doomed.reject().await;
 }
 
 #[tokio::test]
