@@ -96,7 +96,11 @@ impl Batch {
                 .retry(failed, deadline, |client| batch.request(client))
                 .await;
             match result {
-                Ok(results) => batch.finish(results),
+                // A limit can also reject the repeat of a message that an earlier attempt stored.
+                Ok(results) => batch.finish(results.into_iter().map(|result| match result {
+                    Err(error) if error.is_transient() => Err(error.maybe_done()),
+                    result => result,
+                })),
                 Err(error) if is_invalid(&error) && batch.items.len() > 1 => {
                     let mut second = Self::new(&batch.queue);
                     second.items = batch.items.split_off(batch.items.len() / 2);
@@ -180,9 +184,9 @@ impl Batch {
     }
 }
 
-/// Whether the broker rejected the request's content and stored none of it.
+/// Whether the broker rejected the request's content. An earlier attempt had the same content, so it stored nothing either.
 fn is_invalid(error: &LanewayError) -> bool {
-    matches!(error.status(), Some(400 | 413)) && !error.outcome_unknown()
+    matches!(error.status(), Some(400 | 413))
 }
 
 /// The fields of a push's result that a producer needs.
