@@ -60,7 +60,7 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         let line = &format!("{} {path}", operation.method.to_uppercase());
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
-            "ack" | "nack" | "release" => json!({"receipts": ["r"]}),
+            "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
             _ => json!({}),
         };
