@@ -1,0 +1,206 @@
+/** What both kinds of queue have in common. */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { LanewayError, checkInteger, invalid, textOf } from './errors.js';
+import type { Handler } from './message.js';
+import type { SendBuffer } from './send-buffer.js';
+import type { Transport } from './transport.js';
+import type { Letter, QueueKind } from './wire.js';
+import { QueueWorker, type Worker } from './worker.js';
+import type { Source } from './worker/source.js';
+
+const PAGE_SIZE = 100;
+const TASK_POLL_MS = 100;
+const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
+
+export interface WorkOptions {
+  /** How many handlers run at once. The default is 1. */
+  concurrency?: number;
+  /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30. */
+  leaseSeconds?: number;
+  /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
+  shutdownTimeoutMs?: number;
+}
+
+/** A dead letter. */
+export interface FailedMessage {
+  /** The argument for `replay`. */
+  readonly id: string;
+  readonly lane: string | undefined;
+  /** The consumer group or the message queue in which it failed. */
+  readonly origin: string;
+  readonly error: string;
+  readonly attempts: number;
+  readonly failedAt: Date;
+  /** The first 64 KiB of the payload, as text. */
+  readonly body: string;
+  readonly isTruncated: boolean;
+}
+
+/**
+ * What the queues of one client share.
+ * @internal
+ */
+export interface Context {
+  readonly transport: Transport;
+  readonly buffer: SendBuffer;
+  readonly warn: (text: string) => void;
+  /** The running workers, each with the promise of its `run`. */
+  readonly workers: Map<Worker, Promise<void>>;
+}
+
+export abstract class Queue<T, Options extends [WorkOptions?]> {
+  readonly name: string;
+  readonly #context: Context;
+  readonly #kind: QueueKind;
+
+  /** @internal */
+  constructor(context: Context, kind: QueueKind, name: string) {
+    // Half of a surrogate pair has no form in a URL.
+    if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name))
+      throw invalid('a queue name must be text that is not empty');
+    this.name = name;
+    this.#context = context;
+    this.#kind = kind;
+  }
+
+  /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
+  async work(handler: Handler<T>, ...options: Options): Promise<void> {
+    const worker = this.worker(handler, ...options);
+    const stop = (): void => {
+      for (const signal of SIGNALS) process.off(signal, stop);
+      worker.stop();
+    };
+    for (const signal of SIGNALS) process.on(signal, stop);
+    try {
+      await worker.run();
+    } finally {
+      stop();
+    }
+  }
+
+  /** Like `work`, for an application that handles signals itself. */
+  worker(handler: Handler<T>, ...[options]: Options): Worker {
+    if (typeof handler !== 'function') throw invalid('the handler must be a function');
+    const { transport, warn, workers } = this.#context;
+    const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
+    const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
+    const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
+    const source = this.source(leaseSeconds, options);
+    const worker = new QueueWorker(transport, source, handler as Handler, { concurrency, shutdownTimeoutMs, warn });
+    let running: Promise<void> | undefined;
+    return {
+      run: () => {
+        if (!running) workers.set(worker, (running = worker.run().finally(() => workers.delete(worker))));
+        return running;
+      },
+      stop: () => worker.stop(),
+    };
+  }
+
+  /** The queue's newest dead letters. */
+  async deadLetters(limit = 100): Promise<FailedMessage[]> {
+    checkInteger('limit', limit, 0, Number.MAX_SAFE_INTEGER);
+    const { queue, origin } = await this.deadLetterStore();
+    const found: FailedMessage[] = [];
+    let cursor: string | undefined;
+    do {
+      const query = { kind: this.#kind, queue, limit: PAGE_SIZE, cursor };
+      const page = await this.transport.call('GET /v1/dead-letters/messages', { query });
+      found.push(
+        ...page.messages.filter((letter) => origin === undefined || letter.origin === origin).map(toFailedMessage),
+      );
+      cursor = page.nextCursor ?? undefined;
+    } while (cursor && found.length < limit);
+    return found.slice(0, limit);
+  }
+
+  /**
+   * Sends one dead letter, or all, back to the queue, and returns how many. Every consumer group of a lane queue gets
+   * them again, unless you set `onlyFailedGroup`.
+   */
+  async replay(id?: string, { onlyFailedGroup }: { onlyFailedGroup?: boolean } = {}): Promise<number> {
+    if (id === '') throw invalid('the id of a dead letter must not be empty');
+    const { transport } = this;
+    const { queue, origin } = await this.deadLetterStore();
+    const query = { kind: this.#kind, queue };
+    if (id !== undefined) {
+      await transport.call('POST /v1/dead-letters/messages/{letter}/replay', {
+        parameter: id,
+        query,
+        body: { onlyFailedGroup },
+      });
+      return 1;
+    }
+    let task = await transport.call('POST /v1/dead-letters/tasks/replay', { query, body: { origin, onlyFailedGroup } });
+    while (task.status === 'running' || task.status === 'cancelling') {
+      await sleep(TASK_POLL_MS);
+      task = await transport.call('GET /v1/dead-letters/tasks/{task}', { parameter: task.id ?? '' });
+    }
+    if (task.status === 'done') return task.processed;
+    throw new LanewayError(`the replay ended after ${task.processed} dead letters: ${task.failure ?? task.status}`, {
+      code: 'replay_failed',
+    });
+  }
+
+  /** @internal */
+  protected get transport(): Transport {
+    return this.#context.transport;
+  }
+
+  /** @internal */
+  protected abstract source(leaseSeconds: number, options: Options[0]): Source<unknown>;
+
+  /**
+   * The queue that holds the dead letters, and the origin that tells them from those of other queues.
+   * @internal
+   */
+  protected abstract deadLetterStore(): Promise<{ queue: string; origin?: string }>;
+}
+
+function toFailedMessage({
+  id,
+  orderingKey,
+  origin,
+  error,
+  attempts,
+  failedAt,
+  preview,
+  payloadBytes,
+}: Letter): FailedMessage {
+  const isTruncated = Buffer.byteLength(preview) < payloadBytes;
+  return {
+    id,
+    lane: orderingKey ?? undefined,
+    origin,
+    error,
+    attempts,
+    failedAt: new Date(failedAt),
+    body: preview,
+    isTruncated,
+  };
+}
+
+/**
+ * Returns the JSON text of `value`, which is or contains `payload`.
+ * @internal
+ */
+export function toJson(payload: unknown, value: unknown = payload): string {
+  // JSON.stringify would leave these out without an error.
+  if (['undefined', 'function', 'symbol'].includes(typeof payload))
+    throw invalid(`a payload must be a JSON value, not ${typeof payload}`);
+  try {
+    return JSON.stringify(value);
+  } catch (error) {
+    throw invalid(`a payload must be a JSON value: ${textOf(error)}`);
+  }
+}
+
+/**
+ * The broker counts in whole seconds.
+ * @internal
+ */
+export function toSeconds(name: string, ms: number | undefined): number | undefined {
+  return ms === undefined ? undefined : Math.ceil(checkInteger(name, ms, 0, Number.MAX_SAFE_INTEGER) / 1000);
+}
