@@ -63,15 +63,19 @@ fn lint_python(venv: &Path, files: &[PathBuf]) -> Result<()> {
         .args(["install", "--quiet", "--disable-pip-version-check"])
         .args(PYTHON_TOOLS))?;
     run(tool("ruff").args(["check", "--no-cache"]).args(files))?;
-    run(tool("mypy")
-        .args([
-            "--strict",
-            "--ignore-missing-imports",
-            "--follow-imports=silent",
-            "--cache-dir",
-        ])
-        .arg(venv.join("cache"))
-        .args(files))
+    // mypy rejects two scripts of the same name in one run.
+    for folder in files.chunk_by(|a, b| a.parent() == b.parent()) {
+        run(tool("mypy")
+            .args([
+                "--strict",
+                "--ignore-missing-imports",
+                "--follow-imports=silent",
+                "--cache-dir",
+            ])
+            .arg(venv.join("cache"))
+            .args(folder))?;
+    }
+    Ok(())
 }
 
 fn lint_javascript(folder: &Path, files: &[PathBuf]) -> Result<()> {
