@@ -24,7 +24,7 @@ const CONNECT_WAIT: Duration = Duration::from_secs(5);
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// A client of one node. Cheap to clone; clones share connections.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Client {
     http: reqwest::Client,
     base: Arc<str>,
@@ -35,6 +35,16 @@ pub struct Client {
     answer_wait: Duration,
     /// Set if listings may be partial.
     pub(crate) missing: Option<MissingPartitions>,
+}
+
+/// Leaves out the token.
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client")
+            .field("base", &self.base)
+            .field("project", &self.project)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Client {

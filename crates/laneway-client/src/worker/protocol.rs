@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::message::{Content, Lease};
 use super::{Failure, SECONDS_MAX, Worker};
+use crate::failover::unique_id;
 use crate::handle::{Kind, whole_seconds};
 use crate::{Client, LanewayError, Pop};
 
@@ -23,9 +24,11 @@ const LONG_POLL_SECONDS: u32 = 5;
 
 const REASON_BYTES_MAX: usize = 4_096;
 
+const LEASE_ENDED: &str = "invalid or expired lease";
+
 /// How the errors of a lane's ack begin that a retry cannot change. An ack's result has no code.
 const FINAL_ACK_ERRORS: [&str; 4] = [
-    "invalid or expired lease",
+    LEASE_ENDED,
     "transaction is unresolvable",
     "partition not found",
     "dlq rejected",
@@ -178,8 +181,11 @@ impl Worker {
         };
         if self.queue.kind == Kind::Lane {
             // The lanes of one pop share a lease id.
-            if !client.extend(&first.id, self.lease_seconds).await?.success {
+            let renewed = client.extend(&first.id, self.lease_seconds).await?.renewed as usize;
+            if renewed == 0 {
                 leases.iter().for_each(|lease| lease.lose());
+            } else if renewed < leases.len() {
+                self.find_lost(&client, leases).await?;
             }
             return Ok(());
         }
@@ -204,6 +210,27 @@ impl Worker {
             }
         }
         all_decided(verdicts)
+    }
+
+    /// A renewal only counts lanes. An ack for an id that no message has changes nothing, and its error tells whether
+    /// the lane is still leased.
+    async fn find_lost(&self, client: &Client, leases: &[&Lease]) -> Result<(), LanewayError> {
+        let unknown = unique_id();
+        let probes = leases.iter().map(|lease| AckItem {
+            transaction_id: Text::from(unknown.as_str()),
+            ..lane_ack(lease, 0, AckStatus::Completed)
+        });
+        let results: Vec<AckResult<'static>> = client.post("/api/v1/ack/batch", &self.batch(probes)).await?;
+        for (lease, result) in leases.iter().zip(&results) {
+            if result
+                .error
+                .as_ref()
+                .is_some_and(|text| text.starts_with(LEASE_ENDED))
+            {
+                lease.lose();
+            }
+        }
+        all_decided(results.into_iter().map(lane_verdict))
     }
 
     async fn settle(

@@ -251,3 +251,60 @@ fn manual_shows_the_example_as_it_is() {
     let program: String = lines.map(|line| format!("{line}\n")).collect();
     assert!(include_str!("../../../../docs/rust-client.md").contains(&program));
 }
+
+#[test]
+fn debug_output_has_no_token() {
+    let client = Client::new("127.0.0.1:1").unwrap().with_token("secret");
+    assert!(!format!("{client:?}").contains("secret"));
+}
+
+#[tokio::test]
+async fn released_lane_cancels_only_its_handler() {
+    /// Reports the lane when its handler is dropped.
+    struct Running(mpsc::UnboundedSender<String>, String);
+    impl Drop for Running {
+        fn drop(&mut self) {
+            drop(self.0.send(self.1.clone()));
+        }
+    }
+
+    let (_dir, broker) = start().await;
+    let (queue, http) = (cluster(&broker.url).lane_queue("q"), Http::new(&broker.url, ""));
+    let ((on_start, mut started), (on_drop, mut dropped)) =
+        (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let handler = move |message: Message| {
+        let (lane, on_drop) = (message.lane().unwrap().to_owned(), on_drop.clone());
+        drop(on_start.send(()));
+        async move {
+            if lane != "quick" {
+                let _running = Running(on_drop, lane);
+                std::future::pending::<()>().await;
+            }
+            Ok(())
+        }
+    };
+    let worker = queue.worker().concurrency(8).lease(Duration::from_secs(12));
+    let operator = async {
+        // Quick messages raise the prefetch, so that the other lanes come under one lease id.
+        let producer = queue.producer();
+        let quick = vec!["quick".to_owned(); 50];
+        for lanes in [quick, (0..8).map(|lane| lane.to_string()).collect()] {
+            for lane in &lanes {
+                drop(producer.enqueue(numbered(lane, 0)).await.unwrap());
+            }
+            for _ in &lanes {
+                started.recv().await;
+            }
+        }
+        http.expect(200, "POST /v1/lanes/release?kind=lane&queue=q&lane=3")
+            .await;
+        assert_eq!(dropped.recv().await.unwrap(), "3");
+        // Its message comes again, and the other handlers go on.
+        started.recv().await;
+        assert!(dropped.is_empty());
+    };
+    tokio::select! {
+        result = worker.run(handler, std::future::pending()) => panic!("{result:?}"),
+        result = timeout(WAIT_MAX, operator) => result.unwrap(),
+    }
+}
