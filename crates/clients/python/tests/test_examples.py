@@ -74,5 +74,6 @@ def test_worker(laneway_url):
 
 def test_pages_show_the_worker_that_is_run():
     block = f"```python\n{(PACKAGE / 'examples/worker.py').read_text()}```\n"
-    for page in [PACKAGE / "README.md", PACKAGE.parents[2] / "docs/clients.md"]:
+    root = PACKAGE.parents[2]
+    for page in [PACKAGE / "README.md", root / "README.md", root / "docs/clients.md"]:
         assert block in page.read_text(), page

@@ -274,7 +274,7 @@ async fn released_lane_cancels_only_its_handler() {
         (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let handler = move |message: Message| {
         let (lane, on_drop) = (message.lane().unwrap().to_owned(), on_drop.clone());
-        drop(on_start.send(()));
+        on_start.send(()).unwrap();
         async move {
             if lane != "quick" {
                 let _running = Running(on_drop, lane);
