@@ -1,4 +1,4 @@
-import { checkInteger } from './errors.js';
+import { checkInteger, checkOptions } from './errors.js';
 import { LaneQueue } from './lane-queue.js';
 import { MessageQueue } from './message-queue.js';
 import type { Context } from './queue.js';
@@ -34,6 +34,16 @@ export class Client {
   #closing: Promise<void> | undefined;
 
   constructor(options: ClientOptions = {}) {
+    checkOptions('Client', options, [
+      'urls',
+      'token',
+      'caFile',
+      'timeoutMs',
+      'deliveryTimeoutMs',
+      'bufferMessages',
+      'bufferBytes',
+      'logger',
+    ]);
     const { env } = process;
     const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console } = options;
     const buffer = new SendBuffer(

@@ -130,6 +130,22 @@ export function checkInteger(name: string, value: number, min: number, max: numb
   return value;
 }
 
+/** A misspelled or misplaced option would otherwise be ignored. The errors quote no value, which may be a secret. */
+export function checkOptions<T extends object>(call: string, options: T, known: readonly (keyof T & string)[]): void {
+  const fail = (what: string): never => {
+    throw invalid(`${call} ${what}; its options are ${known.join(', ')}`);
+  };
+  if (typeOf(options) !== 'Object') fail(`needs an object of options, not ${typeOf(options)}`);
+  for (const name of Object.keys(options)) {
+    if (!known.includes(name as keyof T & string)) fail(`has no option ${inspect(name)}`);
+  }
+}
+
+/** Such as `Object`, `String` or `Promise`. Unlike `instanceof`, it also works across contexts, as under Jest. */
+export function typeOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice('[object '.length, -1);
+}
+
 /** JavaScript can throw any value. */
 export function textOf(thrown: unknown): string {
   if (thrown instanceof Error) return String(thrown.message || thrown.name);

@@ -11,6 +11,7 @@ export {
   TransactionError,
   UnavailableError,
 } from './errors.js';
+export { RawJson } from './json.js';
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
 export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';

@@ -2,9 +2,10 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { errorOf, invalid } from './errors.js';
+import { checkOptions, errorOf, invalid } from './errors.js';
+import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
-import { type Context, Queue, type WorkOptions, toJson, toSeconds } from './queue.js';
+import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
@@ -49,10 +50,10 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   }
 
   /** Resolves when the message is durable. The first send creates the queue and the lane. */
-  async send(data: T, options: LaneSendOptions = {}): Promise<Sent> {
-    const item = pushItem(this.name, data, options);
+  async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
+    const item = pushItem(this.name, options);
     return this.#producer.send({
-      json: toJson(data, item),
+      json: withPayload(item, data),
       lane: item.partition,
       repeatable: Boolean(options.dedupId),
       traceparent: activeTraceparent(),
@@ -61,6 +62,12 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
 
   /** Creates the queue, or changes the given settings of an existing one. */
   async create(settings: LaneQueueSettings = {}): Promise<void> {
+    checkOptions("a lane queue's create", settings, [
+      'retryLimit',
+      'retryDelayMs',
+      'dedupWindowMs',
+      'completedRetentionMs',
+    ]);
     const completedRetentionSeconds = toSeconds('completedRetentionMs', settings.completedRetentionMs);
     const options = {
       retryLimit: settings.retryLimit,
@@ -81,8 +88,9 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   }
 
   /** @internal */
-  protected source(leaseSeconds: number, options: LaneWorkOptions | undefined): LaneSource {
-    const { group, start = 'oldest' } = options ?? {};
+  protected source(leaseSeconds: number, options: Partial<LaneWorkOptions> = {}): LaneSource {
+    checkOptions("a lane queue's worker", options, ['group', 'start', ...WORK_OPTIONS]);
+    const { group, start = 'oldest' } = options;
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
     return new LaneSource(this.transport, this.name, leaseSeconds, group, start);
@@ -95,9 +103,19 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
 }
 
 /** @internal */
-export function pushItem(queue: string, payload: unknown, { lane, dedupId }: LaneSendOptions): Required<PushItem> {
+export function pushItem(queue: string, options: LaneSendOptions): Required<Omit<PushItem, 'payload'>> {
+  checkOptions("a lane queue's send", options, ['lane', 'dedupId']);
+  const { lane, dedupId } = options;
   // A lane given as 42 and as '42' must be one lane here too, or two requests could overtake each other.
-  return { queue, partition: String(lane ?? '') || DEFAULT_LANE, payload, transactionId: dedupId || randomUUID() };
+  return { queue, partition: String(lane ?? '') || DEFAULT_LANE, transactionId: dedupId || randomUUID() };
+}
+
+/**
+ * Returns the JSON text of a push.
+ * @internal
+ */
+export function withPayload(item: Omit<PushItem, 'payload'> & { type?: 'push' }, payload: unknown): string {
+  return `${JSON.stringify(item).slice(0, -1)},"payload":${toJson(payload)}}`;
 }
 
 /** The request id covers queues whose deduplication is off. The transaction ids cover a request that a hung node applies much later. */
@@ -106,7 +124,7 @@ function pushSink(transport: Transport): Sink {
     messagesMax: 1_000,
     async store(messages, requestId, node) {
       const traceparent = messages[0]?.traceparent;
-      const results = await transport.request('POST /api/v1/push', {
+      const results = await transport.attempt('POST /api/v1/push', {
         body: `{"items":[${messages.map((message) => message.json).join(',')}]}`,
         headers: { 'x-laneway-request-id': requestId, ...(traceparent && { traceparent }) },
         node,

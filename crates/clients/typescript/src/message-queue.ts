@@ -1,8 +1,9 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
-import { LanewayError, errorOf, invalid } from './errors.js';
+import { LanewayError, NotFoundError, checkOptions, errorOf, invalid } from './errors.js';
+import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
-import { type Context, Queue, type WorkOptions, toJson, toSeconds } from './queue.js';
+import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
@@ -28,7 +29,7 @@ export interface MessageQueueSettings {
   fifo?: boolean;
   /** The queue that gets a message after `maxReceives` attempts. It is created if it does not exist. */
   deadLetterQueue?: string;
-  /** The default is 5. It needs `deadLetterQueue`. */
+  /** A queue that has no such limit yet gets 5. It needs `deadLetterQueue`. */
   maxReceives?: number;
   /** The delay after a first failure, which doubles with each further one. The default is none. */
   retryDelayMs?: number;
@@ -49,7 +50,10 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** Resolves when the message is durable. The queue must exist. */
-  async send(data: T, { group, dedupId, delayMs, attributes }: MessageSendOptions = {}): Promise<Sent> {
+  async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
+    checkOptions("a message queue's send", options, ['group', 'dedupId', 'delayMs', 'attributes']);
+    const { group, dedupId, delayMs } = options;
+    let { attributes } = options;
     const traceparent = activeTraceparent();
     if (traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX)
       attributes = { traceparent, ...attributes };
@@ -65,22 +69,32 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** Creates the queue, or changes the given settings of an existing one. `fifo` cannot change. */
-  async create({
-    fifo,
-    deadLetterQueue,
-    maxReceives,
-    retryDelayMs,
-    retentionMs,
-    contentBasedDeduplication,
-  }: MessageQueueSettings = {}): Promise<void> {
+  async create(settings: MessageQueueSettings = {}): Promise<void> {
+    checkOptions("a message queue's create", settings, [
+      'fifo',
+      'deadLetterQueue',
+      'maxReceives',
+      'retryDelayMs',
+      'retentionMs',
+      'contentBasedDeduplication',
+    ]);
+    const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
-    const type = fifo ? 'fifo' : 'standard';
+    const existing = await this.info().catch((error: unknown) => {
+      if (error instanceof NotFoundError) return undefined;
+      throw error;
+    });
+    const type = (fifo ?? existing?.type === 'fifo') ? 'fifo' : 'standard';
+    if (existing) checkType(existing, type);
     const delay = toSeconds('retryDelayMs', retryDelayMs);
     const body: QueueSettings = {
       retention: toSeconds('retentionMs', retentionMs),
       contentBasedDeduplication,
       redrive: deadLetterQueue
-        ? { deadLetterQueue: `name:${deadLetterQueue}`, maxReceiveCount: maxReceives ?? 5 }
+        ? {
+            deadLetterQueue: `name:${deadLetterQueue}`,
+            maxReceiveCount: maxReceives ?? existing?.redrive?.maxReceiveCount ?? 5,
+          }
         : undefined,
       retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
     };
@@ -99,7 +113,8 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** @internal */
-  protected source(leaseSeconds: number): MessageSource {
+  protected source(leaseSeconds: number, options: WorkOptions = {}): MessageSource {
+    checkOptions("a message queue's worker", options, WORK_OPTIONS);
     return new MessageSource(this.transport, this.name, leaseSeconds);
   }
 
@@ -119,10 +134,16 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       return true;
     } catch (error) {
       if (!(error instanceof LanewayError) || error.code !== 'queue_exists') throw error;
-      if ((await this.transport.call('GET /v1/queues/{id}', { parameter: name })).type !== type) throw error;
+      checkType(await this.transport.call('GET /v1/queues/{id}', { parameter: name }), type);
       return false;
     }
   }
+}
+
+function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['type']): void {
+  if (type === wanted) return;
+  const text = `the queue ${JSON.stringify(name)} exists with fifo: ${type === 'fifo'}, which cannot change`;
+  throw new LanewayError(text, { code: 'queue_exists' });
 }
 
 /**
@@ -133,7 +154,7 @@ function sendSink(transport: Transport, queue: string): Sink {
   return {
     messagesMax: 100,
     async store(messages, requestId, node) {
-      const response = await transport.request('POST /v1/queues/{id}/messages', {
+      const response = await transport.attempt('POST /v1/queues/{id}/messages', {
         parameter: queue,
         body: `{"messages":[${messages.map((message) => message.json).join(',')}]}`,
         headers: { 'idempotency-key': requestId },

@@ -6,9 +6,9 @@ export interface Message<T = unknown> {
   readonly queue: string;
   /** The lane or FIFO group. A message of a standard queue has none. */
   readonly lane: string | undefined;
-  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. */
+  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers above 2^53 are rounded. */
   readonly data: T;
-  /** The payload as text. */
+  /** The payload's exact text. To send it on unchanged, wrap it in a `RawJson`. */
   readonly body: string;
   /** 1 for a first delivery. On a lane it counts the deliveries of the batch that the message came in. */
   readonly attempt: number;
@@ -21,7 +21,7 @@ export interface Message<T = unknown> {
 /** Returning acknowledges the message, and throwing fails it. */
 export type Handler<T = unknown> = (message: Message<T>) => unknown;
 
-type Fields = Omit<Message, 'body' | 'signal'> & { body?: string };
+type Fields = Omit<Message, 'body' | 'signal'> & { body: string | (() => string) };
 
 /** `R` is what the broker needs to settle the delivery. */
 export class Delivery<R> implements Message {
@@ -33,8 +33,10 @@ export class Delivery<R> implements Message {
   readonly attributes: Readonly<Record<string, string>>;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
+  /** The commit of that transaction, which is missing until the handler starts it. */
+  commit: 'missing' | Promise<void> | undefined;
   readonly #receipt: R;
-  #body: string | undefined;
+  readonly #body: Fields['body'];
   // Created on demand, because it costs more than the rest of a delivery.
   #controller: AbortController | undefined;
 
@@ -54,7 +56,7 @@ export class Delivery<R> implements Message {
   }
 
   get body(): string {
-    return (this.#body ??= JSON.stringify(this.data));
+    return typeof this.#body === 'string' ? this.#body : this.#body();
   }
 
   get signal(): AbortSignal {

@@ -1,8 +1,9 @@
 /** What both kinds of queue have in common. */
 
 import { setTimeout as sleep } from 'node:timers/promises';
+import { types } from 'node:util';
 
-import { LanewayError, checkInteger, invalid, textOf } from './errors.js';
+import { LanewayError, checkInteger, checkOptions, invalid } from './errors.js';
 import type { Handler } from './message.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
@@ -13,6 +14,8 @@ import type { Source } from './worker/source.js';
 const PAGE_SIZE = 100;
 const TASK_POLL_MS = 100;
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
+/** @internal */
+export const WORK_OPTIONS = ['concurrency', 'leaseSeconds', 'shutdownTimeoutMs'] as const;
 
 export interface WorkOptions {
   /** How many handlers run at once. The default is 1. */
@@ -83,6 +86,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   /** Like `work`, for an application that handles signals itself. */
   worker(handler: Handler<T>, ...[options]: Options): Worker {
     if (typeof handler !== 'function') throw invalid('the handler must be a function');
+    if (types.isGeneratorFunction(handler)) throw invalid('the handler must not be a generator, which would never run');
     const { transport, warn, workers } = this.#context;
     const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
     const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
@@ -120,8 +124,11 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
    * Sends one dead letter, or all, back to the queue, and returns how many. Every consumer group of a lane queue gets
    * them again, unless you set `onlyFailedGroup`.
    */
-  async replay(id?: string, { onlyFailedGroup }: { onlyFailedGroup?: boolean } = {}): Promise<number> {
-    if (id === '') throw invalid('the id of a dead letter must not be empty');
+  async replay(id?: string, options: { onlyFailedGroup?: boolean } = {}): Promise<number> {
+    if (id !== undefined && (typeof id !== 'string' || !id))
+      throw invalid('the id of a dead letter must be text that is not empty');
+    checkOptions('replay', options, ['onlyFailedGroup']);
+    const { onlyFailedGroup } = options;
     const { transport } = this;
     const { queue, origin } = await this.deadLetterStore();
     const query = { kind: this.#kind, queue };
@@ -180,21 +187,6 @@ function toFailedMessage({
     body: preview,
     isTruncated,
   };
-}
-
-/**
- * Returns the JSON text of `value`, which is or contains `payload`.
- * @internal
- */
-export function toJson(payload: unknown, value: unknown = payload): string {
-  // JSON.stringify would leave these out without an error.
-  if (['undefined', 'function', 'symbol'].includes(typeof payload))
-    throw invalid(`a payload must be a JSON value, not ${typeof payload}`);
-  try {
-    return JSON.stringify(value);
-  } catch (error) {
-    throw invalid(`a payload must be a JSON value: ${textOf(error)}`);
-  }
 }
 
 /**

@@ -9,6 +9,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { request } from 'undici';
 
+import { checkOptions } from './errors.js';
+
 const STOP_TIMEOUT_MS = 10_000;
 const LOG_TAIL_CHARS = 4_000;
 
@@ -26,7 +28,9 @@ export interface Broker {
 }
 
 /** Starts `laneway dev` on a free port with a temporary directory, and waits until it is ready. It ends with this process at the latest. */
-export async function startBroker({ binary, timeoutMs = 60_000 }: BrokerOptions = {}): Promise<Broker> {
+export async function startBroker(options: BrokerOptions = {}): Promise<Broker> {
+  checkOptions('startBroker', options, ['binary', 'timeoutMs']);
+  const { binary, timeoutMs = 60_000 } = options;
   const program = binary ?? (process.env.LANEWAY_BINARY || 'laneway');
   const folder = await mkdtemp(join(tmpdir(), 'laneway-'));
   const logPath = join(folder, 'broker.log');
@@ -37,7 +41,11 @@ export async function startBroker({ binary, timeoutMs = 60_000 }: BrokerOptions 
   const child = spawn(program, flags, { env, stdio: ['ignore', log.fd, log.fd] });
   let ended: string | undefined;
   const exit = new Promise<string>((resolve) => {
-    child.on('error', (error) => resolve(`${error.message}; put laneway on PATH or set LANEWAY_BINARY`));
+    child.on('error', (error) =>
+      resolve(
+        `there is no such executable (${error.message}); put the broker laneway on PATH, or set LANEWAY_BINARY to it`,
+      ),
+    );
     child.on('exit', (code, signal) => resolve(`it exited with ${code ?? signal}`));
   }).then((reason) => (ended = reason));
   await log.close();

@@ -1,9 +1,9 @@
 /** Acknowledges and sends messages of lane queues in one commit. */
 
 import { TransactionError, invalid } from './errors.js';
-import { type LaneQueue, type LaneSendOptions, pushItem } from './lane-queue.js';
+import type { RawJson } from './json.js';
+import { LaneQueue, type LaneSendOptions, pushItem, withPayload } from './lane-queue.js';
 import { Delivery, type Message } from './message.js';
-import { toJson } from './queue.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
 import type { Operation } from './wire.js';
@@ -27,22 +27,28 @@ export class Transaction {
     if (!(message instanceof Delivery) || typeof message.receipt !== 'object') {
       throw invalid('a transaction can acknowledge only a message of a lane queue');
     }
-    this.#add(toJson({ type: 'ack', ...(message.receipt as LaneReceipt), status: 'completed' } satisfies Operation));
+    this.#add(
+      JSON.stringify({ type: 'ack', ...(message.receipt as LaneReceipt), status: 'completed' } satisfies Operation),
+    );
     this.#acked.push(message);
+    message.commit = 'missing';
     return this;
   }
 
   /** Sends to a lane queue. It does not wait for earlier calls of that queue's own `send`. */
-  send<T>(queue: LaneQueue<T> | string, data: T, options: LaneSendOptions = {}): this {
-    const name = typeof queue === 'string' ? queue : queue.name;
-    this.#add(toJson(data, { type: 'push', ...pushItem(name, data, options) } satisfies Operation));
+  send<T>(queue: LaneQueue<T> | string, data: T | RawJson, options: LaneSendOptions = {}): this {
+    const name = queue instanceof LaneQueue ? queue.name : queue;
+    if (typeof name !== 'string') throw invalid('a transaction can send only to a lane queue');
+    this.#add(withPayload({ type: 'push', ...pushItem(name, options) }, data));
     this.#hasOwnIds ||= Boolean(options.dedupId);
     return this;
   }
 
   /** Applies all of it or nothing. It throws `TransactionError` if a lease has ended or a `dedupId` is a duplicate. */
   commit(): Promise<void> {
-    return (this.#commit ??= this.#send());
+    this.#commit ??= this.#send();
+    for (const delivery of this.#acked) delivery.commit = this.#commit;
+    return this.#commit;
   }
 
   #add(operation: string): void {
@@ -62,7 +68,7 @@ export class Transaction {
     for (const delivery of open) delivery.transaction = 'committing';
     try {
       await this.#transport.retry({ repeatable: false }, async (node, outcomeUnknown) => {
-        const { success, reason, error } = await this.#transport.request('POST /api/v1/transaction', {
+        const { success, reason, error } = await this.#transport.attempt('POST /api/v1/transaction', {
           ...request,
           node,
         });

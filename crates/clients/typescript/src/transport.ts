@@ -6,7 +6,15 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Pool } from 'undici';
 
-import { LanewayError, OutcomeUnknownError, UnavailableError, errorOf, invalid, textOf } from './errors.js';
+import {
+  LanewayError,
+  NotFoundError,
+  OutcomeUnknownError,
+  UnavailableError,
+  errorOf,
+  invalid,
+  textOf,
+} from './errors.js';
 import type { Routes } from './wire.js';
 
 const AVOID_FAILED_MS = 5_000;
@@ -40,6 +48,8 @@ export interface Request<R extends keyof Routes> {
   node?: number;
   /** The length of a long poll, which adds to the timeout. */
   waitMs?: number;
+  /** By default, the client's. */
+  timeoutMs?: number;
   signal?: AbortSignal;
 }
 
@@ -61,6 +71,7 @@ interface Node {
 export class Transport {
   readonly deliveryTimeoutMs: number;
   readonly #timeoutMs: number;
+  readonly #attemptMs: number;
   readonly #nodes: Node[];
   readonly #headers: Record<string, string> = { 'content-type': 'application/json' };
   #current: number;
@@ -73,11 +84,12 @@ export class Transport {
       this.#headers.authorization = `Bearer ${token}`;
     }
     const ca = caFile ? readCertificates(caFile) : undefined;
+    this.#attemptMs = urls.length > 1 ? Math.min(timeoutMs, Math.ceil(deliveryTimeoutMs / 3)) : timeoutMs;
     this.#nodes = urls.map((text) => {
       const { origin, pathname } = parseUrl(text, ca !== undefined);
       // undici's own timeouts are off, because one timer covers the whole request. A Pool follows no redirects.
       const pool = new Pool(origin, {
-        connect: { ca, timeout: timeoutMs },
+        connect: { ca, timeout: this.#attemptMs },
         headersTimeout: 0,
         bodyTimeout: 0,
         maxResponseSize: RESPONSE_BYTES_MAX,
@@ -110,21 +122,31 @@ export class Transport {
     return (await this.exchange(route, request)).body;
   }
 
-  /** Like `request`, and also returns the approximate size of the response. */
+  /** A `request` within `retry`. It gives up on a hung node while there is still time to try another. */
+  attempt<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
+    return this.request(route, { ...request, timeoutMs: this.#attemptMs });
+  }
+
+  /** Like `request`, and also returns the text of the response. */
   async exchange<R extends keyof Routes>(
     route: R,
     request: Request<R>,
-  ): Promise<{ body: Routes[R]['response']; bytes: number }> {
+  ): Promise<{ body: Routes[R]['response']; text: string }> {
     this.ensureOpen();
     const node = this.#node(request.node ?? this.pick());
     try {
       const { status, text } = await this.#fetch(node, route, request);
-      return { body: parseResponse(status, text) as Routes[R]['response'], bytes: text.length };
+      return { body: parseResponse(status, text) as Routes[R]['response'], text };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {
         const avoidMs = error.code === 'timeout' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
         node.avoidUntil = performance.now() + avoidMs;
       }
+      const queue = route.includes('/queues/')
+        ? request.parameter
+        : (request.query as { queue?: string } | undefined)?.queue;
+      if (error instanceof NotFoundError && queue)
+        throw errorOf(error.code, `queue ${JSON.stringify(queue)}: ${error.message}`, error.status);
       throw error;
     }
   }
@@ -153,7 +175,7 @@ export class Transport {
 
   /** Sends a request that does no harm when it is repeated. */
   call<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
-    return this.retry({ repeatable: true }, (node) => this.request(route, { ...request, node }));
+    return this.retry({ repeatable: true }, (node) => this.attempt(route, { ...request, node }));
   }
 
   ensureOpen(): void {
@@ -177,7 +199,7 @@ export class Transport {
   ): Promise<{ status: number; text: string }> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PATCH', string];
     const path = template.replace(/{\w+}/, () => encodeURIComponent(request.parameter ?? ''));
-    const limitMs = this.#timeoutMs + (request.waitMs ?? 0);
+    const limitMs = (request.timeoutMs ?? this.#timeoutMs) + (request.waitMs ?? 0);
     const controller = new AbortController();
     const abort = (): void => controller.abort();
     const timer = setTimeout(abort, limitMs);

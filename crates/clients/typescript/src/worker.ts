@@ -242,6 +242,9 @@ export class QueueWorker<R> implements Worker {
   async #handle(batch: Batch<R>, delivery: Delivery<R>, startedAt: number): Promise<Ending | undefined> {
     try {
       await callTraced(this.#handler, delivery);
+      if (delivery.commit === 'missing') throw new Error('the handler returned without committing its transaction');
+      // If the handler did not wait for its commit, an ack could overtake it and roll back its sends.
+      if (delivery.transaction === 'committing') await delivery.commit;
       return undefined;
     } catch (thrown) {
       const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);

@@ -99,6 +99,66 @@ test('create can be repeated, and changes only the given settings', async (t) =>
   assert.equal((await read('/controls')).retryBackoffMs, 500);
 });
 
+test('create keeps maxReceives and fifo unless they are given', async (t) => {
+  const client = connect(t);
+  const queue = client.messageQueue('kept');
+  await queue.create({ fifo: true, deadLetterQueue: 'kept-dead', maxReceives: 50 });
+  await queue.create({ deadLetterQueue: 'kept-dead' });
+  const { type, redrive } = await queue.info();
+  assert.deepEqual([type, redrive.maxReceiveCount], ['fifo', 50]);
+  await assert.rejects(queue.create({ fifo: false }), /"kept" exists with fifo: true/);
+  await assert.rejects(
+    client.messageQueue('other').create({ deadLetterQueue: 'kept-dead' }),
+    /"kept-dead" exists with fifo/,
+  );
+});
+
+test('unknown and misplaced options are rejected', async (t) => {
+  const client = connect(t);
+  const [lanes, jobs] = [client.laneQueue('options'), client.messageQueue('options')];
+  for (const [call, message] of [
+    [() => new Client(url), /needs an object/],
+    [() => new Client({ url }), /no option 'url'.*urls/],
+    [() => lanes.send(1, { group: 'a' }), /no option 'group'/],
+    [() => lanes.send(1, 'a'), /needs an object/],
+    [() => jobs.send(1, { lane: 'a' }), /no option 'lane'/],
+    [() => lanes.create({ fifo: true }), /no option 'fifo'/],
+    [() => jobs.create({ retryLimit: 1 }), /no option 'retryLimit'/],
+    [() => lanes.worker(() => {}, { group: 'g', concurency: 2 }), /no option 'concurency'/],
+    [() => jobs.worker(() => {}, { group: 'g' }), /no option 'group'/],
+    [() => jobs.worker(async function* () {}), /generator/],
+    [() => lanes.replay({ onlyFailedGroup: true }), /must be text/],
+    [() => lanes.replay(undefined, { group: 'g' }), /no option 'group'/],
+    [() => client.transaction().send(lanes, 1, { group: 'a' }), /no option 'group'/],
+    [() => client.transaction().send(jobs, 1), /only to a lane queue/],
+    [() => startBroker({ path: 'laneway' }), /no option 'path'/],
+  ]) {
+    await assert.rejects(async () => call(), { constructor: InvalidRequestError, message });
+  }
+});
+
+test('the error for a missing queue names it', async (t) => {
+  const client = connect(t);
+  const [lanes, jobs] = [client.laneQueue('absent'), client.messageQueue('absent')];
+  for (const call of [() => jobs.send(1), () => jobs.worker(() => {}).run(), () => lanes.info()]) {
+    await assert.rejects(call, { name: 'NotFoundError', message: /"absent"/ });
+  }
+});
+
+test('a hung node is left within a short delivery timeout', async (t) => {
+  for (const call of [
+    (client) => client.laneQueue('hung').send(1),
+    (client) => client.transaction().send('hung', 1).commit(),
+    (client) => client.laneQueue('hung').info(),
+  ]) {
+    let requests = 0;
+    const hangOnce = ({ path }) => (!path.startsWith('/v1/routing') && requests++ === 0 ? 'hang' : undefined);
+    const urls = [(await startProxy(t, hangOnce)).url, (await startProxy(t, hangOnce)).url];
+    await call(connect(t, { urls, deliveryTimeoutMs: 9_000 }));
+    assert(requests > 1);
+  }
+});
+
 test("a handler runs in its sender's trace", async (t) => {
   new NodeTracerProvider().register();
   const proxy = await startProxy(t);

@@ -33,8 +33,10 @@ test('a retry stores nothing twice without a deduplication window or id', async 
   let sends = 0;
   const proxy = await startProxy(t, (request) => (isSend(request) && sends++ % 2 === 0 ? 'lose' : undefined));
   const client = connect(t, { urls: proxy.url });
-  for (const queue of [client.laneQueue('no-window'), client.messageQueue('no-id')]) {
-    await queue.create({ dedupWindowMs: 0 });
+  const [lanes, jobs] = [client.laneQueue('no-window'), client.messageQueue('no-id')];
+  await lanes.create({ dedupWindowMs: 0 });
+  await jobs.create();
+  for (const queue of [lanes, jobs]) {
     await queue.send('once');
     assert.deepEqual(await contents(queue), ['once']);
   }

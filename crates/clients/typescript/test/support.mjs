@@ -60,9 +60,11 @@ export async function isDrained(queue) {
   return pending + inFlight === 0;
 }
 
+export const groupFor = (queue) => (queue.constructor.name === 'LaneQueue' ? { group: 'g' } : {});
+
 /** Runs a worker until the queue is empty. */
 export async function drain(queue, handler, options) {
-  const worker = queue.worker(handler, { group: 'g', ...options });
+  const worker = queue.worker(handler, { ...groupFor(queue), ...options });
   try {
     await Promise.race([worker.run(), until(() => isDrained(queue))]);
   } finally {

@@ -12,6 +12,7 @@ import {
   counts,
   createQueue,
   drain,
+  groupFor,
   isDrained,
   range,
   startProxy,
@@ -120,7 +121,7 @@ for (const kind of ['lane', 'fifo', 'standard']) {
         }
         seen.push(data);
       },
-      { group: 'g', leaseSeconds: 600 },
+      { ...groupFor(queue), leaseSeconds: 600 },
     );
     await worker.run();
     assert.deepEqual(await counts(queue), { pending: 99, inFlight: 0, deadLetters: 0 });
@@ -132,7 +133,7 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     await Promise.all(range(30).map((n) => send(n, `l${n % 6}`)));
     const lanes = [];
     const worker = queue.worker(({ lane, signal }) => sleep(600_000, lanes.push(lane), { signal }), {
-      group: 'g',
+      ...groupFor(queue),
       concurrency: 4,
       shutdownTimeoutMs: 0,
     });
@@ -284,6 +285,21 @@ test('a transaction settles its message once, whatever the handler does next', a
     await contents(output),
     range(60).filter((n) => n % 3 > 0),
   );
+});
+
+test('a transaction that is never committed fails its message, and one that is not awaited commits', async (t) => {
+  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/transaction') ? sleep(300) : undefined));
+  const client = connect(t, { urls: proxy.url });
+  const { queue, send } = await createQueue(client, 'lane', 1);
+  await Promise.all([send('forgotten'), send('not awaited')]);
+  await drain(queue, (message) => {
+    const transaction = client.transaction().ack(message).send('unawaited', message.data);
+    if (message.data === 'not awaited') void transaction.commit();
+  });
+  const [letter, ...others] = await queue.deadLetters();
+  assert.deepEqual([letter.body, others], ['"forgotten"', []]);
+  assert.match(letter.error, /without committing/);
+  assert.deepEqual(await contents(client.laneQueue('unawaited')), ['not awaited']);
 });
 
 test('a transaction whose response is lost is applied once', async (t) => {

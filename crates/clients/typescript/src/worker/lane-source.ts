@@ -2,6 +2,7 @@
 
 import { randomUUID } from 'node:crypto';
 
+import { payloadTexts } from '../json.js';
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Ack, AckResult, PopQuery, PoppedMessage } from '../wire.js';
@@ -51,20 +52,20 @@ export class LaneSource implements Source<LaneReceipt> {
     const request = { parameter: this.queue, query: { ...this.#query, batch: limit } };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
-      const { body, bytes } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {
+      const { body, text } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {
         ...request,
         body: { acknowledgments },
       });
-      return { deliveries: body.messages.map((message) => this.#delivery(message)), bytes, verdicts: judge(body.acks) };
+      return { deliveries: this.#deliveries(body.messages, text), bytes: text.length, verdicts: judge(body.acks) };
     }
     const query = waitMs > 0 ? { ...request.query, wait: true, timeout: waitMs } : request.query;
-    const { body, bytes } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', {
+    const { body, text } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', {
       ...request,
       query,
       waitMs,
       signal,
     });
-    return { deliveries: body?.messages.map((message) => this.#delivery(message)) ?? [], bytes, verdicts: [] };
+    return { deliveries: this.#deliveries(body?.messages ?? [], text), bytes: text.length, verdicts: [] };
   }
 
   async settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
@@ -95,11 +96,19 @@ export class LaneSource implements Source<LaneReceipt> {
     });
   }
 
-  #delivery(message: PoppedMessage): Delivery<LaneReceipt> {
+  #deliveries(messages: PoppedMessage[], response: string): Delivery<LaneReceipt>[] {
+    // Most handlers read only `data`, so the response is searched when the first one reads `body`.
+    let bodies: string[] | undefined;
+    return messages.map((message, index) =>
+      this.#delivery(message, () => (bodies ??= payloadTexts(response))[index] as string),
+    );
+  }
+
+  #delivery(message: PoppedMessage, body: () => string): Delivery<LaneReceipt> {
     const { id, data, transactionId, partitionId, leaseId, consumerGroup, traceparent } = message;
     const attributes: Record<string, string> = traceparent ? { traceparent } : {};
     return new Delivery(
-      { id, queue: this.queue, lane: message.partition, data, attempt: message.deliveryAttempt, attributes },
+      { id, queue: this.queue, lane: message.partition, data, body, attempt: message.deliveryAttempt, attributes },
       { transactionId, partitionId, leaseId, consumerGroup },
     );
   }

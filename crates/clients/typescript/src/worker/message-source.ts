@@ -53,7 +53,7 @@ export class MessageSource implements Source<string> {
 
   async receive({ limit, acks, waitMs, signal }: Receive<string>): Promise<Received<string>> {
     const { ack } = encode(acks);
-    const { body, bytes } = await this.#transport.exchange('POST /v1/queues/{id}/receive', {
+    const { body, text } = await this.#transport.exchange('POST /v1/queues/{id}/receive', {
       parameter: this.queue,
       body: {
         maxMessages: limit,
@@ -67,7 +67,7 @@ export class MessageSource implements Source<string> {
     const deliveries = body.messages.map((message) => this.#delivery(message));
     return {
       deliveries,
-      bytes,
+      bytes: text.length,
       verdicts: ack.judge(
         acks.map(() => 'ok'),
         body.acks,
