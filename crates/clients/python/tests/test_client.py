@@ -6,15 +6,17 @@ import pickle
 import shutil
 import socket
 import subprocess
+import threading
 import time
 import traceback
 
 import pytest
-from conftest import Proxy, Queue, each_kind, forward, wait_until
+from conftest import WAIT, Proxy, Queue, each_kind, forward, wait_until
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import laneway
+from laneway.testing import dev_broker
 
 TOKEN = "dummy-secret-token"
 
@@ -166,3 +168,49 @@ def test_webhook_signature():
     for header in [None, "", "t=é,v1=é", sign(now, b"other"), sign(now - 3600), sign(now + 3600)]:
         with pytest.raises(laneway.SignatureError):
             laneway.verify_webhook("secret", header, b"body")
+
+
+def test_create_keeps_max_receives_fifo_and_dead_letters(client, name):
+    jobs, dead = client.message_queue(name), client.message_queue(f"{name}-dead")
+    jobs.create(fifo=True, dead_letter_queue=dead.name, max_receives=50)
+    assert dead.info()["retention"] == 14 * 86400
+    dead.create(retention=600)
+    jobs.create(dead_letter_queue=dead.name)
+    assert (jobs.info()["redrive"]["maxReceiveCount"], dead.info()["retention"]) == (50, 600)
+    with pytest.raises(laneway.LanewayError, match="fifo=True"):
+        jobs.create(fifo=False)
+
+
+def test_missing_queue_is_named_and_an_unread_failure_is_logged(client, name, caplog):
+    jobs = client.message_queue(name)
+    for call in [lambda: jobs.send(1), lambda: jobs.work(print), client.lane_queue(name).info]:
+        with pytest.raises(laneway.NotFoundError, match=name):
+            call()
+    jobs.submit(1)
+    client.close()
+    assert f"a message submitted to {name!r} failed" in caplog.text
+
+
+@pytest.mark.parametrize("call", ["send", "commit", "create"])
+def test_hung_node_is_left_within_a_short_delivery_timeout(url, proxy, name, call):
+    first, gate = threading.Lock(), threading.Event()
+
+    def hang_once(request):
+        if "/routing" in request.path or not first.acquire(blocking=False):
+            return request.forward()
+        gate.wait(WAIT)
+
+    with Proxy(url) as other, laneway.Client([proxy.url, other.url], delivery_timeout=9) as client:
+        proxy.respond = other.respond = hang_once
+        queue, transaction = client.lane_queue(name), client.transaction()
+        transaction.send(name, 1)
+        try:
+            {"send": lambda: queue.send(1), "commit": transaction.commit, "create": queue.create}[call]()
+        finally:
+            gate.set()
+        assert queue.info()["totals"]["total"] == (call != "create")
+
+
+def test_missing_binary_is_explained(tmp_path):
+    with pytest.raises(FileNotFoundError, match="LANEWAY_BINARY"), dev_broker(tmp_path / "absent"):
+        pass

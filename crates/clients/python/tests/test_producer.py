@@ -152,3 +152,30 @@ queue.submit("parent" if child else "child")
     subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT)
     popped = json.loads(forward(url, "GET", f"/api/v1/pop/queue/{name}")[1])
     assert [message["data"] for message in popped["messages"]] == ["before", "child", "parent"]
+
+
+def test_multiprocessing_child_flushes_after_its_last_thread(url, client, name):
+    program = f"""
+import multiprocessing, threading, laneway
+queue = laneway.Client({url!r}).lane_queue({name!r})
+def submit():
+    for n in range(50):
+        queue.submit(n)
+def child():
+    submit()
+    threading.Thread(target=lambda: (threading.main_thread().join(), submit())).start()
+queue.send("parent")
+multiprocessing.get_context("fork").Process(target=child).start()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT)
+    assert client.lane_queue(name).info()["totals"]["total"] == 101
+
+
+def test_host_name_is_resolved_after_the_main_thread_has_ended(url, client, name):
+    program = f"""
+import threading, laneway
+queue = laneway.Client({url.replace("127.0.0.1", "localhost")!r}).lane_queue({name!r})
+threading.Thread(target=lambda: (threading.main_thread().join(), queue.send(1))).start()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT)
+    assert client.lane_queue(name).info()["totals"]["total"] == 1

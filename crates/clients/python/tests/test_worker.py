@@ -244,3 +244,66 @@ def test_rolled_back_transaction_pushes_nothing(client, name):
         transaction.send(name, 2, dedup_id="taken")
     assert caught.value.code == "duplicate"
     assert queue.info()["totals"]["total"] == 1
+
+
+def test_handler_whose_work_never_happens_fails_its_message(client, name):
+    queue = Queue(client, "lane", name, attempts=1)
+    queue.fill(["rolled back", "uncommitted", "generator"])
+
+    def generator(message):
+        yield
+
+    def handle(message):
+        if message.data == "generator":
+            return generator(message)
+        if message.data == "uncommitted":
+            return client.transaction().ack(message)
+        with pytest.raises(KeyError), client.transaction() as transaction:
+            transaction.ack(message)
+            raise KeyError
+
+    with pytest.raises(TypeError, match="generator"):
+        queue.api.worker(generator, group="g")
+    with queue.working(handle):
+        wait_until(lambda: len(queue.api.dead_letters()) >= 2)
+    errors = {letter.data: letter.error for letter in queue.api.dead_letters()}
+    assert "without committing" in errors.pop("uncommitted")
+    assert "generator" in errors.pop("generator")
+    assert not errors
+
+
+def test_asyncio_worker_takes_a_plain_function_but_no_generator(url, client, name):
+    queue = Queue(client, "lane", name, attempts=1)
+    queue.fill([1])
+
+    async def generator(message):
+        yield
+
+    async def main():
+        async with laneway.AsyncClient(url) as other:
+            with pytest.raises(TypeError, match="generator"):
+                other.lane_queue(name).worker(generator, group="g")
+            worker = other.lane_queue(name).worker(lambda message: worker.stop(), group="g")
+            await asyncio.wait_for(worker.run(), WAIT)
+
+    asyncio.run(main())
+    assert (queue.api.info()["totals"]["completed"], queue.api.dead_letters()) == (1, [])
+
+
+def test_only_the_lane_that_lost_its_lease_is_interrupted(url, client, name):
+    queue, running, gate = Queue(client, "lane", name), [], threading.Event()
+    # So many that some share a pop, and so a lease id.
+    for lane in range(20):
+        queue.fill([1], str(lane))
+
+    with queue.working(lambda m: (running.append(m), gate.wait()), concurrency=20, lease_seconds=6):
+        try:
+            wait_until(lambda: len(running) == 20)
+            leases = [message._popped["leaseId"] for message in running]
+            victim = next(each for each in running if leases.count(each._popped["leaseId"]) > 1)
+            body = json.dumps({"partition": victim.lane})
+            forward(url, "POST", f"/api/v1/resources/queues/{name}/purge", body)
+            wait_until(lambda: victim.lease_lost)
+            assert [message for message in running if message.lease_lost] == [victim]
+        finally:
+            gate.set()

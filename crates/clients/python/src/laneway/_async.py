@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict
 from . import _dead_letters, _json, _tracing
 from . import _wire as wire
 from ._dispatcher import StartHandler
-from ._errors import LanewayError
+from ._errors import LanewayError, NotFoundError
 from ._message import FailedMessage, Sent
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
 from ._signals import stop_on_signals
@@ -26,8 +26,9 @@ if TYPE_CHECKING:
 
 Start = Literal["oldest", "new"]
 
-# The broker's limit.
+# The broker's limits.
 _ATTRIBUTES_MAX = 10
+_RETENTION_MAX = 14 * 24 * 3600
 
 
 class LaneSendOptions(TypedDict, total=False):
@@ -64,7 +65,7 @@ class MessageQueueSettings(TypedDict, total=False):
     dead_letter_queue: str
     """Its name. It is created if it does not exist."""
     max_receives: int
-    """Attempts until a message moves to the dead-letter queue. Default 5."""
+    """Attempts until a message moves to the dead-letter queue. A queue without such a limit gets 5."""
     retry_delay: int
     """Seconds after the first failure. It doubles with each further one."""
     retention: int
@@ -260,21 +261,36 @@ class AsyncMessageQueue:
             body["contentBasedDeduplication"] = settings["content_based_deduplication"]
         if "retry_delay" in settings:
             body["retry"] = {"delay": settings["retry_delay"], "backoff": "exponential"}
+        if "max_receives" in settings and "dead_letter_queue" not in settings:
+            raise ValueError("max_receives needs dead_letter_queue")
+        try:
+            existing = await self.info()
+        except NotFoundError:
+            existing = {}
+        fifo = bool(settings.get("fifo", existing.get("type") == "fifo"))
+        if existing:
+            _check_fifo(existing, fifo)
         if "dead_letter_queue" in settings:
             dead = settings["dead_letter_queue"]
-            await self._client.message_queue(dead).create(fifo=settings.get("fifo", False))
-            receives = settings.get("max_receives", 5)
+            # A dead letter keeps its age, so its queue gets the longest retention.
+            await self._client.message_queue(dead)._create_or_match(fifo, {"retention": _RETENTION_MAX})
+            receives = redrive["maxReceiveCount"] if (redrive := existing.get("redrive")) else 5
+            receives = settings.get("max_receives", receives)
             body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
-        elif "max_receives" in settings:
-            raise ValueError("max_receives needs dead_letter_queue")
-        new: wire.QueueRequest = {"name": self.name, "type": "fifo" if settings.get("fifo") else "standard"}
+        if not await self._create_or_match(fifo, body) and body:
+            await self._transport.call("PATCH", self._path, body)
+
+    async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:
+        """Returns false if a queue of this type exists with other settings."""
+        new: wire.QueueRequest = {"name": self.name, "type": "fifo" if fifo else "standard"}
         try:
-            await self._transport.call("POST", "/v1/queues", new | body)
+            await self._transport.call("POST", "/v1/queues", new | settings)
+            return True
         except LanewayError as error:
-            if error.code != "queue_exists" or (await self.info())["type"] != new["type"]:
+            if error.code != "queue_exists":
                 raise
-            if body:
-                await self._transport.call("PATCH", self._path, body)
+        _check_fifo(await self.info(), fifo)
+        return False
 
     async def info(self) -> dict[str, Any]:
         """The broker's description of the queue, with its settings and `approximate` counts."""
@@ -296,6 +312,12 @@ async def _work(worker: AsyncWorker) -> None:
     loop = asyncio.get_running_loop()
     with stop_on_signals(lambda: loop.call_soon_threadsafe(worker.stop)):
         await worker.run()
+
+
+def _check_fifo(info: Mapping[str, Any], fifo: bool) -> None:
+    if (info["type"] == "fifo") != fifo:
+        text = f"the queue {info['name']!r} exists with fifo={not fifo}, which cannot change"
+        raise LanewayError(text, "queue_exists")
 
 
 def _check_names(given: Mapping[str, object], known: type) -> None:

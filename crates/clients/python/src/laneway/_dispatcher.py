@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -29,6 +30,21 @@ _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
 _SMOOTHING = 0.2
 _ERROR_CHARS_MAX = 1024
+
+_NO_GENERATOR = "a handler must not be a generator, which would never run"
+
+
+def check_handler(handler: object) -> None:
+    if not callable(handler):
+        raise TypeError("the handler must be a function")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError(_NO_GENERATOR)
+
+
+def check_result(result: object) -> None:
+    """Catches a generator that a decorator hid from `check_handler`."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(_NO_GENERATOR)
 
 
 class Dispatcher:
@@ -122,6 +138,8 @@ class Dispatcher:
         self._mean_seconds += weight * (monotonic() - started - self._mean_seconds)
         message = batch.messages[0]
         error = asyncio.CancelledError() if future.cancelled() else future.exception()
+        if error is None and message._awaits_commit:
+            error = RuntimeError("the handler returned without committing its transaction")
         if batch.lost.is_set() and not message._is_in_transaction:
             self._close(batch)
         elif error is None or message._is_in_transaction:

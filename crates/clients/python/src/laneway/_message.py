@@ -48,6 +48,8 @@ class Message:
         self._popped: wire.Message | None = None
         # A transaction that acknowledges it is being committed, or was.
         self._is_in_transaction = False
+        # A transaction that acknowledges it is still open.
+        self._awaits_commit = False
         self._lost = _NEVER
 
     @property

@@ -257,7 +257,12 @@ class LaneProducer(Producer):
         if traceparent:
             headers["traceparent"] = traceparent
         results: list[wire.PushResult] = await self._transport.request(
-            "POST", "/api/v1/push", b'{"items":[%b]}' % items, node=node, headers=headers
+            "POST",
+            "/api/v1/push",
+            b'{"items":[%b]}' % items,
+            node=node,
+            headers=headers,
+            seconds=self._transport.settings.attempt_timeout,
         )
         return [
             _errors.of_item(result.get("code") or "unknown", result.get("error") or "rejected")
@@ -281,6 +286,7 @@ class MessageProducer(Producer):
             b'{"messages":[%b]}' % items,
             node=node,
             headers={"Idempotency-Key": request_id},
+            seconds=self._transport.settings.attempt_timeout,
         )
         return [
             _errors.of_detail(error)

@@ -11,7 +11,7 @@ from . import _errors, _json
 from . import _wire as wire
 from ._errors import LanewayError
 from ._message import UNPARSED, Message
-from ._transport import Transport, escape
+from ._transport import Transport, escape, new_id
 
 Verb = Literal["ack", "release", "nack", "dead-letter"]
 # For each item of a request, why it was rejected.
@@ -21,8 +21,9 @@ Rejections = Sequence[LanewayError | None]
 _LANES_PER_POP_MAX = 64
 
 # An ack's error has no code. Any other text is from a partition that was unavailable while others were not.
+_UNKNOWN_ID = "transaction is unresolvable"
 _FINAL_ACK_ERRORS = (
-    "transaction is unresolvable",
+    _UNKNOWN_ID,
     "partition not found",
     "partitionId is not",
     "dlq rejected",
@@ -97,8 +98,29 @@ class LaneSource:
         response: wire.ExtendResponse = await self._transport.request(
             "POST", path, _json.encode(body), seconds=seconds
         )
-        error = None if response["success"] else LanewayError("the lease has ended", "lease_lost")
-        return [error] * len(messages)
+        if not response["renewed"]:
+            return [LanewayError("the lease has ended", "lease_lost")] * len(messages)
+        # The lanes of one pop share a lease id, and the response only counts those that still have it.
+        lanes = {message.lane: message for message in messages}
+        if response["renewed"] >= len(lanes):
+            return [None] * len(messages)
+        lost = dict(zip(lanes, await self._find_lost(list(lanes.values()), seconds), strict=True))
+        return [lost[message.lane] for message in messages]
+
+    async def _find_lost(self, messages: Sequence[Message], seconds: float) -> Rejections:
+        """An ack for an unknown id changes nothing, and its error shows whether the lane is still leased."""
+        acks: wire.AckBatchRequest = {
+            "acknowledgments": [_ack(Settlement(message, "ack")) for message in messages],
+            "consumerGroup": self._group,
+        }
+        for ack in acks["acknowledgments"]:
+            ack["transactionId"] = new_id()
+        results: list[wire.AckResult] = await self._transport.request(
+            "POST", "/api/v1/ack/batch", _json.encode(acks), seconds=seconds
+        )
+        return [
+            None if (each["error"] or "").startswith(_UNKNOWN_ID) else _rejection(each) for each in results
+        ]
 
     def _message(self, item: wire.Message) -> Message:
         # `body` comes from `_json.decode`, and `traceparent` only from a broker that traces.

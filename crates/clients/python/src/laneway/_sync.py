@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
+import logging
+import multiprocessing
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
@@ -33,6 +35,10 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
+
+_log = logging.getLogger("laneway")
+
+_CLOSER = "laneway-closer"
 
 
 class Client:
@@ -98,19 +104,35 @@ class Client:
             if pid not in self._backends:
                 self._backends[pid] = LoopThread(), AsyncClient._of(self._settings)
                 atexit.register(self.close)
+                if multiprocessing.parent_process():
+                    threading.Thread(target=self._close_last, name=_CLOSER, daemon=False).start()
             return self._backends[pid]
+
+    def _close_last(self) -> None:
+        """A child of `multiprocessing` skips `atexit`, but waits for its threads, and so for this one."""
+        while not self._is_closed:
+            # The main thread counts as a daemon if a daemon thread forked the process.
+            threads = [threading.main_thread(), *(each for each in threading.enumerate() if not each.daemon)]
+            if running := [each for each in threads if each.name != _CLOSER and each.is_alive()]:
+                running[0].join(1)
+            else:
+                self.close()
 
     def _run(self, call: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
         thread, client = self._backend()
         return thread.run(call(client))
 
-    def _submit(self, call: Callable[[AsyncClient], Awaitable[asyncio.Future[Sent]]]) -> Future[Sent]:
+    def _submit(
+        self, queue: str, call: Callable[[AsyncClient], Awaitable[asyncio.Future[Sent]]]
+    ) -> Future[Sent]:
         result: Future[Sent] = Future()
         # A send cannot be taken back.
         result.set_running_or_notify_cancel()
 
         def finish(sent: asyncio.Future[Sent]) -> None:
             if error := sent.exception():
+                # Unlike asyncio's futures, this one does not report an error that nobody reads.
+                _log.warning("a message submitted to %r failed: %s", queue, error)
                 result.set_exception(error)
             else:
                 result.set_result(sent.result())
@@ -167,7 +189,9 @@ class Transaction(Operations):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if kind is None and not self._is_over:
+        if kind is not None:
+            self._end()
+        elif not self._is_over:
             self.commit()
 
 
@@ -183,7 +207,9 @@ class LaneQueue:
 
     def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        return self._client._submit(lambda client: client.lane_queue(self.name).submit(data, **options))
+        return self._client._submit(
+            self.name, lambda client: client.lane_queue(self.name).submit(data, **options)
+        )
 
     def work(
         self, handler: Handler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
@@ -228,7 +254,9 @@ class MessageQueue:
 
     def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        return self._client._submit(lambda client: client.message_queue(self.name).submit(data, **options))
+        return self._client._submit(
+            self.name, lambda client: client.message_queue(self.name).submit(data, **options)
+        )
 
     def work(self, handler: Handler, **options: Unpack[WorkerOptions]) -> None:
         """Runs a worker until SIGTERM or SIGINT."""

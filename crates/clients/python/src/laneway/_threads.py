@@ -9,11 +9,17 @@ import queue
 import selectors
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _tracing
+from ._dispatcher import check_handler, check_result
 from ._message import Message
 from ._transport import closed
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVarTuple, Unpack
+
+    Args = TypeVarTuple("Args")
 
 T = TypeVar("T")
 
@@ -22,11 +28,27 @@ Handler = Callable[[Message], object]
 _NOT_ASYNC = "an async handler needs AsyncClient"
 
 
+class _Loop(asyncio.SelectorEventLoop):
+    def run_in_executor(
+        self, executor: Any, func: Callable[[Unpack[Args]], T], *args: Unpack[Args]
+    ) -> asyncio.Future[T]:
+        try:
+            return super().run_in_executor(executor, func, *args)
+        except RuntimeError:
+            # Executors refuse work once the main thread has ended, but host names must still be resolved.
+            future: asyncio.Future[T] = self.create_future()
+            try:
+                future.set_result(func(*args))
+            except Exception as error:
+                future.set_exception(error)
+            return future
+
+
 class LoopThread:
     def __init__(self) -> None:
         # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
-        self.loop = asyncio.SelectorEventLoop(selector())
+        self.loop = _Loop(selector())
         self._thread = threading.Thread(target=self.loop.run_forever, name="laneway", daemon=True)
         self._thread.start()
         self._lock = threading.Lock()
@@ -67,6 +89,7 @@ class HandlerPool:
     """Unlike a `ThreadPoolExecutor`, it lets the process exit while a handler hangs."""
 
     def __init__(self, handler: Handler) -> None:
+        check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError(_NOT_ASYNC)
         self._handler = handler
@@ -100,6 +123,7 @@ class HandlerPool:
         try:
             with _tracing.processing(message):
                 result = self._handler(message)
+                check_result(result)
             # Acknowledging it would lose a message whose work never ran.
             return TypeError(_NOT_ASYNC) if inspect.isawaitable(result) else None
         except StopIteration as error:

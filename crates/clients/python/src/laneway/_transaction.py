@@ -38,6 +38,7 @@ class Operations:
             }
         )
         self._acked.append(message)
+        message._awaits_commit = True
 
     def send(self, queue: str, data: object, *, lane: str | None = None, dedup_id: str | None = None) -> None:
         """Pushes to the lane queue of this name."""
@@ -60,9 +61,14 @@ class Operations:
         if self._is_over:
             raise RuntimeError("the transaction is over")
 
+    def _end(self) -> None:
+        self._is_over = True
+        for message in self._acked:
+            message._awaits_commit = False
+
     async def _commit(self, transport: Transport) -> None:
         self._check_open()
-        self._is_over = True
+        self._end()
         if not self._operations:
             return
         # Marked first: the commit can end the lease, which the worker must not take for a loss.
@@ -84,7 +90,11 @@ class Operations:
         while True:
             try:
                 response: wire.TransactionResponse = await transport.request(
-                    "POST", "/api/v1/transaction", body, headers=headers
+                    "POST",
+                    "/api/v1/transaction",
+                    body,
+                    headers=headers,
+                    seconds=transport.settings.attempt_timeout,
                 )
                 if response["success"]:
                     return
@@ -120,5 +130,7 @@ class AsyncTransaction(Operations):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if kind is None and not self._is_over:
+        if kind is not None:
+            self._end()
+        elif not self._is_over:
             await self.commit()

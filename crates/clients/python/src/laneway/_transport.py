@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from time import monotonic
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import aiohttp
 from yarl import URL
 
 from . import _errors, _json
-from ._errors import LanewayError, UnavailableError
+from ._errors import LanewayError, NotFoundError, UnavailableError
 
 URL_DEFAULT = "127.0.0.1:6632"
 # The broker remembers a message queue's idempotency keys for twice as long.
@@ -29,6 +29,8 @@ _AVOID_AFTER_ERROR = 2.0
 
 _BACKOFF_MIN = 0.05
 _BACKOFF_MAX = 2.0
+
+_QUEUE_IN_PATH = re.compile(r"(?:/queues/|[?&]queue=)([^/?&]+)")
 
 
 def backoff(failures: int) -> float:
@@ -69,6 +71,8 @@ class Settings:
         self.urls = [_base_url(text.strip(), bool(ca_file)) for text in texts if text.strip()]
         if not self.urls:
             raise ValueError("at least one URL is needed")
+        # For requests under the delivery timeout: a hung node must leave time to try another.
+        self.attempt_timeout = min(timeout, delivery_timeout / 3) if len(self.urls) > 1 else timeout
 
         token = (os.environ.get("LANEWAY_TOKEN", "") if token is None else token).strip()
         if not re.fullmatch("[!-~]*", token):
@@ -155,6 +159,8 @@ class Transport:
         except (aiohttp.ClientError, OSError, ValueError) as cause:
             text = f"no valid response from {node.url}: {type(cause).__name__}"
             error = UnavailableError(text, "connection", None, True)
+        if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
+            error = NotFoundError(f"queue {unquote(queue[1])!r}: {error}", error.code, error.status)
         if error.retryable:
             node.avoid_until = max(node.avoid_until, monotonic() + avoid_for)
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
@@ -167,7 +173,7 @@ class Transport:
         failures = 0
         while True:
             try:
-                return await self.request(method, path, content)
+                return await self.request(method, path, content, seconds=self.settings.attempt_timeout)
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
                     raise _errors.outcome_unknown("the request may have been applied", error) from None

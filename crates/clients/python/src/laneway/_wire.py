@@ -75,7 +75,7 @@ class ExtendRequest(TypedDict):
 
 
 class ExtendResponse(TypedDict):
-    success: bool
+    renewed: int
 
 
 class TransactionOperation(TypedDict, total=False):

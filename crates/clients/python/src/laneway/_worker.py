@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
 from typing import TypedDict
 
 from . import _tracing
-from ._dispatcher import Dispatcher, StartHandler
+from ._dispatcher import Dispatcher, StartHandler, check_handler, check_result
 from ._errors import LanewayError
 from ._leases import Lease
 from ._message import Message
@@ -18,7 +19,7 @@ from ._transport import backoff
 
 _log = logging.getLogger("laneway")
 
-AsyncHandler = Callable[[Message], Awaitable[object]]
+AsyncHandler = Callable[[Message], Awaitable[object] | None]
 
 LEASE_SECONDS_MAX = 3600
 
@@ -42,9 +43,12 @@ class WorkerOptions(TypedDict, total=False):
 
 
 def start_as_task(handler: AsyncHandler) -> StartHandler:
+    check_handler(handler)
+
     async def handle(message: Message) -> None:
         with _tracing.processing(message):
-            await handler(message)
+            result = handler(message)
+            check_result(await result if inspect.isawaitable(result) else result)
 
     return lambda message: asyncio.create_task(handle(message))
 

@@ -25,9 +25,11 @@ def dev_broker(binary: str | os.PathLike[str] | None = None) -> Iterator[str]:
 
     `binary` defaults to `LANEWAY_BINARY`, or else to `laneway` on the path.
     """
-    program = binary or os.environ.get("LANEWAY_BINARY") or shutil.which("laneway")
-    if not program:
-        raise FileNotFoundError("put the broker `laneway` on the path, or set LANEWAY_BINARY")
+    program = os.fspath(binary or os.environ.get("LANEWAY_BINARY") or "laneway")
+    if not shutil.which(program):
+        raise FileNotFoundError(
+            f"no executable {program!r}: put the broker `laneway` on the path, or set LANEWAY_BINARY to it"
+        )
     # The broker reads settings from such variables.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("LANEWAY_")}
     with tempfile.TemporaryDirectory(prefix="laneway-") as folder:
