@@ -65,6 +65,15 @@ async fn miss_a_split() -> MissedSplit {
     assert_eq!(voters[1], [running, lost, missed]);
     let rebuilt = *voters[0].iter().find(|node| !voters[1].contains(node)).unwrap();
     cluster.stop_node(at(lost)).await;
+    // A leader that has not stepped down yet would open the missing replica by itself.
+    until(async || {
+        let reasons = cluster.node(at(running)).readiness().reasons;
+        let is_leaderless = reasons
+            .iter()
+            .any(|reason| reason.contains("partition 1 has no leader"));
+        is_leaderless.then_some(()).ok_or(reasons)
+    })
+    .await;
     MissedSplit {
         cluster,
         running,
