@@ -14,10 +14,10 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogRefusal, CatalogReply};
 use laneway_core::ids::{CatalogVersion, PartitionId};
 use laneway_raft::{Group, Leadership};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::caller::WhoseOutcome;
-use crate::driver::{Common, Handle, Link};
+use crate::driver::{Common, Handle, Link, Msg};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
 use crate::options::NodeLimits;
 use crate::position::At;
@@ -105,6 +105,16 @@ impl CatalogHandle {
     /// The catalog's version as applied here.
     pub fn version(&self) -> CatalogVersion {
         CatalogVersion(*self.version.borrow())
+    }
+
+    /// The applied index and the machine's digest at that index. Only the actor sees both at one moment.
+    #[doc(hidden)]
+    pub async fn digest(&self) -> Result<(u64, u64), RequestError> {
+        let (reply, digest) = oneshot::channel();
+        if !self.cast(Msg::Custom(reply)) {
+            return Err(self.not_taken_up());
+        }
+        digest.await.map_err(|_| self.not_taken_up())
     }
 }
 

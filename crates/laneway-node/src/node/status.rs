@@ -157,16 +157,12 @@ impl Node {
 
     /// Digest of every group's state at its applied index.
     pub async fn digests(&self) -> Result<Vec<GroupDigest>, RequestError> {
-        let catalog = {
-            let applied_index = self.inner.replicas.catalog.applied_index.load(Ordering::Acquire);
-            let digest = self.inner.replicas.catalog.machine().digest();
-            GroupDigest {
-                partition: PartitionId::CATALOG,
-                applied_index,
-                digest,
-            }
-        };
-        let mut digests = vec![catalog];
+        let (applied_index, digest) = self.inner.replicas.catalog.digest().await?;
+        let mut digests = vec![GroupDigest {
+            partition: PartitionId::CATALOG,
+            applied_index,
+            digest,
+        }];
         for partition in &self.inner.replicas.partitions() {
             let digest = partition.look(|running| GroupDigest {
                 partition: running.id,

@@ -1,6 +1,5 @@
 //! The catalog's side of the driver. Its commands need no planning, so they are proposed as they come.
 
-use std::convert::Infallible;
 use std::ops::DerefMut;
 use std::sync::Arc;
 
@@ -30,7 +29,8 @@ impl Replica for RunningCatalog {
     type Machine = CatalogMachine;
     type Request = CatalogCommand;
     type Reply = CatalogReply;
-    type Msg = Infallible;
+    /// Asks for the applied index and the digest.
+    type Msg = oneshot::Sender<(u64, u64)>;
 
     fn depth(_: &NodeSettings) -> Depth {
         Depth::fixed(4)
@@ -114,8 +114,10 @@ impl Replica for RunningCatalog {
         }
     }
 
-    fn on_message(&mut self, message: Infallible) {
-        match message {}
+    fn on_message(&mut self, reply: Self::Msg) {
+        let index = self.driver.applied().map_or(0, |applied| applied.index);
+        // Sending fails only if the caller is gone.
+        let _ = reply.send((index, self.handle.machine().digest()));
     }
 }
 
