@@ -25,6 +25,7 @@ pub struct NodeSettings {
     /// Messages in flight per message queue, divided evenly among its partitions. Beyond it a receive is rejected with 429.
     pub messages_in_flight_max: u64,
     /// Log entries that a partition's leader may have in flight, from 1 to 8. It uses fewer while commits are fast.
+    #[doc(hidden)]
     pub entries_in_flight_max: u16,
     /// The replication factor, unless the cluster has one already. Without any, every node holds every partition.
     pub replicas: Option<u16>,

@@ -47,6 +47,7 @@ pub enum Permission {
     Cluster,
     QuotasRead,
     /// Read routing hints. Whoever has [`Self::Send`] or [`Self::Receive`] has this too.
+    #[doc(hidden)]
     Routing,
 }
 
