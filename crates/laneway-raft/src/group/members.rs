@@ -65,6 +65,18 @@ impl Group {
         }
     }
 
+    /// The voters of the newest membership and of the last committed one. An election may need any of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needed_voters(&self) -> BTreeSet<u64> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [&metrics.membership_config, &metrics.committed_membership_config]
+            .into_iter()
+            .flat_map(|stored| stored.membership().voter_ids())
+            .collect()
+    }
+
     /// The sets of which a quorum needs a majority each: one, or two in a joint membership.
     #[doc(hidden)]
     #[must_use]

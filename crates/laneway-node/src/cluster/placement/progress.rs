@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
+use laneway_raft::node_number;
 
 use super::survey::{GroupReport, Survey};
 use crate::api::{GroupPlacement, MovePhase, NodePlacement, NodeState, Placement, ReplicaMove};
@@ -67,7 +68,13 @@ fn pending_move(group: &GroupPlacement, survey: &Survey) -> Option<ReplicaMove> 
             .collect::<Vec<_>>()
     };
     let add = without(&group.target, &group.voters);
-    let phase = if add.is_empty() {
+    let voters = &survey.groups.get(&group.partition)?.voters;
+    let votes = |node: &u16| {
+        voters
+            .iter()
+            .any(|id| node_number(*id) == *node && survey.is_current(*id))
+    };
+    let phase = if add.iter().all(votes) {
         MovePhase::Switching
     } else if add.iter().any(|node| group.learners.contains(node)) {
         MovePhase::Copying

@@ -33,6 +33,7 @@ pub(crate) struct NodeReport {
 pub(super) struct GroupReport {
     pub(super) leader: u16,
     pub(super) term: u64,
+    /// Includes those whose removal is not committed yet.
     pub(super) voters: BTreeSet<u64>,
     pub(super) learners: BTreeSet<u64>,
     pub(super) bytes: u64,
@@ -80,19 +81,20 @@ impl Survey {
         }
     }
 
-    /// The nodes of these replicas, except those that now run on another data directory.
+    /// Whether the replica is in the data directory that its node now runs on.
+    pub(super) fn is_current(&self, raft_id: u64) -> bool {
+        let node = self.nodes.get(&node_number(raft_id));
+        node.is_none_or(|node| node.raft_id == raft_id)
+    }
+
+    /// The nodes of these replicas, except those whose former data directory is among them.
+    ///
+    /// While that directory has a vote, a quorum lacks it even though the new one votes too.
     pub(super) fn holders(&self, raft_ids: &BTreeSet<u64>) -> Vec<u16> {
-        let is_current = |id: &u64| {
-            self.nodes
-                .get(&node_number(*id))
-                .is_none_or(|node| node.raft_id == *id)
-        };
-        raft_ids
-            .iter()
-            .copied()
-            .filter(is_current)
-            .map(node_number)
-            .collect()
+        let former = raft_ids.iter().copied().filter(|id| !self.is_current(*id));
+        let replaced: BTreeSet<_> = former.map(node_number).collect();
+        let nodes = raft_ids.iter().copied().map(node_number);
+        nodes.filter(|node| !replaced.contains(node)).collect()
     }
 }
 
@@ -197,7 +199,7 @@ impl Cluster {
         Some(GroupReport {
             leader: node_number(leadership.leader?),
             term: leadership.term,
-            voters: members.voters,
+            voters: group.needed_voters(),
             learners: members.learners,
             bytes: self.replica_bytes(id),
             catalog_version: partition.map_or(0, |partition| partition.known_catalog_version()),

@@ -12,6 +12,7 @@ use super::mover::next_voters;
 use super::planner::plan;
 use super::survey::{GroupReport, NodeReport, Survey};
 use super::{operations, progress};
+use crate::api::MovePhase;
 use crate::api::PlacementChange::{self, AddNode, Configure, Drain, RemoveNode, ReplaceNode, Undrain};
 use crate::routing::layout::Layout;
 
@@ -274,6 +275,25 @@ fn voters_change_without_losing_a_current_copy() {
             "{voters} to {wanted} with {in_sync}"
         );
     }
+}
+
+#[test]
+fn replacement_is_not_finished_while_the_former_data_directory_votes() {
+    let mut world = World::new(3, 1, 0);
+    world.survey.nodes.get_mut(&2).unwrap().raft_id = node_id(2, 1);
+    for group in world.survey.groups.values_mut() {
+        group.voters.insert(node_id(2, 1));
+    }
+    let now = progress::describe(&world.layout, &world.survey);
+    assert_eq!(now.waiting_for.as_deref(), Some("2 move(s) left"));
+    assert_eq!(
+        (&*now.moves[0].add, now.moves[0].phase),
+        (&[2][..], MovePhase::Switching)
+    );
+    for group in world.survey.groups.values_mut() {
+        group.voters.remove(&node_id(2, 0));
+    }
+    assert_eq!(progress::describe(&world.layout, &world.survey).waiting_for, None);
 }
 
 #[test]
