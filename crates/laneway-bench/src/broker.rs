@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rand::distr::{Alphanumeric, SampleString};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Messages that a consumer asks for at a time.
@@ -15,7 +16,7 @@ pub(crate) const PREFETCH: usize = 64;
 const MESSAGE_BYTES: usize = 256;
 const STAMP_DIGITS: usize = 16;
 
-/// Messages between push and ack, in workloads with consumers.
+/// Messages between push and ack for every three nodes, in workloads with consumers.
 const UNACKED_MAX: usize = 2_000;
 
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -36,13 +37,26 @@ pub(crate) trait Broker: Clone + Send + Sync + 'static {
         due: Instant,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Receives and acks until it is dropped. An ack counts once the broker has confirmed it.
+    /// Receives and acks as these clients, until it is dropped. An ack counts once it is confirmed, where a client can tell.
     fn consume(
         self,
-        client: usize,
+        clients: Vec<usize>,
         queue: String,
         tally: Arc<Tally>,
     ) -> impl Future<Output = Result<()>> + Send;
+}
+
+/// Runs a task for each client, until one ends.
+pub(crate) async fn each_client<F>(clients: Vec<usize>, task: impl Fn(usize) -> F) -> Result<()>
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let mut tasks: JoinSet<_> = clients.into_iter().map(task).collect();
+    tasks.join_next().await.context("there are no clients")??
+}
+
+pub(crate) fn payload(due: Instant) -> String {
+    stamp(due) + filler()
 }
 
 /// The time at which a message was due, as the start of its payload.
@@ -63,10 +77,10 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn new() -> Arc<Self> {
+    pub(crate) fn new(scale: usize) -> Arc<Self> {
         Arc::new(Self {
             done: AtomicU64::new(0),
-            credit: Semaphore::new(UNACKED_MAX),
+            credit: Semaphore::new(UNACKED_MAX * scale),
             latencies_ms: Mutex::default(),
         })
     }

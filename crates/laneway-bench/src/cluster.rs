@@ -1,4 +1,4 @@
-//! Three local nodes of either broker, and what they use of the machine.
+//! Local nodes of any broker, and what they use of the machine.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,18 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Usage, free_port, port_is_free};
+use laneway_rig::{DevCluster, Process, Signal, Usage, free_port, port_is_free};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::broker::Broker;
 use crate::laneway::Laneway;
-use crate::nats::Nats;
 
 const START_MAX: Duration = Duration::from_secs(120);
 
 /// Time for leaders to spread over the nodes.
-const SETTLE: Duration = Duration::from_secs(8);
+pub(crate) const SETTLE: Duration = Duration::from_secs(8);
 
 /// Dropping it stops the nodes and deletes their data.
 #[derive(Debug)]
@@ -30,7 +28,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             dev: None,
             nodes: Vec::new(),
@@ -38,17 +36,30 @@ impl Cluster {
         })
     }
 
-    pub(crate) async fn laneway(binary: &Path, partitions: Option<u16>) -> Result<(Self, Laneway)> {
+    /// `laneway dev`, with three replicas.
+    pub(crate) async fn dev(binary: &Path, nodes: u16, partitions: Option<u16>) -> Result<(Self, Laneway)> {
         let mut cluster = Self::new()?;
         let mut command = Command::new(binary);
         command
             .arg("dev")
+            .args((nodes > 3).then_some("--replicas=3"))
             .args(partitions.map(|count| format!("--partitions={count}")));
-        let mut dev = DevCluster::start(&mut command, 3, &cluster.path("data"), &cluster.path("log"))?;
+        let mut dev = DevCluster::start(
+            &mut command,
+            nodes.into(),
+            &cluster.path("data"),
+            &cluster.path("log"),
+        )?;
         dev.wait_until_ready()?;
-        let client = Laneway::new([1, 2, 3].map(|node| dev.nodes[&node].url.replace("http://", "")));
+        let client = Laneway::new(
+            dev.nodes
+                .values()
+                .map(|node| node.url.replace("http://", ""))
+                .collect(),
+        );
         cluster.dev = Some(dev);
-        sleep(SETTLE).await;
+        // More than three nodes first move replicas, and then leaders.
+        sleep(if nodes > 3 { 2 * SETTLE } else { SETTLE }).await;
         Ok((cluster, client))
     }
 
@@ -100,47 +111,16 @@ impl Cluster {
         Ok((cluster, clients))
     }
 
-    pub(crate) async fn nats(binary: &Path) -> Result<(Self, Nats)> {
-        // The load must not reach a broker that somebody else started.
-        for port in [4221, 4222, 4223] {
-            ensure!(port_is_free(port), "port {port} is not free");
-        }
-        let mut cluster = Self::new()?;
-        for node in 1..=3 {
-            let (file, store) = (
-                cluster.path(&format!("{node}.conf")),
-                cluster.path(&node.to_string()),
-            );
-            let config = format!(
-                "server_name: n{node}\nlisten: 127.0.0.1:422{node}\n\
-                 jetstream {{ store_dir: {store:?}, sync_interval: always }}\n\
-                 cluster {{ name: bench, listen: 127.0.0.1:622{node}\n\
-                 routes: [nats://127.0.0.1:6221, nats://127.0.0.1:6222, nats://127.0.0.1:6223] }}\n"
-            );
-            fs::write(&file, config)?;
-            cluster.spawn(Command::new(binary).arg("-c").arg(file))?;
-        }
-        let client = cluster.wait_for(Nats::connect).await?;
-        sleep(SETTLE).await;
-        cluster
-            .wait_for(async || {
-                client.create("probe").await?;
-                client.delete("probe").await
-            })
-            .await?;
-        Ok((cluster, client))
-    }
-
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn spawn(&mut self, command: &mut Command) -> Result<()> {
+    pub(crate) fn spawn(&mut self, command: &mut Command) -> Result<()> {
         self.nodes.push(Process::spawn(command, &self.path("log"))?);
         Ok(())
     }
 
-    async fn wait_for<T>(&mut self, probe: impl AsyncFn() -> Result<T>) -> Result<T> {
+    pub(crate) async fn wait_for<T>(&mut self, probe: impl AsyncFn() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + START_MAX;
         loop {
             if let Ok(Ok(value)) = timeout(Duration::from_secs(5), probe()).await {
@@ -156,14 +136,33 @@ impl Cluster {
         }
     }
 
+    /// Signals a node of a `dev` cluster.
+    pub(crate) fn signal(&self, node: u64, signal: Signal) -> Result<()> {
+        self.dev
+            .as_ref()
+            .context("not a dev cluster")?
+            .signal(node, signal)
+    }
+
+    /// How many times three nodes it has.
+    pub(crate) fn scale(&self) -> usize {
+        self.dev.as_ref().map_or(1, |dev| dev.nodes.len() / 3)
+    }
+
+    fn pids(&self) -> impl Iterator<Item = u32> {
+        let dev_nodes = self.dev.iter().flat_map(|dev| dev.nodes.values());
+        dev_nodes
+            .map(|node| node.pid)
+            .chain(self.nodes.iter().map(Process::id))
+    }
+
     /// The sum over the nodes.
     pub(crate) fn usage(&self) -> Result<Usage> {
-        let dev_nodes = self.dev.iter().flat_map(|dev| dev.nodes.values());
-        Usage::of(
-            dev_nodes
-                .map(|node| node.pid)
-                .chain(self.nodes.iter().map(Process::id)),
-        )
+        Usage::of(self.pids())
+    }
+
+    pub(crate) fn usage_by_node(&self) -> Result<Vec<Usage>> {
+        self.pids().map(|pid| Usage::of([pid])).collect()
     }
 
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {

@@ -1,166 +1,109 @@
-//! Laneway beside NATS. Rounds alternate and each gives a ratio, so that slow phases of the machine affect both.
+//! Laneway beside NATS and RabbitMQ, each through its client library, with and without a delay between the nodes.
 
-use std::path::Path;
+mod chart;
+mod nats;
+mod rabbitmq;
+mod relay;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use clap::value_parser;
+use laneway_rig::{cluster_file, free_port};
+use tokio::time::sleep;
 
-use crate::broker::Broker;
-use crate::cluster::Cluster;
-use crate::messages::MessageQueues;
-use crate::workload::{PACED, Sample, Workload, median};
-use crate::{Args, chart};
+use self::relay::Relay;
+use crate::Args;
+use crate::cluster::{Cluster, SETTLE};
+use crate::laneway::Laneway;
+use crate::library::Library;
+use crate::table::{Results, measure};
 
-const WORKLOADS: [(&str, Workload); 7] = [
-    (
-        "push, batches of 100",
-        Workload::Push {
-            batch: 100,
-            in_flight: 8,
-        },
-    ),
-    (
-        "push, single, 64 in flight",
-        Workload::Push {
-            batch: 1,
-            in_flight: 64,
-        },
-    ),
-    (
-        "push, single, 8 in flight",
-        Workload::Push {
-            batch: 1,
-            in_flight: 8,
-        },
-    ),
-    (
-        "push, pop and ack, 1 queue",
-        Workload::Cycle {
-            queues: 1,
-            rate: None,
-        },
-    ),
-    (
-        "push, pop and ack, 16 queues",
-        Workload::Cycle {
-            queues: 16,
-            rate: None,
-        },
-    ),
-    ("median latency at 1,000/s", PACED),
-    ("drain a backlog", Workload::Drain { messages: 100_000 }),
-];
+const SIDES: [&str; 4] = ["Library", "HTTP", "NATS", "RabbitMQ"];
 
-pub(crate) async fn run(args: &Args, nats_server: &Path, out: &Path) -> Result<String> {
-    std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
-    let mut rounds = Vec::new();
-    for round in 1..=args.rounds {
-        eprintln!("round {round} of {}", args.rounds);
-        let nats = measure(args, Cluster::nats(nats_server).await?).await?;
-        rounds.push([
-            measure(args, Cluster::laneway(&args.binary, None).await?).await?,
-            nats,
-        ]);
-    }
-    let (table, bars) = tabulate(["Laneway", "NATS"], &rounds);
-    std::fs::write(out.join("comparison.md"), &table)?;
-    std::fs::write(out.join("comparison.svg"), chart::svg(&bars))?;
-    Ok(table)
+/// The sides that each ratio compares.
+const RATIOS: [[usize; 2]; 3] = [[0, 2], [1, 2], [0, 3]];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The NATS binary.
+    #[arg(long, default_value = "nats-server")]
+    nats_server: PathBuf,
+    /// RabbitMQ's start script. The default is that of Debian's package. `epmd` must be on the PATH.
+    #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server")]
+    rabbitmq_server: PathBuf,
+    /// The round trips between the nodes, in milliseconds. Each gets its own tables.
+    #[arg(long, value_delimiter = ',', default_value = "0,2", value_parser = value_parser!(u64).range(0..=100))]
+    rtt_ms: Vec<u64>,
+    /// Directory for comparison.md and comparison.svg.
+    #[arg(long, default_value = "docs/benchmarks")]
+    out: PathBuf,
 }
 
-pub(crate) async fn messages(args: &Args) -> Result<String> {
-    let mut rounds = Vec::new();
-    for _ in 0..args.rounds {
-        let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
-        rounds.push([
-            measure(args, (cluster, MessageQueues(client))).await?,
-            measure(args, Cluster::laneway(&args.binary, None).await?).await?,
-        ]);
-    }
-    Ok(tabulate(["Message queue", "Lane queue"], &rounds).0)
-}
-
-/// The table, and each workload's ratio.
-fn tabulate([ours, theirs]: [&str; 2], rounds: &[[Vec<Sample>; 2]]) -> (String, Vec<(&'static str, f64)>) {
-    let mut table = format!(
-        "| Workload | {ours} | {theirs} | Ratio (range) | CPU µs per message | Resident MiB |\n\
-         | --- | --- | --- | --- | --- | --- |\n"
+pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
+    let out = &options.out;
+    fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+    let (mut text, mut bars) = (
+        String::from("# Laneway beside NATS JetStream and RabbitMQ\n"),
+        Vec::new(),
     );
-    let mut bars = Vec::new();
-    for (at, (name, workload)) in WORKLOADS.into_iter().enumerate() {
-        let pairs: Vec<_> = rounds
-            .iter()
-            .map(|[ours, theirs]| [ours[at], theirs[at]])
-            .collect();
-        let (ratio, cells) = summarize(workload, &pairs);
-        table += &format!("| {name} | {cells} |\n");
-        bars.push((name, ratio));
-    }
-    (table, bars)
-}
-
-async fn measure(args: &Args, (cluster, broker): (Cluster, impl Broker)) -> Result<Vec<Sample>> {
-    let mut samples = Vec::new();
-    for (name, workload) in WORKLOADS {
-        samples.push(
-            workload
-                .run(&cluster, &broker, args.window())
-                .await
-                .context(name)?,
-        );
-    }
-    Ok(samples)
-}
-
-/// The median ratio, above 1 if Laneway is better, and the cells of the row.
-fn summarize(workload: Workload, pairs: &[[Sample; 2]]) -> (f64, String) {
-    let is_latency = matches!(workload, Workload::Cycle { rate: Some(_), .. });
-    let medians =
-        |figure: fn(Sample) -> f64| [0, 1].map(|side| median(pairs.iter().map(|pair| figure(pair[side]))));
-    let ratios = pairs.iter().map(|[ours, nats]| {
-        if is_latency {
-            nats.latency_ms / ours.latency_ms
-        } else {
-            ours.per_second / nats.per_second
+    text += "\n`cargo xtask bench compare` wrote this page. [Benchmarks](../benchmarks.md) has the method.\n";
+    for &rtt_ms in &options.rtt_ms {
+        let mut results = Results::new(&SIDES);
+        for round in 1..=args.rounds {
+            eprintln!("round trip of {rtt_ms} ms: round {round} of {}", args.rounds);
+            let relay = || Relay::new(Duration::from_millis(rtt_ms) / 2);
+            // The slowest to start goes first, so that a missing program fails the run early.
+            let rabbitmq = measure(args, rabbitmq::start(&options.rabbitmq_server, &relay()).await?).await?;
+            let http = measure(args, laneway(&args.binary, &relay()).await?).await?;
+            let nats = measure(args, nats::start(&options.nats_server, &relay()).await?).await?;
+            let (cluster, client) = laneway(&args.binary, &relay()).await?;
+            let library = measure(args, (cluster, Library::new(client)?)).await?;
+            results.add_round(vec![library, http, nats, rabbitmq]);
         }
-    });
-    let (min, max) = (
-        ratios.clone().fold(f64::MAX, f64::min),
-        ratios.clone().fold(0.0, f64::max),
-    );
-    let ratio = median(ratios);
-    let [ours, nats] = if is_latency {
-        medians(|sample| sample.latency_ms).map(|ms| format!("{ms:.1} ms"))
-    } else {
-        medians(|sample| sample.per_second).map(|rate| format!("{rate:.0}/s"))
-    };
-    let [cpu, memory] = [
-        medians(|sample| sample.cpu_us),
-        medians(|sample| sample.resident_mib),
-    ]
-    .map(|[ours, nats]| format!("{ours:.0}, {nats:.0}"));
-    (
-        ratio,
-        format!("{ours} | {nats} | {ratio:.2} ({min:.2} to {max:.2}) | {cpu} | {memory}"),
-    )
+        let title = match rtt_ms {
+            0 => "On loopback".to_owned(),
+            _ => format!("With {rtt_ms} ms between the nodes"),
+        };
+        text += &format!("\n## {title}\n\n{}", results.tables(&RATIOS));
+        bars.push((title, results.median_ratios(RATIOS[0])));
+    }
+    fs::write(out.join("comparison.md"), &text)?;
+    fs::write(out.join("comparison.svg"), chart::svg(&bars))?;
+    Ok(text)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ratios_are_per_round_and_favour_high_rates_and_low_latency() {
-        let sample = |value| Sample {
-            per_second: value,
-            latency_ms: value,
-            ..Sample::default()
-        };
-        let pairs = [[4.0, 1.0], [6.0, 6.0], [8.0, 4.0]].map(|pair| pair.map(sample));
-        assert_eq!(
-            summarize(WORKLOADS[0].1, &pairs).1,
-            "6/s | 4/s | 2.00 (1.00 to 4.00) | 0, 0 | 0, 0"
+/// Three nodes with default settings, which reach each other through `relay`.
+async fn laneway(binary: &Path, relay: &Relay) -> Result<(Cluster, Laneway)> {
+    let mut cluster = Cluster::new()?;
+    let (mut addresses, mut peers) = (Vec::new(), Vec::new());
+    for node in 1..=3 {
+        let (port, peer_port) = (free_port()?, free_port()?);
+        let settings = format!(
+            "node = {node}\ndata_dir = '{node}'\nlisten = '127.0.0.1:{port}'\npeer_listen = '127.0.0.1:{peer_port}'\n"
         );
-        assert_eq!(summarize(PACED, &pairs).0, 0.5);
-        assert_eq!(summarize(PACED, &pairs[..2]).0, 0.625);
+        fs::write(cluster.path(&format!("{node}.toml")), settings)?;
+        addresses.push(format!("127.0.0.1:{port}"));
+        peers.push((node, relay.open(peer_port)?.to_string()));
     }
+    fs::write(cluster.path("cluster.toml"), cluster_file("", peers))?;
+    for node in 1..=3 {
+        let file = cluster.path(&format!("{node}.toml"));
+        cluster.spawn(
+            Command::new(binary)
+                .args(["serve", "--until-input-ends", "--config"])
+                .arg(file),
+        )?;
+    }
+    let client = Laneway::new(addresses);
+    for node in 0..3 {
+        cluster
+            .wait_for(async || client.get(node, "/readyz").await)
+            .await?;
+    }
+    sleep(SETTLE).await;
+    Ok((cluster, client))
 }

@@ -15,16 +15,19 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::broker::{Broker, PREFETCH, Tally, filler, stamp};
+use crate::broker::{Broker, PREFETCH, Tally, each_client, filler, stamp};
 
-const LANES: u32 = 16;
+pub(crate) const GROUP: &str = "bench";
+
+/// Lanes of a queue for every three nodes.
+const LANES: usize = 16;
 
 type Pool = Mutex<Vec<SendRequest<Full<Bytes>>>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Laneway {
-    addresses: Arc<[String; 3]>,
-    idle: Arc<[Pool; 3]>,
+    addresses: Arc<[String]>,
+    idle: Arc<[Pool]>,
 }
 
 #[derive(Deserialize)]
@@ -55,11 +58,19 @@ struct Acked {
 }
 
 impl Laneway {
-    pub(crate) fn new(addresses: [String; 3]) -> Self {
+    pub(crate) fn new(addresses: Vec<String>) -> Self {
         Self {
-            addresses: Arc::new(addresses),
-            idle: Arc::default(),
+            idle: addresses.iter().map(|_| Pool::default()).collect(),
+            addresses: addresses.into(),
         }
+    }
+
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    pub(crate) fn random_lane(&self) -> usize {
+        rand::random_range(0..LANES * self.addresses.len() / 3)
     }
 
     /// The error of a rejected request downcasts to its [`StatusCode`].
@@ -104,7 +115,7 @@ impl Laneway {
         &self,
         client: usize,
         queue: &str,
-        lanes: impl Iterator<Item = u32>,
+        lanes: impl Iterator<Item = impl std::fmt::Display>,
         due: Instant,
     ) -> Result<()> {
         let (stamp, mut count) = (stamp(due), 0);
@@ -127,7 +138,7 @@ impl Laneway {
     }
 
     async fn ack(self, client: usize, items: String, tally: Arc<Tally>) -> Result<()> {
-        let body = format!(r#"{{"consumerGroup":"bench","acknowledgments":{items}}}"#);
+        let body = format!(r#"{{"consumerGroup":"{GROUP}","acknowledgments":{items}}}"#);
         let results: Vec<Acked> =
             serde_json::from_slice(&self.call(client, "POST", "/api/v1/ack/batch", body).await?)?;
         ensure!(results.iter().all(|result| result.success), "an ack was rejected");
@@ -138,7 +149,7 @@ impl Laneway {
 
 fn pop_path(queue: &str, wait: bool) -> String {
     format!(
-        "/api/v1/pop/queue/{queue}?consumerGroup=bench&subscriptionMode=all&batch={PREFETCH}&partitions=4&wait={wait}"
+        "/api/v1/pop/queue/{queue}?consumerGroup={GROUP}&subscriptionMode=all&batch={PREFETCH}&partitions=4&wait={wait}"
     )
 }
 
@@ -163,11 +174,20 @@ impl Broker for Laneway {
     }
 
     async fn push(&self, client: usize, queue: &str, count: u64, due: Instant) -> Result<()> {
-        let lane = rand::random_range(0..LANES);
+        let lane = self.random_lane();
         self.push_to(client, queue, (0..count).map(|_| lane), due).await
     }
 
-    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
+        each_client(clients, |client| {
+            self.clone().pop(client, queue.clone(), Arc::clone(&tally))
+        })
+        .await
+    }
+}
+
+impl Laneway {
+    async fn pop(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
         let path = pop_path(&queue, true);
         let mut acks = JoinSet::<Result<()>>::new();
         loop {

@@ -1,14 +1,16 @@
-//! Benchmarks on three local nodes with default settings: `cargo xtask bench --help`. Results are Markdown tables.
+//! Benchmarks on local nodes with default settings: `cargo xtask bench --help`. Results are Markdown tables.
 
 mod broker;
-mod chart;
 mod cluster;
+#[cfg(feature = "compare")]
 mod compare;
 mod laneway;
+mod library;
 mod messages;
-mod nats;
+mod nodes;
 mod resources;
 mod sizing;
+mod table;
 mod tls;
 mod workload;
 
@@ -19,14 +21,19 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, Subcommand, value_parser};
 
-/// Benchmarks on three local nodes. Uses free loopback ports, and keeps data under TMPDIR.
+use crate::cluster::Cluster;
+use crate::library::Library;
+use crate::messages::MessageQueues;
+use crate::table::{Results, measure_on};
+
+/// Benchmarks on local nodes. Uses free loopback ports, and keeps data under TMPDIR.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask bench")]
 struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `compare`, `messages`, `partitions` and `tls`, which report the median.
+    /// Rounds of `compare`, `failover`, `messages`, `nodes`, `partitions` and `tls`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -38,17 +45,17 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Benchmark {
-    /// Throughput, latency and memory beside NATS JetStream (three replicas, synced), in alternating rounds.
-    Compare {
-        /// The NATS binary. It uses ports 4221 to 4223 and 6221 to 6223.
-        #[arg(long, default_value = "nats-server")]
-        nats_server: PathBuf,
-        /// Directory for comparison.md and comparison.svg.
-        #[arg(long, default_value = "docs/benchmarks")]
-        out: PathBuf,
-    },
+    /// Throughput, latency and memory beside NATS JetStream and RabbitMQ (three replicas, synced), in alternating rounds.
+    #[cfg(feature = "compare")]
+    Compare(compare::Options),
     /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
     Messages,
+    /// The capacity of nine nodes over that of three. Clients, lanes and partitions grow with the nodes.
+    Nodes,
+    /// The slowest push while a node is killed, and while it hangs.
+    Failover,
+    /// The workloads of `compare` through every client, on one cluster. `cargo xtask dist --pgo` profiles the broker with it.
+    Train,
     /// Latency with 16 partitions and with 1.
     Partitions,
     /// Memory, disk and CPU of an empty node.
@@ -81,13 +88,28 @@ impl Args {
     }
 }
 
+async fn train(args: &Args) -> Result<String> {
+    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
+    let mut results = Results::new(&["Library", "HTTP", "Message queue"]);
+    results.add_round(vec![
+        measure_on(args, &cluster, Library::new(client.clone())?).await?,
+        measure_on(args, &cluster, client.clone()).await?,
+        measure_on(args, &cluster, MessageQueues(client)).await?,
+    ]);
+    Ok(results.tables(&[]))
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let args = Args::parse();
     let run = async {
         match &args.benchmark {
-            Benchmark::Compare { nats_server, out } => compare::run(&args, nats_server, out).await,
-            Benchmark::Messages => compare::messages(&args).await,
+            #[cfg(feature = "compare")]
+            Benchmark::Compare(options) => compare::run(&args, options).await,
+            Benchmark::Messages => messages::run(&args).await,
+            Benchmark::Train => train(&args).await,
+            Benchmark::Nodes => nodes::capacity(&args).await,
+            Benchmark::Failover => nodes::failover(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,

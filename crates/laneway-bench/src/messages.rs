@@ -8,8 +8,23 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::broker::{Broker, PREFETCH, Tally, filler, stamp};
+use crate::Args;
+use crate::broker::{Broker, PREFETCH, Tally, each_client, filler, stamp};
+use crate::cluster::Cluster;
 use crate::laneway::Laneway;
+use crate::table::{self, measure};
+
+pub(crate) async fn run(args: &Args) -> Result<String> {
+    let mut results = table::Results::new(&["Message queue", "Lane queue"]);
+    for _ in 0..args.rounds {
+        let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
+        results.add_round(vec![
+            measure(args, (cluster, MessageQueues(client))).await?,
+            measure(args, Cluster::dev(&args.binary, 3, None).await?).await?,
+        ]);
+    }
+    Ok(results.tables(&[[0, 1]]))
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct MessageQueues(pub(crate) Laneway);
@@ -76,7 +91,16 @@ impl Broker for MessageQueues {
         self.post_items(client, &path, body).await.map(drop)
     }
 
-    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
+        each_client(clients, |client| {
+            self.clone().receive(client, queue.clone(), Arc::clone(&tally))
+        })
+        .await
+    }
+}
+
+impl MessageQueues {
+    async fn receive(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
         let [receive, ack] = ["receive", "ack"].map(|verb| format!("/v1/queues/{queue}/{verb}"));
         let options = json!({"maxMessages": PREFETCH, "waitTime": 20}).to_string();
         let mut acks = JoinSet::<Result<()>>::new();

@@ -16,14 +16,14 @@ use crate::cluster::Cluster;
 use crate::laneway::Laneway;
 use crate::workload::{PACED, Workload, median};
 
-const HEADER: &str = "| Measurement | Result |\n| --- | --- |\n";
+pub(crate) const HEADER: &str = "| Measurement | Result |\n| --- | --- |\n";
 
 /// Large enough that the generator can offer more than the nodes take.
 const OVERLOAD_BATCH: u64 = 1_000;
 
 pub(crate) async fn partitions(args: &Args) -> Result<String> {
     let latency = async |partitions| {
-        let (cluster, client) = Cluster::laneway(&args.binary, Some(partitions)).await?;
+        let (cluster, client) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;
         anyhow::Ok(PACED.run(&cluster, &client, args.window()).await?.latency_ms)
     };
     let mut rounds = Vec::new();
@@ -38,7 +38,7 @@ pub(crate) async fn partitions(args: &Args) -> Result<String> {
 }
 
 pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
-    let (cluster, _) = Cluster::laneway(&args.binary, Some(partitions)).await?;
+    let (cluster, _) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;
     let before = cluster.cpu_seconds()?;
     sleep(args.window()).await;
     let percent = (cluster.cpu_seconds()? - before) / args.window().as_secs_f64() * 100.0 / 3.0;
@@ -52,7 +52,7 @@ pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
 }
 
 pub(crate) async fn backlog(args: &Args, messages: u64) -> Result<String> {
-    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
     let drain = async |messages| {
         let sample = Workload::Drain { messages }
             .run(&cluster, &client, args.window())
@@ -69,7 +69,7 @@ pub(crate) async fn backlog(args: &Args, messages: u64) -> Result<String> {
 }
 
 pub(crate) async fn overload(args: &Args) -> Result<String> {
-    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
     let saturate = Workload::Push {
         batch: OVERLOAD_BATCH,
         in_flight: 32,
@@ -114,7 +114,7 @@ async fn offer(client: &Laneway, per_second: f64, window: Duration) -> JoinSet<R
 }
 
 pub(crate) async fn floor(args: &Args) -> Result<String> {
-    let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
     let (before, end) = (cluster.cpu_seconds()?, Instant::now() + args.window());
     let requester = |number| {
         let client = client.clone();

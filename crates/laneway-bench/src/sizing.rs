@@ -38,7 +38,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         "| Per node and | Count | Resident bytes | Bytes written |\n| --- | --- | --- | --- |\n",
     );
     for (name, count, lane_of) in CASES {
-        let (cluster, client) = Cluster::laneway(&args.binary, None).await?;
+        let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
         client.create("sizing").await?;
         let usage = || {
             let usage = cluster.usage()?;

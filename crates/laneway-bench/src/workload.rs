@@ -1,4 +1,4 @@
-//! The workloads, which are the same for both brokers. Any failed request fails the run.
+//! The workloads, which are the same for all brokers. Any failed request fails the run.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::broker::{Broker, Tally};
 use crate::cluster::Cluster;
 
-const PRODUCERS: u32 = 64;
+/// Clients for every three nodes.
+const PRODUCERS: usize = 64;
 const CONSUMERS: usize = 16;
 const WARM_UP: Duration = Duration::from_secs(1);
 const OVERTIME_MAX: Duration = Duration::from_secs(300);
@@ -46,6 +47,9 @@ pub(crate) struct Sample {
     /// Of all nodes, per message.
     pub(crate) cpu_us: f64,
     pub(crate) resident_mib: f64,
+    /// Of the node that used the most, per message.
+    pub(crate) busiest_cpu_us: f64,
+    pub(crate) busiest_written_bytes: f64,
 }
 
 impl Workload {
@@ -87,7 +91,7 @@ impl Workload {
         queues: &[String],
         window: Duration,
     ) -> Result<Sample> {
-        let (tally, mut tasks) = (Tally::new(), JoinSet::new());
+        let (tally, mut tasks) = (Tally::new(cluster.scale()), JoinSet::new());
         let queue = |client: usize| queues[client % queues.len()].clone();
         let mut backlog = None;
         match self {
@@ -103,11 +107,11 @@ impl Workload {
                 }
             }
             Self::Cycle { rate, .. } => {
-                for client in 0..PRODUCERS {
+                for client in 0..PRODUCERS * cluster.scale() {
                     tasks.spawn(produce(
                         broker.clone(),
                         client,
-                        queue(client as usize),
+                        queue(client),
                         rate,
                         Arc::clone(&tally),
                     ));
@@ -116,15 +120,18 @@ impl Workload {
             Self::Drain { messages } => backlog = Some(fill(broker, &queues[0], messages).await?),
         }
         if !matches!(self, Self::Push { .. }) {
-            for client in 0..CONSUMERS {
-                tasks.spawn(broker.clone().consume(client, queue(client), Arc::clone(&tally)));
+            for (first, queue) in queues.iter().enumerate() {
+                let clients = (first..CONSUMERS * cluster.scale())
+                    .step_by(queues.len())
+                    .collect();
+                tasks.spawn(broker.clone().consume(clients, queue.clone(), Arc::clone(&tally)));
             }
         }
         if backlog.is_none() {
             sleep(WARM_UP).await;
         }
         tally.take_latencies_ms();
-        let (started, cpu, before) = (Instant::now(), cluster.cpu_seconds()?, tally.done.load(Relaxed));
+        let (started, usage, before) = (Instant::now(), cluster.usage_by_node()?, tally.done.load(Relaxed));
         while backlog.map_or_else(
             || started.elapsed() < window,
             |all| tally.done.load(Relaxed) < all,
@@ -136,9 +143,18 @@ impl Workload {
         }
         let done = (tally.done.load(Relaxed) - before) as f64;
         ensure!(done > 0.0, "{self:?} made no progress");
+        let nodes: Vec<_> = cluster.usage_by_node()?.into_iter().zip(usage).collect();
+        let cpu_us = nodes
+            .iter()
+            .map(|(now, then)| (now.cpu_seconds - then.cpu_seconds) * 1e6 / done);
+        let written = nodes
+            .iter()
+            .map(|(now, then)| (now.written_bytes - then.written_bytes) as f64 / done);
         Ok(Sample {
             per_second: done / started.elapsed().as_secs_f64(),
-            cpu_us: (cluster.cpu_seconds()? - cpu) * 1e6 / done,
+            cpu_us: cpu_us.clone().sum(),
+            busiest_cpu_us: cpu_us.fold(0.0, f64::max),
+            busiest_written_bytes: written.fold(0.0, f64::max),
             resident_mib: cluster.resident_mib()?,
             latency_ms: median(tally.take_latencies_ms()),
         })
@@ -160,20 +176,21 @@ async fn push(
 
 async fn produce(
     broker: impl Broker,
-    client: u32,
+    client: usize,
     queue: String,
     rate: Option<u32>,
     tally: Arc<Tally>,
 ) -> Result<()> {
     let gap = rate.map(|rate| Duration::from_secs(1) / rate);
-    let mut due = Instant::now() + gap.unwrap_or_default() * client;
+    let mut due = Instant::now() + gap.unwrap_or_default() * u32::try_from(client)?;
+    let producers = u32::try_from(PRODUCERS)?;
     loop {
         tally.credit.acquire().await?.forget();
-        due = gap.map_or_else(Instant::now, |gap| due + gap * PRODUCERS);
+        due = gap.map_or_else(Instant::now, |gap| due + gap * producers);
         if gap.is_some() {
             sleep_until(due).await;
         }
-        broker.push(client as usize, &queue, 1, due).await?;
+        broker.push(client, &queue, 1, due).await?;
     }
 }
 

@@ -13,8 +13,13 @@ pub(crate) struct BenchArgs {
     options: Vec<String>,
 }
 
+pub(crate) fn program() -> Result<Command> {
+    let features = ["--features", "compare"];
+    Ok(Command::new(binary("laneway-bench", "laneway-bench", &features)?))
+}
+
 pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
-    let mut bench = Command::new(binary("laneway-bench", "laneway-bench")?);
+    let mut bench = program()?;
     let skips_build = |option: &String| {
         option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
     };

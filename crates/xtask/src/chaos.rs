@@ -17,7 +17,7 @@ pub(crate) struct ChaosArgs {
 
 /// Fails when a run does, or when a fault that was asked for by name cannot be done here.
 pub(crate) fn run_all(args: &ChaosArgs) -> Result<()> {
-    let chaos = binary("chaos-tests", "chaos")?;
+    let chaos = binary("chaos-tests", "chaos", &[])?;
     let mut matrix = Command::new(&chaos);
     matrix.arg("matrix");
     let named = |option: &String| option == "--binary" || option.starts_with("--binary=");

@@ -43,7 +43,7 @@ pub(crate) fn source() -> Result<PathBuf> {
 
 pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
     let older = args.from_binary.map_or_else(build, Ok)?;
-    let mut chaos = Command::new(repo::binary("chaos-tests", "chaos")?);
+    let mut chaos = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
     chaos.args(["upgrade", "--from-binary"]).arg(older);
     run(chaos.arg("--binary").arg(repo::release_binary()?))
 }

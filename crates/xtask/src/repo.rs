@@ -132,15 +132,17 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 
 /// Builds the broker's release binary and returns its path.
 pub(crate) fn release_binary() -> Result<PathBuf> {
-    binary("laneway-server", "laneway")
+    binary("laneway-server", "laneway", &[])
 }
 
 /// The path of a package's binary: the prebuilt one, or else a release build made now.
-pub(crate) fn binary(package: &str, name: &str) -> Result<PathBuf> {
+pub(crate) fn binary(package: &str, name: &str, options: &[&str]) -> Result<PathBuf> {
     if let Some(binary) = prebuilt(name) {
         return Ok(binary);
     }
-    run(cargo().args(["build", "--release", "--package", package]))?;
+    run(cargo()
+        .args(["build", "--release", "--package", package])
+        .args(options))?;
     Ok(target_dir().join("release").join(name))
 }
 

@@ -1,0 +1,90 @@
+//! Lane queues through the producer and the worker of `laneway-client`.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::Result;
+use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Producer};
+use tokio::time::Instant;
+
+use crate::broker::{Broker, Tally, payload};
+use crate::laneway::{GROUP, Laneway};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Library {
+    /// Creates and deletes queues.
+    http: Laneway,
+    cluster: Cluster,
+    /// All senders of a queue share one, as the manual advises.
+    producers: Arc<Mutex<HashMap<String, Producer>>>,
+}
+
+impl Library {
+    pub(crate) fn new(http: Laneway) -> Result<Self> {
+        let clients = http
+            .addresses()
+            .iter()
+            .map(|address| Client::new(&format!("http://{address}")));
+        Ok(Self {
+            cluster: Cluster::new(clients.collect::<Result<Vec<_>, _>>()?)?,
+            http,
+            producers: Arc::default(),
+        })
+    }
+
+    fn producer(&self, queue: &str) -> Producer {
+        let mut producers = self.producers.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = || self.cluster.lane_queue(queue).producer();
+        producers.entry(queue.to_owned()).or_insert_with(start).clone()
+    }
+}
+
+impl Broker for Library {
+    async fn create(&self, queue: &str) -> Result<()> {
+        self.http.create(queue).await
+    }
+
+    async fn delete(&self, queue: &str) -> Result<()> {
+        self.producer(queue).flush().await;
+        self.http.delete(queue).await
+    }
+
+    async fn push(&self, _client: usize, queue: &str, count: u64, due: Instant) -> Result<()> {
+        let (producer, lane) = (self.producer(queue), self.http.random_lane().to_string());
+        let mut sends = Vec::new();
+        for _ in 0..count {
+            sends.push(
+                producer
+                    .enqueue(NewMessage::json(&payload(due))?.lane(&lane))
+                    .await?,
+            );
+        }
+        for send in sends {
+            send.await?;
+        }
+        Ok(())
+    }
+
+    /// A worker does not report confirmed acks, so a message counts when its handler returns.
+    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
+        let handle = move |message: &Message| {
+            tally
+                .received(message.data::<&str>()?.as_bytes())
+                .map_err(std::io::Error::other)?;
+            tally.acked(1);
+            Ok::<_, Failure>(())
+        };
+        let worker = self
+            .cluster
+            .lane_queue(&queue)
+            .worker()
+            .group(GROUP)
+            .concurrency(clients.len());
+        Ok(worker
+            .run(
+                move |message| std::future::ready(handle(&message)),
+                std::future::pending(),
+            )
+            .await?)
+    }
+}
