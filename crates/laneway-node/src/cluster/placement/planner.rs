@@ -1,6 +1,7 @@
 //! Assigns replicas to nodes. A pure function that changes as little as it can, and nothing when run on its own result.
 //!
-//! Its goals, in order: the replication factor, distinct zones, and equal replica counts.
+//! Its goals, in order: the replication factor, distinct zones, equal replica counts, and few peers for each node. The last only
+//! chooses among the moves that the others need.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ use crate::api::{NodeHealth, NodeState};
 use crate::routing::layout::Layout;
 
 /// Partitions compared for one balancing move. Comparing all would make a large plan quadratic.
-const CANDIDATES_MAX: usize = 8;
+const CANDIDATES_MAX: usize = 64;
 
 /// Groups without a leader keep their assignments: nothing could carry out a move.
 pub(super) fn plan(layout: &Layout, survey: &Survey) -> Layout {
@@ -49,6 +50,8 @@ struct Planner<'a> {
     targets: Vec<u16>,
     /// The partitions assigned to each node. The catalog does not count, as every node holds it.
     assigned: BTreeMap<u16, BTreeSet<PartitionId>>,
+    /// How many partitions two nodes have in common, under both orders of the pair.
+    shared: BTreeMap<(u16, u16), usize>,
     /// Bytes that each node has yet to receive.
     pending_bytes: BTreeMap<u16, u64>,
 }
@@ -66,20 +69,23 @@ impl<'a> Planner<'a> {
                 voters.extend(group.nodes());
             }
         }
-        let assignments = layout.assignments.clone();
+        // They are added again one by one, so that they are counted.
+        let assignments: Vec<_> = layout
+            .assignments
+            .iter_mut()
+            .map(|(id, assignment)| (*id, std::mem::take(&mut assignment.voters)))
+            .collect();
         let targets = layout.staying().filter(|node| survey.is_up(*node)).collect();
         let mut planner = Self {
             layout,
             survey,
             targets,
             assigned: BTreeMap::new(),
+            shared: BTreeMap::new(),
             pending_bytes: BTreeMap::new(),
         };
-        for (id, assignment) in assignments {
-            assignment
-                .voters
-                .into_iter()
-                .for_each(|node| planner.add(id, node));
+        for (id, voters) in assignments {
+            voters.into_iter().for_each(|node| planner.add(id, node));
         }
         planner
     }
@@ -107,6 +113,7 @@ impl<'a> Planner<'a> {
         if id != PartitionId::CATALOG {
             self.assigned.entry(node).or_default().insert(id);
         }
+        self.count_shared(id, node, |count| *count += 1);
     }
 
     fn remove(&mut self, id: PartitionId, node: u16) {
@@ -118,6 +125,21 @@ impl<'a> Planner<'a> {
             .remove(&node);
         *self.pending_bytes.entry(node).or_default() -= self.copy_bytes(id, node).unwrap_or(0);
         self.assigned.entry(node).or_default().remove(&id);
+        self.count_shared(id, node, |count| *count -= 1);
+    }
+
+    fn count_shared(&mut self, id: PartitionId, node: u16, change: fn(&mut usize)) {
+        let others = self.layout.assignments[&id].voters.iter();
+        for &other in others.filter(|other| **other != node && id != PartitionId::CATALOG) {
+            change(self.shared.entry((node, other)).or_default());
+            change(self.shared.entry((other, node)).or_default());
+        }
+    }
+
+    /// How many partitions `node` shares with the voters of `id` other than `except`. Appends to one peer share a write and a sync.
+    fn affinity(&self, id: PartitionId, node: u16, except: u16) -> usize {
+        let others = self.voters(id).iter().filter(|other| **other != except);
+        others.filter_map(|other| self.shared.get(&(node, *other))).sum()
     }
 
     fn swap(&mut self, id: PartitionId, from: u16, to: u16) {
@@ -156,6 +178,7 @@ impl<'a> Planner<'a> {
                 self.in_zone(id, node, replaced.unwrap_or(node)),
                 self.copy_bytes(id, node),
                 self.load(node),
+                Reverse(self.affinity(id, node, replaced.unwrap_or(node))),
             )
         })
     }
@@ -211,7 +234,8 @@ impl<'a> Planner<'a> {
         (self.in_zone(id, to, from) < self.in_zone(id, from, from)).then_some((from, to))
     }
 
-    /// A move from the fullest possible node to the emptiest. It prefers redirecting a pending copy, then small partitions.
+    /// A move from the fullest possible node to the emptiest. It prefers redirecting a pending copy, then no copy at all, then few
+    /// peers, then small partitions.
     fn balance_swap(&self) -> Option<(PartitionId, u16, u16)> {
         let mut nodes: Vec<_> = self
             .targets
@@ -234,6 +258,9 @@ impl<'a> Planner<'a> {
                     let id = movable.take(CANDIDATES_MAX).min_by_key(|&id| {
                         (
                             Reverse(self.copy_bytes(id, from).is_some()),
+                            self.copy_bytes(id, to).is_some(),
+                            self.affinity(id, from, from).cast_signed()
+                                - self.affinity(id, to, from).cast_signed(),
                             self.copy_bytes(id, to),
                         )
                     })?;

@@ -115,6 +115,18 @@ impl World {
         )
     }
 
+    /// The number of nodes with which each node shares a partition.
+    fn peers(&self) -> Vec<usize> {
+        let peers = |node: &u16| {
+            let partitions = self.layout.assignments.range(..PartitionId::CATALOG);
+            let shared = partitions
+                .map(|(_, one)| &one.voters)
+                .filter(|voters| voters.contains(node));
+            shared.flatten().collect::<BTreeSet<_>>().len() - 1
+        };
+        self.survey.nodes.keys().map(peers).collect()
+    }
+
     fn assert_loads(&self, replicas: RangeInclusive<usize>, leaders: RangeInclusive<usize>) {
         for node in self.survey.nodes.keys() {
             let load = self.load(*node);
@@ -152,6 +164,26 @@ fn planner_converges_for_100_nodes_and_1024_partitions() {
     world.start(101);
     assert_eq!(world.settle(), 30, "only the new node's share is copied");
     world.assert_loads(30..=31, 10..=11);
+}
+
+#[test]
+fn nodes_share_partitions_with_few_peers() {
+    assert_eq!(World::new(9, 18, 0).peers(), [2; 9]);
+    let mut world = World::new(3, 120, 0);
+    for node in 4..=30 {
+        world.start(node);
+        assert!(
+            world.settle() <= 360 / usize::from(node),
+            "only its share is copied"
+        );
+    }
+    world.assert_loads(12..=12, 4..=4);
+    // Without the preference, the average is about 12.
+    assert!(
+        world.peers().iter().sum::<usize>() <= 30 * 7,
+        "{:?}",
+        world.peers()
+    );
 }
 
 #[test]
