@@ -33,6 +33,9 @@ pub(crate) use waiter::Waiter;
 /// Catalog changes within this time share one pass over the waiters.
 const CATALOG_PAUSE: Duration = Duration::from_millis(10);
 
+/// One request in so many ignores who leads a partition, so that those on nodes without consumers do not starve.
+const UNBIASED_EVERY: u32 = 4;
+
 /// A consumer with its queue, or `None` for several queues.
 type Query = (Consumer, Option<QueueId>);
 
@@ -128,6 +131,12 @@ impl Waiters {
                 .publish(self.router.partition_of_slot(Slot::of(queue, lane)), &key, 1);
         }
         waiter
+    }
+
+    /// Which partitions one request should try first: usually those that this node leads, so that neither the claim nor its acks are forwarded.
+    pub(crate) fn preference(&self) -> impl Fn(PartitionId) -> bool + Copy {
+        let is_biased = !rand::random_ratio(1, UNBIASED_EVERY);
+        move |partition| is_biased && self.replicas.leads(partition)
     }
 
     /// The partitions in which the board shows work for `key`.

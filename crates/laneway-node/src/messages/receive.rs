@@ -312,7 +312,7 @@ impl<'a> Receiver<'a> {
             .then_some(partition)
     }
 
-    /// Tries the partitions that have a leader, starting at a random one.
+    /// Tries the partitions that have a leader: the preferred ones first, and otherwise starting at a random one.
     async fn sweep(&mut self, waits: bool, acked: Option<Slot>) -> Result<(), Error> {
         let mut partitions = match self.partition_to_follow(acked) {
             Some(partition) => vec![partition],
@@ -324,6 +324,11 @@ impl<'a> Receiver<'a> {
             .map_or_else(rand::random, |key| hash64(&key))
             % partitions.len() as u64;
         partitions.rotate_left(usize::try_from(first).expect("below the length"));
+        // A retry with a key must take the same order at any node.
+        if self.lease.replay_key.is_none() {
+            let prefer = self.owner.waiters.preference();
+            partitions.sort_by_key(|partition| !prefer(*partition));
+        }
         let mut errors = Vec::new();
         for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {
             if self.is_full() {
@@ -351,7 +356,7 @@ impl<'a> Receiver<'a> {
         let mut end = pin!(end);
         while !self.has_result() && end.as_mut().now_or_never().is_none() {
             self.owner.find(&by_id)?;
-            if let Some(ticket) = waiter.take(|_, _| true) {
+            if let Some(ticket) = waiter.take(|_, _| true, waiters.preference()) {
                 let result = self.take_from_group(ticket.partition).await;
                 match result {
                     Ok(()) => ticket.finish(self.has_result()),

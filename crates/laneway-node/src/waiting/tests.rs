@@ -31,7 +31,7 @@ fn publish(board: &Board, queue: u64, count: usize) {
 }
 
 fn take<'a>(waiter: &'a Waiter<'_>) -> Option<Ticket<'a>> {
-    waiter.take(|_, _| true)
+    waiter.take(|_, _| true, |_| false)
 }
 
 fn sleep<'a>(waiter: &'a Waiter<'_>) -> impl Future<Output = ()> + 'a {
@@ -55,6 +55,21 @@ fn only_the_ready_queue_and_partition_are_offered() {
         (QueueId(1_234), PartitionId(11))
     );
     assert!(take(&waiter).is_none(), "the one lane is reserved");
+}
+
+#[test]
+fn preferred_partition_goes_first_while_it_has_work() {
+    let (board, near) = (Board::default(), PartitionId(12));
+    let key = ReadyKey {
+        consumer: group(),
+        queue: QueueId(1),
+    };
+    publish(&board, 1, 30);
+    board.publish(near, &key, 20);
+    let waiter = waiter(&board, [1]);
+    let tickets: Vec<_> = std::iter::from_fn(|| waiter.take(|_, _| true, |id| id == near)).collect();
+    let partitions: Vec<_> = tickets.iter().map(|ticket| ticket.partition.0).collect();
+    assert_eq!(partitions, [[12; 20].as_slice(), &[11; 30]].concat());
 }
 
 #[test]

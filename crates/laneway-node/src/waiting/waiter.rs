@@ -66,9 +66,13 @@ impl<'a> Waiter<'a> {
         act(self.board.lock().topic(&self.interest.consumer))
     }
 
-    /// Picks ready work at random, so that no queue or partition starves. `accept` is given each candidate, and the version since
-    /// which it has been ready.
-    pub(crate) fn take(&self, accept: impl Fn(Place, u64) -> bool) -> Option<Ticket<'_>> {
+    /// Picks a queue with ready work at random, so that none starves, and then one of its partitions, a preferred one if possible.
+    /// `accept` is given each candidate, and the version since which it has been ready.
+    pub(crate) fn take(
+        &self,
+        accept: impl Fn(Place, u64) -> bool,
+        prefer: impl Fn(PartitionId) -> bool,
+    ) -> Option<Ticket<'_>> {
         let mut state = self.board.lock();
         let version = state.next_version();
         let topic = state.topic(&self.interest.consumer);
@@ -80,11 +84,10 @@ impl<'a> Waiter<'a> {
             .chain(topic.available(before))
             .find(accepted);
         let place = first.and_then(|((queue, _), _)| {
-            topic
-                .available(&[queue])
-                .filter(accepted)
-                .map(|(place, _)| place)
-                .choose(&mut rand::rng())
+            let queue = [queue];
+            let places = || topic.available(&queue).filter(accepted).map(|(place, _)| place);
+            let preferred = places().filter(|place| prefer(place.1)).choose(&mut rand::rng());
+            preferred.or_else(|| places().choose(&mut rand::rng()))
         });
         if let Some(place) = place {
             topic.update(place, |entry| entry.reserved += 1);

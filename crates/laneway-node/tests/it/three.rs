@@ -222,6 +222,38 @@ async fn parked_pop_of_any_node_gets_what_is_pushed_through_any_other() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backlog_on_this_node_does_not_starve_partitions_that_others_lead() {
+    let cluster = Cluster::start().await;
+    let node = cluster.node(0);
+    push(
+        node,
+        (0..2_000)
+            .map(|lane| item("q", &lane.to_string(), "", "7"))
+            .collect(),
+    )
+    .await;
+    let (slots, mut served) = (node.routing().slots, std::collections::BTreeSet::new());
+    // Each partition has about 500 lanes, so none runs dry.
+    for _ in 0..400 {
+        let mut request = pop_request("q");
+        request.wait = Some(SOON);
+        let mut reply = node.pop(request).await.unwrap();
+        reply.delivered();
+        served.extend(
+            reply
+                .lanes
+                .iter()
+                .map(|lane| slots[usize::from(lane.lane.slot().0)]),
+        );
+        if served.len() == 4 {
+            break;
+        }
+    }
+    assert_eq!(served.len(), 4, "{served:?}");
+    cluster.stop().await;
+}
+
 /// Leaders may know of the deletion before the node that takes the pop does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pop_gets_what_is_pushed_to_its_queue_when_that_is_made_anew_as_it_begins() {
