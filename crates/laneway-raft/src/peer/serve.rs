@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::PartitionId;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
@@ -37,6 +37,9 @@ const STREAMS_PER_GROUP_MAX: usize = 8;
 /// Longest wait for a group's answer to a call. The peer has given up by then; a group that hangs shall not keep the others from
 /// being called.
 const RAFT_CALL_MAX: Duration = Duration::from_secs(5);
+
+/// Calls to the node up to this size start in the order in which they arrive. Decoding a larger one would hold up the connection.
+const ORDERED_CALL_BYTES_MAX: usize = 64 << 10;
 
 /// Why an incoming connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -230,7 +233,7 @@ impl Connection {
         };
         let held = self.room.call(request_bytes, answer_bytes).await;
         let (inner, answers, node) = (Arc::clone(&self.inner), self.answers.clone(), self.node);
-        tokio::spawn(async move {
+        let mut call = Box::pin(async move {
             let Received {
                 partition,
                 number,
@@ -249,6 +252,11 @@ impl Connection {
             };
             answers.answer(frame, held);
         });
+        // Tasks start in any order. Taking the first step here lets a claim follow the acks that were sent ahead of it, in their entry.
+        let is_ordered = verb == Verb::Node && request_bytes <= ORDERED_CALL_BYTES_MAX;
+        if !is_ordered || call.as_mut().now_or_never().is_none() {
+            tokio::spawn(call);
+        }
         Ok(())
     }
 

@@ -248,6 +248,27 @@ async fn in_time<T>(what: impl Future<Output = T>) -> T {
         .expect("it must happen")
 }
 
+/// A runtime with workers runs the newest task first, and would answer the last call first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn small_calls_that_arrive_together_start_in_order() {
+    let here = Here::start(Service::new(1, true)).await;
+    let frames = (1..=8).flat_map(|number| call(number, 10).pieces(BODY_BYTES_MAX).unwrap());
+    let (mut theirs, ours) = duplex(64 * KIB);
+    write_pieces(&mut theirs, &mut frames.collect::<Vec<_>>())
+        .await
+        .unwrap();
+    let (input, output) = split(ours);
+    let stream = PeerStream {
+        input: Box::new(input),
+        output: Box::new(output),
+    };
+    let inner = Arc::clone(&here.peers.inner);
+    tokio::spawn(talk(inner, 2, Room::new(limits()), BODY_BYTES_MAX, stream));
+    for number in 1..=8 {
+        assert_eq!(answer(&mut theirs).await.number, number);
+    }
+}
+
 #[tokio::test]
 async fn peer_that_never_reads_has_few_calls_carried_out() {
     let service = Service::new(100 * KIB, true);
