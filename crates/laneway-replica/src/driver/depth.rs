@@ -77,7 +77,8 @@ impl Depth {
         let shortest = times.shortest[0].min(times.shortest[1]);
         let queueing = times.average.saturating_sub(shortest);
         let share = shortest / u32::try_from(self.max).ok()?;
-        (shortest >= SHORTEST_MIN && queueing < shortest).then_some(share + queueing)
+        // On busier nodes, further entries add more latency than they hide.
+        (shortest >= SHORTEST_MIN && queueing < shortest / 3).then_some(share + queueing)
     }
 }
 
@@ -117,9 +118,9 @@ mod tests {
 
     #[test]
     fn busy_nodes_get_fewer_entries() {
-        let gap = after(&[(1, 4_000), (200, 6_000)]).gap(1).unwrap();
-        assert!((us(2_990)..=us(3_000)).contains(&gap), "{gap:?}");
-        assert_eq!(after(&[(1, 4_000), (200, 9_000)]).gap(1), None);
+        let gap = after(&[(1, 4_000), (200, 5_000)]).gap(1).unwrap();
+        assert!((us(1_990)..=us(2_000)).contains(&gap), "{gap:?}");
+        assert_eq!(after(&[(1, 4_000), (200, 5_500)]).gap(1), None);
     }
 
     #[test]
