@@ -1,19 +1,29 @@
 //! The producer's task: it forms requests from the lanes that have none in flight.
+//!
+//! Small requests leave in rounds, one after the other. The senders that a round's responses wake then share the next round,
+//! where sending to each node as soon as it is free would split them into ever smaller requests and log entries.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use laneway_wire::routing::Routing;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::batch::{Batch, Item};
 use super::routes::{self, Routes};
 use crate::{LanewayError, Queue};
 
-/// First attempts in flight to one node. Sends that arrive meanwhile form the next request.
+/// First attempts in flight to one node.
 const REQUESTS_PER_NODE_MAX: usize = 2;
+
+/// So many messages for one node do not wait for the next round.
+const MESSAGES_ENOUGH: usize = 100;
+
+/// A round holds back the next for this long at most, so that a slow node does not stop the others.
+const ROUND_MAX: Duration = Duration::from_millis(20);
 
 /// With so many requests being retried, no new ones are formed.
 const RETRYING_MAX: usize = 32;
@@ -26,7 +36,12 @@ type Key = Option<String>;
 
 enum Event {
     /// A first attempt has ended, perhaps with a batch to retry.
-    Attempted(usize, Vec<Key>, Option<(Batch, LanewayError)>),
+    Attempted {
+        node: usize,
+        round: u64,
+        keys: Vec<Key>,
+        failed: Option<(Batch, LanewayError)>,
+    },
     Recovered(Vec<Key>),
     Routing(usize, Option<Routing>),
 }
@@ -37,8 +52,16 @@ struct Dispatcher {
     lanes: HashMap<Key, VecDeque<Item>>,
     nodes: Vec<Node>,
     retrying: usize,
+    round: Round,
     routes: Routes,
     tasks: JoinSet<Event>,
+}
+
+struct Round {
+    number: u64,
+    /// Its first attempts in flight.
+    requests: usize,
+    deadline: Instant,
 }
 
 #[derive(Default)]
@@ -55,6 +78,11 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
         queue,
         lanes: HashMap::new(),
         retrying: 0,
+        round: Round {
+            number: 0,
+            requests: 0,
+            deadline: Instant::now(),
+        },
         routes: Routes::default(),
         tasks: JoinSet::new(),
     };
@@ -66,6 +94,7 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
                 // The runtime is shutting down.
                 Err(_) => return,
             },
+            () = sleep_until(dispatcher.round.deadline), if dispatcher.is_holding_back() => dispatcher.round.requests = 0,
             else => return,
         }
         // One response wakes many senders, whose next messages should share a request.
@@ -106,7 +135,15 @@ impl Dispatcher {
 
     fn on_event(&mut self, event: Event) {
         let keys = match event {
-            Event::Attempted(node, keys, failed) => {
+            Event::Attempted {
+                node,
+                round,
+                keys,
+                failed,
+            } => {
+                if round == self.round.number {
+                    self.round.requests = self.round.requests.saturating_sub(1);
+                }
                 self.nodes[node].requests -= 1;
                 if let Some((batch, error)) = failed {
                     return self.recover(node, keys, batch, error);
@@ -141,10 +178,29 @@ impl Dispatcher {
         }
     }
 
+    fn is_holding_back(&self) -> bool {
+        self.round.requests > 0 && self.nodes.iter().any(|node| !node.ready.is_empty())
+    }
+
+    /// Whether the node has room for a request, and at least so many messages wait for it.
+    fn is_due(&self, node: &Node, messages_min: usize) -> bool {
+        let waiting = node
+            .ready
+            .iter()
+            .take(messages_min)
+            .map(|key| self.lanes[key].len());
+        node.requests < REQUESTS_PER_NODE_MAX && waiting.sum::<usize>() >= messages_min
+    }
+
     fn start_requests(&mut self) {
-        let has_room = |node: &Node| node.requests < REQUESTS_PER_NODE_MAX && !node.ready.is_empty();
+        let mut messages_min = MESSAGES_ENOUGH;
+        if self.round.requests == 0 {
+            self.round.number += 1;
+            self.round.deadline = Instant::now() + ROUND_MAX;
+            messages_min = 1;
+        }
         while self.retrying < RETRYING_MAX
-            && let Some(node) = self.nodes.iter().position(has_room)
+            && let Some(node) = self.nodes.iter().position(|node| self.is_due(node, messages_min))
         {
             let (batch, keys) = self.next_batch(node);
             if batch.is_empty() {
@@ -155,8 +211,17 @@ impl Dispatcher {
                 self.refresh_routes();
             }
             self.nodes[node].requests += 1;
-            self.tasks
-                .spawn(async move { Event::Attempted(node, keys, batch.send(node).await) });
+            self.round.requests += 1;
+            let round = self.round.number;
+            self.tasks.spawn(async move {
+                let failed = batch.send(node).await;
+                Event::Attempted {
+                    node,
+                    round,
+                    keys,
+                    failed,
+                }
+            });
         }
     }
 

@@ -10,6 +10,7 @@ use laneway_client::wire::queues::{QueueRequest, QueueType};
 use laneway_client::{Client, Cluster, Failure, Message, NewMessage, Pop, ProducerOptions, Push, Queue};
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
@@ -172,6 +173,25 @@ async fn full_buffer_waits_and_a_silent_node_leaves_the_outcome_unknown() {
         .expect("the second send waits for the first")
         .unwrap_err();
     assert!(error.outcome_unknown() && !error.is_retryable(), "{error}");
+}
+
+#[tokio::test]
+async fn unanswered_request_holds_other_lanes_back_only_briefly() {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let cluster =
+        cluster(&format!("http://{}", silent.local_addr().unwrap())).with_request_timeout(10 * WAIT_MAX);
+    let producer = cluster.lane_queue("q").producer();
+    let mut unanswered = Vec::new();
+    for lane in ["first", "second"] {
+        drop(producer.enqueue(numbered(lane, 0)).await.unwrap());
+        let (mut connection, _) = timeout(WAIT_MAX, silent.accept()).await.expect(lane).unwrap();
+        let mut request = Vec::new();
+        while !request.ends_with(b"]}") {
+            assert_ne!(connection.read_buf(&mut request).await.unwrap(), 0);
+        }
+        assert!(String::from_utf8_lossy(&request).contains(lane));
+        unanswered.push(connection);
+    }
 }
 
 #[tokio::test]
