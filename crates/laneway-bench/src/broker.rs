@@ -55,6 +55,7 @@ where
     tasks.join_next().await.context("there are no clients")??
 }
 
+#[cfg(feature = "compare")]
 pub(crate) fn payload(due: Instant) -> String {
     stamp(due) + filler()
 }

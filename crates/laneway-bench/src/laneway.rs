@@ -65,6 +65,7 @@ impl Laneway {
         }
     }
 
+    #[cfg(feature = "compare")]
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }

@@ -5,7 +5,6 @@ mod cluster;
 #[cfg(feature = "compare")]
 mod compare;
 mod laneway;
-mod library;
 mod messages;
 mod nodes;
 mod resources;
@@ -20,11 +19,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand, value_parser};
-
-use crate::cluster::Cluster;
-use crate::library::Library;
-use crate::messages::MessageQueues;
-use crate::table::{Results, measure_on};
 
 /// Benchmarks on local nodes. Uses free loopback ports, and keeps data under TMPDIR.
 #[derive(Debug, Parser)]
@@ -54,8 +48,6 @@ enum Benchmark {
     Nodes,
     /// The slowest push while a node is killed, and while it hangs.
     Failover,
-    /// The workloads of `compare` through every client, on one cluster. `cargo xtask dist --pgo` profiles the broker with it.
-    Train,
     /// Latency with 16 partitions and with 1.
     Partitions,
     /// Memory, disk and CPU of an empty node.
@@ -88,17 +80,6 @@ impl Args {
     }
 }
 
-async fn train(args: &Args) -> Result<String> {
-    let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
-    let mut results = Results::new(&["Library", "HTTP", "Message queue"]);
-    results.add_round(vec![
-        measure_on(args, &cluster, Library::new(client.clone())?).await?,
-        measure_on(args, &cluster, client.clone()).await?,
-        measure_on(args, &cluster, MessageQueues(client)).await?,
-    ]);
-    Ok(results.tables(&[]))
-}
-
 #[tokio::main]
 async fn main() -> Result<()> {
     let args = Args::parse();
@@ -107,7 +88,6 @@ async fn main() -> Result<()> {
             #[cfg(feature = "compare")]
             Benchmark::Compare(options) => compare::run(&args, options).await,
             Benchmark::Messages => messages::run(&args).await,
-            Benchmark::Train => train(&args).await,
             Benchmark::Nodes => nodes::capacity(&args).await,
             Benchmark::Failover => nodes::failover(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,

@@ -27,7 +27,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct MessageQueues(pub(crate) Laneway);
+struct MessageQueues(Laneway);
 
 #[derive(Deserialize)]
 struct Received<'a> {

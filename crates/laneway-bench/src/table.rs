@@ -47,17 +47,12 @@ const WORKLOADS: [(&str, Workload); 7] = [
     ("drain a backlog", Workload::Drain { messages: 100_000 }),
 ];
 
-/// Like [`measure_on`], and stops the cluster.
-pub(crate) async fn measure(args: &Args, (cluster, broker): (Cluster, impl Broker)) -> Result<Vec<Sample>> {
-    measure_on(args, &cluster, broker).await
-}
-
 /// One sample for each workload.
-pub(crate) async fn measure_on(args: &Args, cluster: &Cluster, broker: impl Broker) -> Result<Vec<Sample>> {
+pub(crate) async fn measure(args: &Args, (cluster, broker): (Cluster, impl Broker)) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
     for (name, workload) in WORKLOADS {
         let sample = workload
-            .run(cluster, &broker, args.window())
+            .run(&cluster, &broker, args.window())
             .await
             .context(name)?;
         eprintln!("  {name}: {}", figure(workload, &[sample]));

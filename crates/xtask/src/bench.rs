@@ -13,13 +13,9 @@ pub(crate) struct BenchArgs {
     options: Vec<String>,
 }
 
-pub(crate) fn program() -> Result<Command> {
-    let features = ["--features", "compare"];
-    Ok(Command::new(binary("laneway-bench", "laneway-bench", &features)?))
-}
-
 pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
-    let mut bench = program()?;
+    let features = ["--features", "compare"];
+    let mut bench = Command::new(binary("laneway-bench", "laneway-bench", &features)?);
     let skips_build = |option: &String| {
         option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
     };
