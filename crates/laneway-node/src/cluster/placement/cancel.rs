@@ -114,7 +114,7 @@ impl Cluster {
         running::list(planned, survey, &self.undos(), is_growing)
     }
 
-    fn undos(&self) -> Vec<Undo> {
+    pub(super) fn undos(&self) -> Vec<Undo> {
         self.records().into_iter().map(|record| record.undo).collect()
     }
 

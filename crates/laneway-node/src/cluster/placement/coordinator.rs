@@ -12,7 +12,7 @@ use super::Cluster;
 use super::operations::{self, conflict};
 use super::planner::plan;
 use super::progress::describe;
-use super::running::Undo;
+use super::running::{Undo, describe_with};
 use super::survey::{GroupReport, NodeReport, Survey};
 use crate::api::{
     ClusterChange, ClusterChanged, ErrorClass, ErrorCode, NodeState, Placement, PlacementChange, RequestError,
@@ -55,7 +55,7 @@ impl AtLeader<Cluster> for ChangeLayout {
                 });
                 next = plan(&next, &assumed);
             }
-            let placement = describe(&next, &survey);
+            let placement = describe_with(&next, &survey, undo.as_slice());
             if let Some(undo) = undo.filter(|_| !self.dry_run) {
                 cluster.save_undo(&known, undo).await?;
             }
@@ -71,7 +71,7 @@ impl Cluster {
         let (known, layout, survey) = self.observe().await;
         match known.layout {
             // Includes the moves that the coordinator is about to commit.
-            Some(_) => describe(&plan(&layout, &survey), &survey),
+            Some(_) => describe_with(&plan(&layout, &survey), &survey, &self.undos()),
             None => describe(
                 &Layout {
                     replicas: None,

@@ -88,6 +88,16 @@ impl Undo {
     }
 }
 
+/// Like [`describe`], and not settled while one of these changes runs. A replacement that has not started yet causes no move.
+pub(super) fn describe_with(layout: &Layout, survey: &Survey, undos: &[Undo]) -> Placement {
+    let mut now = describe(layout, survey);
+    if now.waiting_for.is_none() {
+        let running = undos.iter().find_map(|undo| undo.operation(layout, survey, &now));
+        now.waiting_for = running.map(|operation| operation.waiting_for);
+    }
+    now
+}
+
 /// The running changes of a planned layout.
 pub(super) fn list(layout: &Layout, survey: &Survey, undos: &[Undo], is_growing: bool) -> Vec<Operation> {
     let now = describe(layout, survey);

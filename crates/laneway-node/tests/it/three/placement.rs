@@ -97,6 +97,19 @@ async fn nodes_join_are_replaced_and_die_without_restarting_the_others() {
         .await;
 
     cluster.stop_node(1).await;
+    let nowhere = PlacementChange::ReplaceNode {
+        node: 2,
+        peer: format!("127.0.0.1:{}", free_ports(1)[0]),
+    };
+    cluster.change_placement(nowhere).await;
+    until(async || {
+        let reason = cluster.node(0).placement().await.waiting_for;
+        let is_missed = reason
+            .as_ref()
+            .is_some_and(|reason| reason.contains("node 2 does not respond"));
+        is_missed.then_some(()).ok_or(reason)
+    })
+    .await;
     let peer = cluster.start_stranger(2).await;
     cluster
         .change_placement(PlacementChange::ReplaceNode { node: 2, peer })
