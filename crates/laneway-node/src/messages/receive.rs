@@ -326,8 +326,9 @@ impl<'a> Receiver<'a> {
         partitions.rotate_left(usize::try_from(first).expect("below the length"));
         // A retry with a key must take the same order at any node.
         if self.lease.replay_key.is_none() {
-            let prefer = self.owner.waiters.preference();
-            partitions.sort_by_key(|partition| !prefer(*partition));
+            // Empty local partitions must not use up the sweep.
+            let (prefer, ready) = (self.owner.waiters.preference(), self.ready_partitions());
+            partitions.sort_by_key(|partition| !(prefer(*partition) && ready.contains(partition)));
         }
         let mut errors = Vec::new();
         for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {

@@ -75,15 +75,9 @@ impl<'a> Round<'a> {
         let mut tried = BTreeSet::new();
         // Once the pop has messages, it does not delay them for work that became ready after their claim began.
         let mut ready_by = u64::MAX;
-        // Nor does it delay messages from this node for a call to another.
-        let (prefer, mut stays_local) = (self.lanes.waiters.preference(), false);
+        let prefer = self.lanes.waiters.preference();
         while !self.is_full() {
-            let accept = |source: (QueueId, PartitionId), since| {
-                since < ready_by
-                    && self.wants(source)
-                    && !tried.contains(&source)
-                    && (!stays_local || prefer(source.1))
-            };
+            let accept = |source, since| since < ready_by && self.wants(source) && !tried.contains(&source);
             let Some(ticket) = waiter.take(accept, prefer) else {
                 return;
             };
@@ -102,7 +96,6 @@ impl<'a> Round<'a> {
             {
                 Some(true) => {
                     ready_by = ready_by.min(ticket.version);
-                    stays_local |= prefer(ticket.partition);
                     ticket.finish(true);
                 }
                 // Other consumers are taking the rest, so respond with what is claimed.
