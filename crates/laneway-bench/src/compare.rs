@@ -33,7 +33,7 @@ pub(crate) struct Options {
     /// The NATS binary.
     #[arg(long, default_value = "nats-server")]
     nats_server: PathBuf,
-    /// RabbitMQ's start script. The default is that of Debian's package. `epmd` must be on the PATH.
+    /// The path of RabbitMQ's start script. The default is that of Debian's package. `epmd` must be on the PATH.
     #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server")]
     rabbitmq_server: PathBuf,
     /// The round trips between the nodes, in milliseconds. Each gets its own tables.
@@ -45,6 +45,10 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
+    for program in [&args.binary, &options.nats_server] {
+        let started = Command::new(program).arg("--version").output();
+        started.with_context(|| format!("cannot start {}", program.display()))?;
+    }
     let out = &options.out;
     fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let (mut text, mut bars) = (
@@ -57,7 +61,6 @@ pub(crate) async fn run(args: &Args, options: &Options) -> Result<String> {
         for round in 1..=args.rounds {
             eprintln!("round trip of {rtt_ms} ms: round {round} of {}", args.rounds);
             let relay = || Relay::new(Duration::from_millis(rtt_ms) / 2);
-            // The slowest to start goes first, so that a missing program fails the run early.
             let rabbitmq = measure(args, rabbitmq::start(&options.rabbitmq_server, &relay()).await?).await?;
             let http = measure(args, laneway(&args.binary, &relay()).await?).await?;
             let nats = measure(args, nats::start(&options.nats_server, &relay()).await?).await?;

@@ -17,8 +17,9 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::{Parser, Subcommand, value_parser};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Benchmarks on local nodes. Uses free loopback ports, and keeps data under TMPDIR.
 #[derive(Debug, Parser)]
@@ -99,11 +100,15 @@ async fn main() -> Result<()> {
             Benchmark::Tls { batch } => tls::run(&args, *batch).await,
         }
     };
+    // Starting a cluster blocks, so the signal handlers must be installed first.
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let (mut terminate, mut hangup) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     // Dropping the run stops its cluster and deletes the data.
     tokio::select! {
-        // Starting a cluster blocks, so the signal handler must be installed first.
         biased;
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+        _ = interrupt.recv() => bail!("interrupted"),
+        _ = terminate.recv() => bail!("terminated"),
+        _ = hangup.recv() => bail!("the terminal was closed"),
         table = Box::pin(run) => Ok(std::io::stdout().write_all(table?.as_bytes())?),
     }
 }
