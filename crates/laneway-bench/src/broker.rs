@@ -37,22 +37,27 @@ pub(crate) trait Broker: Clone + Send + Sync + 'static {
         due: Instant,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Receives and acks as these clients, until it is dropped. An ack counts once it is confirmed, where a client can tell.
+    /// Receives and acks until it is dropped. An ack counts once it is confirmed, where a client can tell.
     fn consume(
+        self,
+        client: usize,
+        queue: String,
+        tally: Arc<Tally>,
+    ) -> impl Future<Output = Result<()>> + Send;
+
+    /// Consumes as all these clients, until one ends.
+    fn consume_all(
         self,
         clients: Vec<usize>,
         queue: String,
         tally: Arc<Tally>,
-    ) -> impl Future<Output = Result<()>> + Send;
-}
-
-/// Runs a task for each client, until one ends.
-pub(crate) async fn each_client<F>(clients: Vec<usize>, task: impl Fn(usize) -> F) -> Result<()>
-where
-    F: Future<Output = Result<()>> + Send + 'static,
-{
-    let mut tasks: JoinSet<_> = clients.into_iter().map(task).collect();
-    tasks.join_next().await.context("there are no clients")??
+    ) -> impl Future<Output = Result<()>> + Send {
+        async move {
+            let consume = |client| self.clone().consume(client, queue.clone(), Arc::clone(&tally));
+            let mut tasks: JoinSet<_> = clients.into_iter().map(consume).collect();
+            tasks.join_next().await.context("there are no clients")??
+        }
+    }
 }
 
 #[cfg(feature = "compare")]

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::broker::{Broker, PREFETCH, Tally, each_client, filler, stamp};
+use crate::broker::{Broker, PREFETCH, Tally, filler, stamp};
 
 pub(crate) const GROUP: &str = "bench";
 
@@ -179,16 +179,7 @@ impl Broker for Laneway {
         self.push_to(client, queue, (0..count).map(|_| lane), due).await
     }
 
-    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
-        each_client(clients, |client| {
-            self.clone().pop(client, queue.clone(), Arc::clone(&tally))
-        })
-        .await
-    }
-}
-
-impl Laneway {
-    async fn pop(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
         let path = pop_path(&queue, true);
         let mut acks = JoinSet::<Result<()>>::new();
         loop {

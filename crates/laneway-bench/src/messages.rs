@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::Args;
-use crate::broker::{Broker, PREFETCH, Tally, each_client, filler, stamp};
+use crate::broker::{Broker, PREFETCH, Tally, filler, stamp};
 use crate::cluster::Cluster;
 use crate::laneway::Laneway;
 use crate::table::{self, measure};
@@ -91,16 +91,7 @@ impl Broker for MessageQueues {
         self.post_items(client, &path, body).await.map(drop)
     }
 
-    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
-        each_client(clients, |client| {
-            self.clone().receive(client, queue.clone(), Arc::clone(&tally))
-        })
-        .await
-    }
-}
-
-impl MessageQueues {
-    async fn receive(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
         let [receive, ack] = ["receive", "ack"].map(|verb| format!("/v1/queues/{queue}/{verb}"));
         let options = json!({"maxMessages": PREFETCH, "waitTime": 20}).to_string();
         let mut acks = JoinSet::<Result<()>>::new();

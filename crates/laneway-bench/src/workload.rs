@@ -121,10 +121,9 @@ impl Workload {
         }
         if !matches!(self, Self::Push { .. }) {
             for (first, queue) in queues.iter().enumerate() {
-                let clients = (first..CONSUMERS * cluster.scale())
-                    .step_by(queues.len())
-                    .collect();
-                tasks.spawn(broker.clone().consume(clients, queue.clone(), Arc::clone(&tally)));
+                let clients = (first..CONSUMERS * cluster.scale()).step_by(queues.len());
+                let (broker, tally) = (broker.clone(), Arc::clone(&tally));
+                tasks.spawn(broker.consume_all(clients.collect(), queue.clone(), tally));
             }
         }
         if backlog.is_none() {

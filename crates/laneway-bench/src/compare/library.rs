@@ -65,8 +65,12 @@ impl Broker for Library {
         Ok(())
     }
 
-    /// A worker does not report confirmed acks, so a message counts when its handler returns.
-    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
+    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+        self.consume_all(vec![client], queue, tally).await
+    }
+
+    /// One worker stands for all the clients. It does not report confirmed acks, so a message counts when its handler returns.
+    async fn consume_all(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
         let handle = move |message: &Message| {
             tally
                 .received(message.data::<&str>()?.as_bytes())

@@ -15,7 +15,7 @@ use laneway_rig::free_port;
 use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
-use crate::broker::{Broker, PREFETCH, Tally, each_client, payload};
+use crate::broker::{Broker, PREFETCH, Tally, payload};
 use crate::cluster::{Cluster, SETTLE};
 
 const CONSUMER: &str = "bench";
@@ -65,32 +65,6 @@ impl Nats {
     fn context(&self, client: usize) -> &jetstream::Context {
         &self.0[client % self.0.len()]
     }
-
-    async fn pull(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
-        let consumer: PullConsumer = self
-            .context(client)
-            .get_consumer_from_stream(CONSUMER, queue)
-            .await?;
-        let mut messages = consumer
-            .stream()
-            .max_messages_per_batch(PREFETCH)
-            .messages()
-            .await?;
-        let mut acks = FuturesUnordered::new();
-        loop {
-            tokio::select! {
-                message = messages.next(), if acks.len() < PREFETCH => {
-                    let message = message.context("the consumer ended")??;
-                    tally.received(&message.payload)?;
-                    acks.push(async move { message.double_ack().await });
-                }
-                Some(confirmed) = acks.next() => {
-                    confirmed.map_err(|error| anyhow!(error))?;
-                    tally.acked(1);
-                }
-            }
-        }
-    }
 }
 
 impl Broker for Nats {
@@ -133,10 +107,29 @@ impl Broker for Nats {
         Ok(())
     }
 
-    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
-        each_client(clients, |client| {
-            self.clone().pull(client, queue.clone(), Arc::clone(&tally))
-        })
-        .await
+    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+        let consumer: PullConsumer = self
+            .context(client)
+            .get_consumer_from_stream(CONSUMER, queue)
+            .await?;
+        let mut messages = consumer
+            .stream()
+            .max_messages_per_batch(PREFETCH)
+            .messages()
+            .await?;
+        let mut acks = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                message = messages.next(), if acks.len() < PREFETCH => {
+                    let message = message.context("the consumer ended")??;
+                    tally.received(&message.payload)?;
+                    acks.push(async move { message.double_ack().await });
+                }
+                Some(confirmed) = acks.next() => {
+                    confirmed.map_err(|error| anyhow!(error))?;
+                    tally.acked(1);
+                }
+            }
+        }
     }
 }

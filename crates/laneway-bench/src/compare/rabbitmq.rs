@@ -17,7 +17,7 @@ use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
 use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
-use crate::broker::{Broker, PREFETCH, Tally, each_client, payload};
+use crate::broker::{Broker, PREFETCH, Tally, payload};
 use crate::cluster::{Cluster, SETTLE};
 
 const PERSISTENT: u8 = 2;
@@ -104,24 +104,6 @@ impl RabbitMq {
     fn node(&self, client: usize) -> &(Connection, Channel) {
         &self.0[client % self.0.len()]
     }
-
-    /// AMQP does not confirm acks, so a message counts when its ack is sent.
-    async fn subscribe(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
-        let channel = self.node(client).0.create_channel().await?;
-        channel
-            .basic_qos(PREFETCH.try_into()?, BasicQosOptions::default())
-            .await?;
-        let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
-        let mut deliveries = channel
-            .basic_consume(queue.into(), "".into(), options, arguments)
-            .await?;
-        while let Some(delivery) = deliveries.next().await.transpose()? {
-            tally.received(&delivery.data)?;
-            delivery.ack(BasicAckOptions::default()).await?;
-            tally.acked(1);
-        }
-        bail!("the consumer was cancelled")
-    }
 }
 
 impl Broker for RabbitMq {
@@ -164,10 +146,21 @@ impl Broker for RabbitMq {
         Ok(())
     }
 
-    async fn consume(self, clients: Vec<usize>, queue: String, tally: Arc<Tally>) -> Result<()> {
-        each_client(clients, |client| {
-            self.clone().subscribe(client, queue.clone(), Arc::clone(&tally))
-        })
-        .await
+    /// AMQP does not confirm acks, so a message counts when its ack is sent.
+    async fn consume(self, client: usize, queue: String, tally: Arc<Tally>) -> Result<()> {
+        let channel = self.node(client).0.create_channel().await?;
+        channel
+            .basic_qos(PREFETCH.try_into()?, BasicQosOptions::default())
+            .await?;
+        let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+        let mut deliveries = channel
+            .basic_consume(queue.into(), "".into(), options, arguments)
+            .await?;
+        while let Some(delivery) = deliveries.next().await.transpose()? {
+            tally.received(&delivery.data)?;
+            delivery.ack(BasicAckOptions::default()).await?;
+            tally.acked(1);
+        }
+        bail!("the consumer was cancelled")
     }
 }
