@@ -94,6 +94,9 @@ pub enum Command {
     /// 121
     #[doc(hidden)]
     FinishRedirect(redirect::FinishRedirect),
+    /// 140
+    #[doc(hidden)]
+    State(crate::state::StateCommand),
 }
 
 impl Command {
@@ -130,6 +133,7 @@ impl Command {
             Self::Controls(_) => 60,
             Self::NackV2(_) => 105,
             Self::Recovery(_) => 130,
+            Self::State(_) => 140,
         }
     }
 
@@ -155,6 +159,7 @@ impl Command {
             | Self::Sweep(_)
             | Self::Split(_)
             | Self::Recovery(_)
+            | Self::State(_)
             | Self::Trim(_)
             | Self::Controls(_)
             | Self::ReclaimLanes(_)

@@ -7,3 +7,9 @@ pub use crate::parking::{
     CORRECTION_BYTES_MAX, CORRECTIONS_BYTES_MAX, Correction, Intervened, Intervention, LaneAction,
     MessageAction, Parked, ParkedLane, Parking, ParkingRow,
 };
+
+/// KV entries, lock permits, timers and stream state.
+pub mod state {
+    pub use crate::partition::state::{ScopeSize, StateCounts};
+    pub use crate::state::*;
+}

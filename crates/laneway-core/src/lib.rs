@@ -32,6 +32,7 @@ pub mod reply;
 pub mod rows;
 pub mod settings;
 pub mod slots;
+mod state;
 pub mod time;
 mod tracker;
 

@@ -33,6 +33,7 @@ mod recovery;
 mod scan;
 mod seek;
 mod split;
+pub(crate) mod state;
 mod sweep;
 mod tables;
 #[cfg(test)]
@@ -139,6 +140,7 @@ impl PartitionMachine {
         self.expire(&mut effects);
         self.ripen(&mut effects);
         self.pass_message_deadlines(&mut effects);
+        self.expire_records();
         self.drop_old_answers();
         self.count_lanes();
         effects
@@ -149,7 +151,8 @@ impl PartitionMachine {
         if !self.owns_slots_of(&command) {
             return Outcome::refused(Refusal::WrongPartition);
         }
-        let outcome = self.apply_uncounted(command);
+        let mut outcome = self.apply_uncounted(command);
+        outcome.changes.append(&mut self.tables.state.changes);
         self.count_lanes();
         outcome
     }
@@ -172,6 +175,7 @@ impl PartitionMachine {
             Command::RegisterGroup(register) => self.register_group(&register),
             Command::Messages(command) => self.apply_message_command(command),
             Command::Controls(command) => self.apply_control(command),
+            Command::State(command) => self.apply_state(command),
             Command::Tick => Outcome::reply(Reply::Ticked),
             Command::Split(split) => self.split(split),
             Command::Recovery(command) => self.apply_recovery(command),

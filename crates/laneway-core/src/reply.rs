@@ -83,6 +83,9 @@ pub enum Reply {
     /// Of an action on the head of a lane.
     #[doc(hidden)]
     Intervened(Intervened),
+    /// Of a command of the state store.
+    #[doc(hidden)]
+    State(crate::state::StateReply),
 }
 
 /// Why a command changed nothing.

@@ -17,6 +17,7 @@ use crate::messages::{MessageKey, MessageRow};
 use crate::reply::{DeadLetter, Reply};
 use crate::settings::{GroupRow, QueueRow};
 use crate::slots::Split;
+use crate::state::{StateKey, StateRow};
 use crate::time::{LeaseTime, Stamps, WallTime};
 
 /// Which row.
@@ -57,6 +58,9 @@ pub enum RowKey {
     /// A message that only one consumer group receives.
     #[doc(hidden)]
     Addressee(LaneId, Offset),
+    /// A row of the state store.
+    #[doc(hidden)]
+    State(StateKey),
 }
 
 /// A row.
@@ -97,6 +101,9 @@ pub enum Row {
     /// Of [`RowKey::Addressee`]: the name of the group.
     #[doc(hidden)]
     Addressee(String),
+    /// Of [`RowKey::State`].
+    #[doc(hidden)]
+    State(StateRow),
 }
 
 /// Counters and stamps of the whole partition.

@@ -3,24 +3,18 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use laneway_core::ids::BundleId;
 use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::queues::{ErrorDetail, ErrorResponse};
 use laneway_wire::{ErrorBody, PopFailure};
+use serde_json::json;
 use tracing::Level;
 
 /// Seconds after which a client should come back, in `Retry-After` of the retryable failures.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 /// Where the routes of Queen begin that are not served; docs/api/queen.md lists them.
-const UNSERVED_ROUTES: [&str; 7] = [
-    "/api/v1/ephemeral",
-    "/api/v1/kv",
-    "/api/v1/locks",
-    "/api/v1/raft",
-    "/api/v1/system",
-    "/api/v1/timers",
-    "/streams/v1",
-];
+const UNSERVED_ROUTES: [&str; 3] = ["/api/v1/ephemeral", "/api/v1/raft", "/api/v1/system"];
 
 /// A request that failed.
 #[derive(Debug)]
@@ -54,6 +48,10 @@ enum Shape {
     Pop,
     /// `{"error":{"code","message","retryable"}}`
     V1,
+    /// `{"error","code","reason","detail"}`, where `error` repeats the code.
+    Reason(&'static str),
+    /// `{"success":false,"error","code","reason","results":[]}`
+    Rollback(&'static str),
 }
 
 impl ApiError {
@@ -221,6 +219,48 @@ impl ApiError {
         }
     }
 
+    /// The same failure in the body of the state store's routes, unless it already has a reason. `code` is that of a 400.
+    pub(crate) fn with_reason(self, code: &'static str, reason: &'static str) -> Self {
+        if matches!(self.shape, Shape::Reason(_)) {
+            return self;
+        }
+        let code = if self.status == StatusCode::BAD_REQUEST {
+            code
+        } else {
+            self.code
+        };
+        Self {
+            code,
+            shape: Shape::Reason(reason),
+            ..self
+        }
+    }
+
+    /// The same failure in the body of a transaction that was rolled back.
+    pub(crate) fn rolled_back(self) -> Self {
+        let reason = if let Shape::Reason(reason) = self.shape {
+            reason
+        } else {
+            self.code
+        };
+        Self {
+            shape: Shape::Rollback(reason),
+            ..self
+        }
+    }
+
+    /// The same failure, saying which item of a list caused it.
+    pub(crate) fn at(self, item: &str, index: usize) -> Self {
+        Self {
+            message: format!("{item} {index}: {}", self.message),
+            ..self
+        }
+    }
+
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.status == StatusCode::PAYLOAD_TOO_LARGE
+    }
+
     /// The same failure with the body and the codes of the `/v1` API.
     pub(crate) fn on_v1(self) -> Self {
         let code = match (self.status, self.code) {
@@ -301,6 +341,14 @@ impl IntoResponse for ApiError {
         let (error, code) = (self.message.clone(), self.code.to_owned());
         let mut response = match self.shape {
             Shape::V1 => respond(self.status, &ErrorResponse { error: self.detail() }),
+            Shape::Reason(reason) => respond(
+                self.status,
+                &json!({ "error": code, "code": code, "reason": reason, "detail": error }),
+            ),
+            Shape::Rollback(reason) => respond(
+                self.status,
+                &json!({ "transactionId": BundleId(0).to_string(), "success": false, "error": error, "code": code, "reason": reason, "results": [] }),
+            ),
             Shape::Pop => respond(
                 self.status,
                 &PopFailure {

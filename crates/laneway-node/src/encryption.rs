@@ -130,8 +130,12 @@ impl Keyring {
 
     /// Decrypts the payload if it is sealed.
     pub(crate) fn open_one(&self, message: &mut PoppedMessage) -> Result<(), RequestError> {
-        if is_sealed(&message.payload) {
-            message.payload = self.open(&message.payload)?;
+        self.open_payload(&mut message.payload)
+    }
+
+    pub(crate) fn open_payload(&self, payload: &mut Bytes) -> Result<(), RequestError> {
+        if is_sealed(payload) {
+            *payload = self.open(payload)?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ pub use crate::dead_letters::task::{Source, TaskOptions};
 pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::page::Page;
 pub use crate::lanes::traces::TraceReader;
@@ -22,6 +23,15 @@ pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 pub use crate::unsettled::Unsettled;
+
+/// KV entries, locks, timers and streams.
+pub mod state {
+    pub use crate::lanes::state::listing::{Listing, Scope, StateSummary};
+    pub use crate::lanes::state::streams::{ClaimedLanes, Query, Registration};
+    pub use crate::lanes::state::{
+        Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, StateStore, Transacted,
+    };
+}
 
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;

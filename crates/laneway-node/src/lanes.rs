@@ -4,6 +4,7 @@
 //! validates and routes it. The partition's leader, on the same node or another, runs a type that implements `AtLeader`.
 
 pub(crate) mod ack;
+pub(crate) mod annotations;
 pub(crate) mod backlog;
 pub(crate) mod browse;
 pub(crate) mod busy;
@@ -29,6 +30,7 @@ pub(crate) mod read;
 mod resolve;
 pub(crate) mod seek;
 pub(crate) mod spans;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub(crate) mod traces;
@@ -40,9 +42,11 @@ pub use claim_guard::PopReply;
 
 use std::sync::Arc;
 
+use futures_util::future::{FutureExt, join};
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
-use laneway_core::settings::QueueRow;
+use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_replica::Replicas;
+use laneway_replica::caller::WhoseOutcome;
 use tokio::task::JoinHandle;
 
 use crate::api::RequestError;
@@ -63,6 +67,7 @@ pub(crate) struct Lanes {
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) quotas: Arc<Quotas>,
     sources: Arc<pop::SourceCache>,
+    state: Arc<state::Shared>,
 }
 
 impl Lanes {
@@ -79,14 +84,16 @@ impl Lanes {
             keyring,
             quotas,
             sources: Arc::default(),
+            state: Arc::default(),
         }
     }
 
-    /// Starts the background tasks that finish abandoned transactions.
+    /// Starts the background tasks that finish abandoned transactions and fire timers.
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
         let lanes = self.clone();
         vec![self.replicas.spawn_per_partition(move |partition| {
-            overdue::finish_overdue_transactions(lanes.clone(), partition)
+            let overdue = overdue::finish_overdue_transactions(lanes.clone(), Arc::clone(&partition));
+            join(overdue, state::fire_timers(lanes.clone(), partition)).map(drop)
         })]
     }
 
@@ -113,6 +120,37 @@ impl Lanes {
         match self.router.propose_to_catalog(command).await?.answer {
             (CatalogReply::Queue { row, .. }, _) => Ok(Arc::new(row)),
             (reply, _) => Err(unexpected(&reply)),
+        }
+    }
+
+    /// Registers a consumer group unless it exists, and waits until every partition knows it.
+    async fn ensure_group(
+        &self,
+        queue: &QueueRow,
+        group: &str,
+        start: GroupStart,
+    ) -> Result<(), RequestError> {
+        let known = self
+            .replicas
+            .catalog
+            .machine()
+            .group(queue.id, group)
+            .map(|row| row.version.0);
+        let version = match known {
+            Some(version) => version,
+            None => {
+                let (queue, group) = (queue.name.clone(), group.to_owned());
+                let command = CatalogCommand::RegisterGroup { queue, group, start };
+                self.router.propose_to_catalog(command).await?.answer.1
+            }
+        };
+        match self
+            .router
+            .lacking(version, Some(self.router.leader_deadline()))
+            .await
+        {
+            None => Ok(()),
+            Some(partition) => Err(partition.not_taken_up()),
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::growth::Growth;
 use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::lanes::controls::LaneControls;
+use crate::lanes::state::StateStore;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
 use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
@@ -130,6 +131,12 @@ impl Node {
     #[doc(hidden)]
     pub fn dead_letter_service(&self) -> &DeadLetters {
         &self.inner.dead_letters
+    }
+
+    /// KV entries, locks, timers and streams.
+    #[doc(hidden)]
+    pub fn state(&self) -> StateStore<'_> {
+        StateStore(&self.inner.lanes)
     }
 
     /// Grows the partition count.

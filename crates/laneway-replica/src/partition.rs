@@ -20,6 +20,7 @@ mod retention;
 mod running;
 mod scan;
 mod split;
+mod state;
 pub(crate) mod table;
 mod timers;
 

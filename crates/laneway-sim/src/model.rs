@@ -270,7 +270,7 @@ impl Model {
             }
             Command::Recovery(_) => unreachable!("runs with a recovery are judged without journals"),
             Command::Controls(command) => self.control(command).unwrap_or_else(Reply::Refused),
-            Command::Messages(_) => unreachable!("this model covers lane queues only"),
+            Command::Messages(_) | Command::State(_) => unreachable!("this model covers lane queues only"),
             Command::Split(split) => Reply::Split(self.split(split)),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim, true),

@@ -40,6 +40,8 @@ mod resources;
 mod routes;
 pub mod routing;
 mod seek;
+#[doc(hidden)]
+pub mod state;
 mod status;
 pub mod stuck;
 mod traces;

@@ -24,6 +24,7 @@ pub fn openapi(version: &str) -> Value {
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method] = described;
     }
+    let extensions = crate::state::schemas(&mut generator);
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -40,6 +41,7 @@ pub fn openapi(version: &str) -> Value {
         "security": [{}, { "token": [] }],
     });
     crate::routes::partial::describe(&mut document);
+    crate::state::describe(&mut document, extensions);
     document
 }
 

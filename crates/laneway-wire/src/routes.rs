@@ -18,11 +18,13 @@ mod inspect;
 pub(crate) mod partial;
 mod queen;
 mod queues;
+mod state;
 mod stuck;
 
 const TABLES: &[&[Operation]] = &[
     queen::OPERATIONS,
     controls::OPERATIONS,
+    state::OPERATIONS,
     queues::OPERATIONS,
     inspect::OPERATIONS,
     stuck::OPERATIONS,

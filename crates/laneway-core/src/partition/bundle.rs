@@ -24,13 +24,21 @@ const SPARE_LANES: u32 = 1 << 20;
 /// What a prepared part counts for beside its messages.
 const PREPARED_BYTES_GUESS: u64 = 1024;
 
+/// What becomes of a transaction that pushes a duplicate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duplicates {
+    Reject,
+    /// It goes on without that message.
+    Drop,
+}
+
 impl PartitionMachine {
     /// A transaction that concerns this partition alone.
     pub(super) fn bundle(&mut self, bundle: &Bundle, contexts: Option<&[NackContext]>) -> Outcome {
         let mut effects = Vec::new();
         self.take_riders(bundle, &mut effects);
         let mut changes = Vec::new();
-        let reply = match self.check_bundle(bundle, 0) {
+        let reply = match self.check_bundle(bundle, 0, Duplicates::Reject) {
             Ok(()) => Reply::Bundled(self.carry_out_bundle(
                 bundle,
                 contexts,
@@ -55,13 +63,9 @@ impl PartitionMachine {
     ) -> Outcome {
         let mut effects = Vec::new();
         self.take_riders(&prepare.bundle, &mut effects);
-        let reply = match self.check_prepare(&prepare) {
+        let reply = match self.check_prepare(&prepare, Duplicates::Reject) {
             Ok(()) => {
-                if let Some(contexts) = contexts {
-                    self.touch(RowKey::NackContexts(prepare.id));
-                    self.tables.nack_contexts.insert(prepare.id, contexts);
-                }
-                self.hold_bundle(prepare, &mut effects);
+                self.hold_bundle(prepare, contexts, &[], &mut effects);
                 Reply::BundlePrepared
             }
             Err(refusal) => Reply::Refused(refusal),
@@ -73,7 +77,11 @@ impl PartitionMachine {
         }
     }
 
-    fn check_prepare(&self, prepare: &PrepareBundle) -> Result<(), Refusal> {
+    pub(super) fn check_prepare(
+        &self,
+        prepare: &PrepareBundle,
+        duplicates: Duplicates,
+    ) -> Result<(), Refusal> {
         let bytes = self.index.prepared_bytes + weight(prepare.payload.len());
         let is_alone = self.index.prepared_bytes == 0;
         if bytes > self.limits.prepared_bytes_max && !is_alone {
@@ -82,11 +90,16 @@ impl PartitionMachine {
         if self.tables.bundles.contains_key(&prepare.id) {
             return Err(Refusal::PlanOutdated);
         }
-        self.check_bundle(&prepare.bundle, SPARE_LANES)
+        self.check_bundle(&prepare.bundle, SPARE_LANES, duplicates)
     }
 
     /// Whether all of it can be done now.
-    fn check_bundle(&self, bundle: &Bundle, spare_lanes: u32) -> Result<(), Refusal> {
+    pub(super) fn check_bundle(
+        &self,
+        bundle: &Bundle,
+        spare_lanes: u32,
+        duplicates: Duplicates,
+    ) -> Result<(), Refusal> {
         for (at, id) in (0..).zip(&bundle.leases) {
             let live = self.live_leases(*id, None);
             if live.is_empty() {
@@ -101,7 +114,9 @@ impl PartitionMachine {
         for (at, push) in (0..).zip(&bundle.pushes) {
             let planned = self.plan_push(push)?;
             let stored_before = |item: &PushItem| matches!(item, PushItem::DuplicateOf { .. });
-            if let Some((item, _)) = (0..).zip(&push.items).find(|(_, item)| stored_before(item)) {
+            if let Some((item, _)) = (0..).zip(&push.items).find(|(_, item)| stored_before(item))
+                && duplicates == Duplicates::Reject
+            {
                 return Err(Refusal::BundleDuplicate { push: at, item });
             }
             born += usize::from(planned.lane.is_none());
@@ -135,7 +150,7 @@ impl PartitionMachine {
 
     /// Carries a checked bundle out. Targets that are `gone` went with their queue or group since.
     /// `contexts` is `None` for the first version of the commands.
-    fn carry_out_bundle(
+    pub(super) fn carry_out_bundle(
         &mut self,
         bundle: &Bundle,
         contexts: Option<&[NackContext]>,
@@ -177,25 +192,40 @@ impl PartitionMachine {
         Bundled { acks, pushes }
     }
 
-    fn take_riders(&mut self, bundle: &Bundle, effects: &mut Vec<Effect>) {
+    pub(super) fn take_riders(&mut self, bundle: &Bundle, effects: &mut Vec<Effect>) {
         for rider in bundle.pushes.iter().filter_map(|push| push.rider.as_ref()) {
             self.take_row(rider, self.catalog_version(), effects);
         }
     }
 
-    /// Keeps a checked part until it is decided.
-    fn hold_bundle(&mut self, prepare: PrepareBundle, effects: &mut Vec<Effect>) {
+    /// Keeps a checked part until it is decided. It also holds `cursors`, each a lane and a group.
+    pub(super) fn hold_bundle(
+        &mut self,
+        prepare: PrepareBundle,
+        contexts: Option<Vec<NackContext>>,
+        cursors: &[(LaneId, &str)],
+        effects: &mut Vec<Effect>,
+    ) {
         let id = prepare.id;
+        if let Some(contexts) = contexts {
+            self.touch(RowKey::NackContexts(id));
+            self.tables.nack_contexts.insert(id, contexts);
+        }
         let mut held = Vec::new();
         for lease in &prepare.bundle.leases {
             for (lane, group, _) in self.live_leases(*lease, None) {
                 held.extend(self.hold(id, lane, group, effects));
             }
         }
-        for ack in &prepare.bundle.acks {
-            let queue = self.tables.lanes[&ack.lane].queue;
-            let group = self.index.queues[&queue].by_name[&ack.group];
-            held.extend(self.hold(id, ack.lane, group, effects));
+        let acked = prepare
+            .bundle
+            .acks
+            .iter()
+            .map(|ack| (ack.lane, ack.group.as_str()));
+        for (lane, group) in acked.chain(cursors.iter().copied()) {
+            let queue = self.tables.lanes[&lane].queue;
+            let group = self.index.queues[&queue].by_name[group];
+            held.extend(self.hold(id, lane, group, effects));
         }
         let state = BundleState::Prepared(Prepared {
             decider: prepare.decider,
@@ -329,6 +359,8 @@ impl PartitionMachine {
         } else {
             BundleEnd::Aborted
         };
+        let payload_at = finish.commit.then_some(finish.block.at);
+        self.finish_state(finish.id, payload_at, &gone, &mut effects);
         let reply = Reply::BundleFinished(end);
         self.keep_answer(&key, &reply);
         Outcome {

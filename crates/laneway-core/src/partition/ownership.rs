@@ -5,6 +5,7 @@ use crate::command::{Bundle, Command, Nack, Push, WithNacks};
 use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
 use crate::messages::{MessageCommand, Operation};
+use crate::state::{CursorMove, StateCommand, StatePart};
 
 impl PartitionMachine {
     pub(super) fn owns_slots_of(&self, command: &Command) -> bool {
@@ -29,8 +30,17 @@ impl PartitionMachine {
             | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => owns_bundle(&prepare.bundle),
             Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
             Command::Controls(ControlCommand::Intervene(intervention)) => owns(intervention.lane.slot()),
+            Command::State(StateCommand::Transact(transaction)) => {
+                let StatePart {
+                    operations, moves, ..
+                } = &transaction.state;
+                let keys = operations.iter().map(|operation| operation.key.slot());
+                owns_bundle(transaction.lanes.bundle())
+                    && keys.chain(moves.iter().map(CursorMove::slot)).all(owns)
+            }
             // These act only on the rows that are here.
             Command::Messages(MessageCommand::PutQueue(_) | MessageCommand::Trim)
+            | Command::State(StateCommand::Claim(_) | StateCommand::DropStreamState { .. })
             | Command::Claim(_)
             | Command::Extend(_)
             | Command::ReleaseClaim(_)

@@ -308,6 +308,7 @@ impl PartitionMachine {
             .iter()
             .map(|pin| (pin.0, pin.1))
             .chain(self.messages().pins())
+            .chain(self.tables.state.pins())
     }
 
     /// Every lane with its head, ascending, those that await a sweep included: what stores must still know of.
@@ -317,6 +318,7 @@ impl PartitionMachine {
             .iter()
             .map(|(id, lane)| (*id, lane.head))
             .chain(self.messages().heads())
+            .chain(self.tables.state.heads())
     }
 
     /// Head and tail of a live lane of either kind of queue. Every payload between them must exist.

@@ -12,12 +12,13 @@ use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::RowKey;
 
 impl PartitionMachine {
-    /// Whether a lane has no message, lease or dead letter.
+    /// Whether a lane has no message, lease, dead letter or stream state.
     pub fn is_reclaimable(&self, id: LaneId) -> bool {
         self.live_lane(id).is_some_and(|lane| {
             lane.head == lane.tail
                 && lane.groups.iter().all(|group| group.lease.is_none())
                 && self.dead_letters_of_lane(id).next().is_none()
+                && !self.has_stream_state(id)
         })
     }
 

@@ -6,7 +6,7 @@ use super::PartitionMachine;
 use super::index::GroupNumber;
 use crate::command::{Seek, SeekTo};
 use crate::ids::{LaneId, Offset, QueueId};
-use crate::reply::{Outcome, Refusal, Reply};
+use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::Lease;
 use crate::settings::GroupStart;
 
@@ -42,19 +42,11 @@ impl PartitionMachine {
         }
         let mut effects = Vec::new();
         for id in &lanes {
-            self.end_lease(*id, group);
-            self.clear_failures(*id, group);
-            self.unpark_for_seek(*id, group);
-            let lane = self.lane_mut(*id);
             let cursor = match &offsets {
-                None => lane.tail,
-                Some(offsets) => offsets.get(id).copied().unwrap_or_default().min(lane.tail),
+                None => Offset(u64::MAX),
+                Some(offsets) => offsets.get(id).copied().unwrap_or_default(),
             };
-            let state = &mut lane.groups[group.at()];
-            state.cursor = cursor;
-            state.retries_used = 0;
-            state.attempt = 0;
-            self.refresh(*id, group, &mut effects);
+            self.seek_lane(*id, group, cursor, &mut effects);
         }
         let sought = u32::try_from(lanes.len()).expect("a partition has fewer than 2^32 lanes");
         Outcome {
@@ -62,6 +54,25 @@ impl PartitionMachine {
             changes: Vec::new(),
             effects,
         }
+    }
+
+    /// Sets one cursor, at most to the tail.
+    pub(super) fn seek_lane(
+        &mut self,
+        id: LaneId,
+        group: GroupNumber,
+        to: Offset,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.end_lease(id, group);
+        self.clear_failures(id, group);
+        self.unpark_for_seek(id, group);
+        let lane = self.lane_mut(id);
+        let state = &mut lane.groups[group.at()];
+        state.cursor = to.min(lane.tail);
+        state.retries_used = 0;
+        state.attempt = 0;
+        self.refresh(id, group, effects);
     }
 
     /// A group that was to start at a time still to come has started: it no longer passes over what is pushed until then.

@@ -10,6 +10,7 @@ use crate::messages::MessageKey;
 use crate::reply::{Outcome, Reply, StoreChange};
 use crate::rows::{MetaRow, Row, RowKey};
 use crate::slots::{Split, SplitReply};
+use crate::state::StateKey;
 
 impl PartitionMachine {
     /// The cluster's partition count after the latest split here, or 0. Smaller slot tables are wrong about this partition.
@@ -110,7 +111,10 @@ impl PartitionMachine {
     /// The slot that an existing row moves with.
     fn slot_of(&self, key: RowKey) -> Option<Slot> {
         match key {
-            RowKey::Slot(slot) | RowKey::OffsetFloor(_, slot) => Some(slot),
+            RowKey::Slot(slot) | RowKey::OffsetFloor(_, slot) | RowKey::State(StateKey::Slot(slot)) => {
+                Some(slot)
+            }
+            RowKey::State(StateKey::Record(id)) => Some(id.slot),
             RowKey::Lane(lane)
             | RowKey::LaneStart(lane)
             | RowKey::Addressee(lane, _)
@@ -128,6 +132,7 @@ impl PartitionMachine {
             | RowKey::Request(_)
             | RowKey::Bundle(_)
             | RowKey::NackContexts(_)
+            | RowKey::State(StateKey::Prepared(_))
             | RowKey::Messages(
                 MessageKey::LaneCounter | MessageKey::Queue(_) | MessageKey::Acks(_) | MessageKey::Reply(_),
             ) => None,

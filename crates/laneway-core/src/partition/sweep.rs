@@ -79,6 +79,7 @@ impl PartitionMachine {
         }
         self.remove_control_row(ControlKey::Failures(id));
         self.forget_addressees(id, lane.tail);
+        self.drop_stream_state(id);
         self.remove_control_row(ControlKey::Parking(id));
         self.remove_row(RowKey::Lane(id));
     }

@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use super::MessageTables;
 use super::controls::ControlTable;
+use super::state::StateTable;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
@@ -34,6 +35,7 @@ pub(super) struct Tables {
     pub(super) addressees: BTreeMap<(LaneId, Offset), String>,
     pub(super) messages: MessageTables,
     pub(super) controls: ControlTable,
+    pub(super) state: StateTable,
 }
 
 impl Tables {
@@ -57,6 +59,7 @@ impl Tables {
             addressees: BTreeMap::new(),
             messages: MessageTables::default(),
             controls: ControlTable::default(),
+            state: StateTable::default(),
         }
     }
 
@@ -79,6 +82,7 @@ impl Tables {
             RowKey::Addressee(lane, offset) => self.addressees.contains_key(&(lane, offset)),
             RowKey::Messages(key) => self.messages.contains(key),
             RowKey::Controls(key) => self.controls.get(key).is_some(),
+            RowKey::State(key) => self.state.contains(key),
         }
     }
 
@@ -127,6 +131,7 @@ impl Tables {
             }
             RowKey::Messages(key) => self.messages.row(key).map(Row::Messages),
             RowKey::Controls(key) => self.controls.get(key).cloned().map(Row::Controls),
+            RowKey::State(key) => self.state.row(key).map(Row::State),
         }
     }
 
@@ -179,6 +184,7 @@ impl Tables {
             }
             (RowKey::Messages(key), Row::Messages(row)) => return self.messages.put(key, row),
             (RowKey::Controls(key), Row::Controls(row)) => return self.controls.put(key, row),
+            (RowKey::State(key), Row::State(row)) => return self.state.put(key, row),
             (_, _) => return false,
         }
         true
@@ -203,6 +209,7 @@ impl Tables {
             RowKey::Addressee(lane, offset) => drop(self.addressees.remove(&(lane, offset))),
             RowKey::Messages(key) => self.messages.remove(key),
             RowKey::Controls(key) => drop(self.controls.remove(key)),
+            RowKey::State(key) => self.state.remove(key),
         }
     }
 
@@ -211,11 +218,8 @@ impl Tables {
         let group = |(queue, number)| RowKey::Group(queue, number);
         (after.is_none().then_some(RowKey::Meta).into_iter())
             .chain(beyond(&self.slots, after, RowKey::Slot, |key| {
-                if let RowKey::Slot(slot) = key {
-                    Some(slot)
-                } else {
-                    None
-                }
+                let RowKey::Slot(slot) = key else { return None };
+                Some(slot)
             }))
             .chain(beyond(&self.queues, after, RowKey::Queue, |key| {
                 if let RowKey::Queue(queue) = key {
@@ -278,6 +282,7 @@ impl Tables {
             .chain(self.split.map(|_| RowKey::Split).filter(|key| after < Some(*key)))
             .chain(self.controls.keys_after(after))
             .chain(self.addressee_keys_after(after))
+            .chain(self.state.keys_after(after))
     }
 
     /// The same for rows that extend a transaction, a queue or a lane.

@@ -35,6 +35,8 @@ tables! {
     PLACEMENT_UNDO = 95,
     /// How far a growth's splits have been sent.
     SPLITS_SENT = 96,
+    /// The queries of streams.
+    STREAM_QUERIES = 140,
     /// The members of the cluster, and where replicas are placed.
     LAYOUT = 200,
     /// The partition count.

@@ -53,10 +53,6 @@ fn warn_of_unenforced(settings: &QueueSettings) {
         ("maxSize", settings.messages_max != defaults.messages_max),
         ("priority", settings.priority != defaults.priority),
         (
-            "maxWaitTimeSeconds",
-            settings.wait_seconds_max != defaults.wait_seconds_max,
-        ),
-        (
             "minPopWaitTime",
             settings.pop_wait_ms_min != defaults.pop_wait_ms_min,
         ),

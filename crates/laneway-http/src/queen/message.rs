@@ -195,7 +195,9 @@ fn answer(info: &MessageInfo) -> Result<MessageDetail<'_>, ApiError> {
         data: Cow::Borrowed(payload),
         payload: Cow::Borrowed(payload),
         trace_id: info.message.trace_id.map(|id| UuidText::new(id).to_string()),
-        producer_sub: info.message.producer.clone(),
+        producer_sub: super::headers::annotations(&info.message)
+            .producer
+            .map(str::to_owned),
         created_at: stamp::micros(info.message.created),
         offset: info.message.offset.0,
         partition_id: info.lane.to_string(),
@@ -231,7 +233,9 @@ fn row(info: &MessageInfo) -> Result<MessageRow<'_>, ApiError> {
         data: Cow::Borrowed(payload),
         payload: Cow::Borrowed(payload),
         trace_id: info.message.trace_id.map(|id| UuidText::new(id).to_string()),
-        producer_sub: info.message.producer.clone(),
+        producer_sub: super::headers::annotations(&info.message)
+            .producer
+            .map(str::to_owned),
         created_at: stamp::micros(info.message.created),
         offset: info.message.offset.0,
         queue: Cow::Borrowed(&info.queue.name),

@@ -117,7 +117,19 @@ async fn answer(
     if reply.lanes.is_empty() && reply.conflation == Conflation::default() {
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let format = if framed { Format::Frames } else { Format::Json };
+    // A frame has no place for headers, and clients accept JSON in any case.
+    let has_headers = || {
+        reply
+            .lanes
+            .iter()
+            .flat_map(|lane| &lane.messages)
+            .any(|message| super::headers::annotations(message).headers.is_some())
+    };
+    let format = if framed && !has_headers() {
+        Format::Frames
+    } else {
+        Format::Json
+    };
     Ok(respond(gateway, &queue, &group, reply, format))
 }
 
@@ -239,10 +251,12 @@ fn group_start(query: &Query, default: GroupStart) -> Result<GroupStart, ApiErro
         }
         None => {}
     }
-    let Some(mode) = query.text("subscriptionMode") else {
-        return Ok(default);
-    };
-    Ok(match mode.trim().to_ascii_lowercase().as_str() {
+    Ok(subscription_mode(query.text("subscriptionMode"), default))
+}
+
+pub(super) fn subscription_mode(mode: Option<&str>, default: GroupStart) -> GroupStart {
+    let Some(mode) = mode else { return default };
+    match mode.trim().to_ascii_lowercase().as_str() {
         // The published clients' tests use `from_beginning`.
         "all" | "earliest" | "from_beginning" => GroupStart::Beginning,
         "new" | "latest" => GroupStart::Registration,
@@ -255,7 +269,7 @@ fn group_start(query: &Query, default: GroupStart) -> Result<GroupStart, ApiErro
             warning::unknown_word("subscriptionMode", mode, meaning, "all, earliest, new, latest");
             default
         }
-    })
+    }
 }
 
 /// The answer's body. Asking for its first frame counts as delivery; being dropped before gives the claim back.

@@ -8,15 +8,18 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use laneway_node::internal::Annotations;
 use laneway_node::{PushItem, PushReply, PushRequest, RequestId};
+use laneway_wire::input::with_extensions;
 use laneway_wire::limits::LANE_DEFAULT;
-use laneway_wire::{PushResult, PushStatus};
+use laneway_wire::state::Extensions;
+use laneway_wire::{Object, PushResult, PushStatus};
 use serde::ser::SerializeSeq;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::binary;
 use super::spans::TracedPush;
+use super::{binary, headers};
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -44,6 +47,7 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         (request, false)
     };
     scope::check_pushes(caller(&parts.extensions), &request.items)?;
+    headers::check_level(&gateway, &request.items).await?;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     let items = request.items.clone();
     let replies = if items.is_empty() {
@@ -82,7 +86,12 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
 
 /// Who sends the messages of a request.
 pub(crate) fn producer(parts: &Parts) -> Option<Arc<str>> {
-    caller(&parts.extensions).subject()
+    let subject = caller(&parts.extensions).subject()?;
+    Annotations {
+        producer: Some(&subject),
+        ..Annotations::default()
+    }
+    .write()
 }
 
 /// The short answer.
@@ -139,14 +148,25 @@ pub(crate) fn parse(
     body: &Bytes,
     items_max: usize,
 ) -> Result<PushRequest, ApiError> {
-    let request: laneway_wire::PushRequest<'_> =
-        json::parse_limited(body, items_max, ApiError::too_many_items)?;
+    let (request, has_headers) =
+        with_extensions(|| json::parse_limited(body, items_max, ApiError::too_many_items));
+    let request: laneway_wire::PushRequest<'_> = request?;
     let mut items = Vec::with_capacity(request.items.len());
     let mut lanes = Lanes::of(producer);
     for (index, item) in request.items.iter().enumerate() {
         let place = || format!("items[{index}]");
         let (lane, id) = (item.partition.as_deref(), item.transaction_id.as_deref());
         items.push(lanes.item(body, place, &item.queue, lane, id, item.payload)?);
+    }
+    if has_headers {
+        let extensions: Extensions<'_> = json::parse(body)?;
+        for (at, (item, Object(given))) in items
+            .iter_mut()
+            .zip(extensions.items.iter().flatten())
+            .enumerate()
+        {
+            headers::attach(item, given.headers).map_err(|error| error.at("item", at))?;
+        }
     }
     Ok(PushRequest { request_id, items })
 }

@@ -251,7 +251,9 @@ fn row(info: &DeadLetterInfo) -> Result<DeadLetterRow<'_>, ApiError> {
         retry_count: info.row.retries_used,
         created_at: filed.clone(),
         failed_at: filed,
-        producer_sub: info.message.producer.clone(),
+        producer_sub: super::headers::annotations(&info.message)
+            .producer
+            .map(str::to_owned),
     })
 }
 

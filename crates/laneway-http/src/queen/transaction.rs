@@ -12,19 +12,24 @@ use bytes::Bytes;
 use laneway_core::ids::{BundleId, parse_uuid};
 use laneway_core::reply::AckedItem;
 use laneway_node::access::Permission;
-use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactOutcome, TransactReply, TransactRequest};
+use laneway_node::internal::state::{Aborted, Committed, Transacted};
+use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactRequest};
+use laneway_wire::input::{is_empty_value, with_extensions};
 use laneway_wire::limits::TRANSACTION_BYTES_MAX;
+use laneway_wire::state::{AnyResult, Extensions, TransactionCommitted};
 use laneway_wire::{
     AckRequest, Object, TransactionCounts, TransactionOperation, TransactionPush, TransactionResponse,
     TransactionResult,
 };
 
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
 use super::ack::{Groups, refusal_text};
-use super::binary;
 use super::push::{self, Lanes};
 use super::spans::TracedPush;
+use super::state::riders::Riders;
+use super::{binary, headers};
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -39,6 +44,7 @@ pub(crate) struct Parsed {
     order: Vec<Kind>,
     /// The answer is to have counts in place of results.
     counts: bool,
+    riders: Riders,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +78,7 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
         mut request,
         order,
         counts,
+        riders,
     } = match read(&gateway, &parts, &mut received) {
         Ok(parsed) => parsed,
         Err(Unfit::Body(error)) => return Err(error),
@@ -83,39 +90,66 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     }
     scope::check_pushes(caller, &request.pushes)?;
     scope::check_acks(&gateway, caller, &request.acks).await?;
+    headers::check_level(&gateway, &request.pushes).await?;
+    gateway.bodies.charge(&mut received, riders.decoded_bytes())?;
+    let riders = match Box::pin(riders.admit(&gateway, caller)).await? {
+        Ok(riders) => riders,
+        Err(error) => return Ok(rolled_back(BundleId(0), "queue_not_found", error)),
+    };
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.pushes);
-    let TransactReply { id, outcome } = gateway.node.transact(request.clone()).await?;
-    let (acks, pushes) = match outcome {
-        TransactOutcome::Committed { acks, pushes } => (acks, pushes),
-        TransactOutcome::RolledBack(rollback) => {
-            let (reason, error) = told(&request, rollback);
+    let Transacted { id, outcome } = gateway.node.state().transact(&request, &riders.state).await?;
+    let Committed {
+        acks,
+        pushes,
+        results: of_state,
+        ..
+    } = match outcome {
+        Ok(committed) => committed,
+        Err(Aborted::Precondition(at, result)) => return riders.precondition(id, order.len(), at, &result),
+        Err(Aborted::Lanes(rollback)) => {
+            let (reason, error) = rollback_text(&request, rollback);
             return Ok(rolled_back(id, reason, error));
+        }
+        Err(Aborted::Move(_) | Aborted::LaneUnknown) => {
+            let error = "the offset of a position is beyond the end of its lane; the transaction is rolled back, nothing was done";
+            return Ok(rolled_back(id, "offset_out_of_range", error.to_owned()));
         }
     };
     if let Some(traced) = traced {
         traced.finish(&request.pushes, &pushes);
     }
     let counts = counts.then(|| count(&acks, &pushes));
-    let mut results = Vec::new();
-    if counts.is_none() {
-        let mut acks = request.acks.iter().zip(acks);
-        let mut pushes = request.pushes.iter().zip(&pushes);
-        results.extend(order.iter().enumerate().filter_map(|(index, kind)| match kind {
-            Kind::Ack => acks.next().map(|(item, acked)| ack_result(index, item, acked)),
-            Kind::Push => pushes.next().map(|(item, reply)| push_result(index, item, reply)),
-        }));
-    }
+    let mut results = if counts.is_none() {
+        lane_results(&request, &order, acks, &pushes)
+    } else {
+        Vec::new()
+    };
+    let of_state = Box::pin(riders.results(&gateway, order.len(), &of_state)).await?;
+    results.extend(of_state.into_iter().map(AnyResult::State));
     Ok(json::response(
         StatusCode::OK,
-        &TransactionResponse {
-            transaction_id: Cow::Owned(id.to_string()),
+        &TransactionCommitted {
+            transaction_id: id.to_string(),
             success: true,
-            reason: None,
-            error: None,
             results,
             counts,
         },
     ))
+}
+
+fn lane_results<'a>(
+    request: &'a TransactRequest,
+    order: &[Kind],
+    acks: Vec<AckedItem>,
+    pushes: &[PushReply],
+) -> Vec<AnyResult<'a>> {
+    let mut acks = request.acks.iter().zip(acks);
+    let mut pushes = request.pushes.iter().zip(pushes);
+    let results = order.iter().enumerate().filter_map(|(index, kind)| match kind {
+        Kind::Ack => acks.next().map(|(item, acked)| ack_result(index, item, acked)),
+        Kind::Push => pushes.next().map(|(item, reply)| push_result(index, item, reply)),
+    });
+    results.map(AnyResult::Lane).collect()
 }
 
 /// Reads and checks a body of either form.
@@ -203,7 +237,7 @@ fn rolled_back(id: BundleId, reason: &'static str, error: String) -> Response {
 }
 
 /// Reason and text. Clients look for `QDUP` and for the word lease.
-fn told(request: &TransactRequest, rollback: Rollback) -> (&'static str, String) {
+pub(super) fn rollback_text(request: &TransactRequest, rollback: Rollback) -> (&'static str, String) {
     match rollback {
         Rollback::Duplicate { place } => {
             let item = &request.pushes[place];
@@ -236,14 +270,14 @@ fn told(request: &TransactRequest, rollback: Rollback) -> (&'static str, String)
 
 /// Reads and checks a body. Payloads stay where they are: slices of it.
 pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, Unfit> {
-    let given: laneway_wire::TransactionRequest<'_> = json::parse(body)?;
-    for (name, riders) in [("kv", &given.kv), ("timers", &given.timers)] {
-        if riders.as_ref().is_some_and(|riders| !riders.is_empty()) {
-            let text = format!("{name} operations are not supported; nothing was done");
-            return Err(Unfit::Operation(text));
-        }
-    }
-    let riders = given.kv.is_some() || given.timers.is_some();
+    let (given, is_extended) = with_extensions(|| json::parse(body));
+    let given: laneway_wire::TransactionRequest<'_> = given?;
+    let extensions: Option<Extensions<'_>> = is_extended.then(|| json::parse(body)).transpose()?;
+    let positions = extensions
+        .as_ref()
+        .and_then(|body| body.positions)
+        .filter(|raw| !is_empty_value(raw.get()));
+    let riders = given.kv.is_some() || given.timers.is_some() || positions.is_some();
     if given.operations.is_none() && given.required_leases.is_none() && !riders {
         // An empty transaction is one; a misspelt one had better not succeed.
         let members: BTreeMap<Cow<'_, str>, Option<IgnoredAny>> = json::parse(body)?;
@@ -256,6 +290,8 @@ pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, 
         request: TransactRequest::default(),
         order: Vec::new(),
         counts: false,
+        riders: Riders::parse(&given, positions, producer.as_ref())
+            .map_err(|error| Unfit::Body(error.rolled_back()))?,
     };
     for lease in given.required_leases.iter().flatten() {
         parsed.request.leases.push(lease.parse());
@@ -282,11 +318,10 @@ pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, 
                 };
                 for (number, item) in items.into_iter().enumerate() {
                     let place = || format!("operations[{at}].items[{number}]");
+                    let mut item = push_item(body, place, item, &mut lanes)?;
+                    headers::attach(&mut item, headers_of(extensions.as_ref(), at, number))?;
                     parsed.order.push(Kind::Push);
-                    parsed
-                        .request
-                        .pushes
-                        .push(push_item(body, place, item, &mut lanes)?);
+                    parsed.request.pushes.push(item);
                 }
             }
             other => {
@@ -299,6 +334,16 @@ pub(crate) fn parse(producer: Option<Arc<str>>, body: &Bytes) -> Result<Parsed, 
         }
     }
     Ok(parsed)
+}
+
+/// The headers of one item of a push, or else those of the whole operation.
+fn headers_of<'a>(body: Option<&Extensions<'a>>, operation: usize, item: usize) -> Option<&'a RawValue> {
+    let Object(operation) = body?.operations.as_ref()?.get(operation)?;
+    let own = operation
+        .items
+        .as_ref()
+        .and_then(|items| items.get(item)?.0.headers);
+    own.or(operation.headers)
 }
 
 fn ack_of<'a>(at: usize, operation: &TransactionOperation<'a>) -> Result<AckRequest<'a>, Unfit> {

@@ -39,6 +39,8 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::SubscriptionsManage if method == "post" => Some(AuditAction::Subscribe),
         // The catalog records key changes itself.
         Permission::Keys => None,
+        // Deleting a key or a timer is a worker's everyday traffic, like an ack.
+        Permission::Send | Permission::StateWrite => None,
         _ => (method == "delete").then_some(AuditAction::Delete),
     }
 }

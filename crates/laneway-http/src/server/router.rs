@@ -50,6 +50,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let mut routes = Vec::new();
     routes.extend(laneway_wire::queen_routes!(bind));
     routes.extend(laneway_wire::controls_routes!(bind));
+    routes.extend(laneway_wire::state_routes!(bind));
     routes.extend(laneway_wire::queues_routes!(bind));
     routes.extend(laneway_wire::inspect_routes!(bind));
     routes.extend(laneway_wire::stuck_routes!(bind));
@@ -139,6 +140,14 @@ fn operation(method: &str, path: &str) -> &'static Operation {
 
 /// A lane queue and its lanes may have the empty name, which needs patterns of its own.
 fn patterns(operation: &Operation) -> Vec<String> {
+    // The key of an entry or a timer may contain slashes.
+    if let Some(start) = operation
+        .path
+        .strip_suffix("}/{name}")
+        .filter(|start| start.starts_with("/api/v1/"))
+    {
+        return vec![format!("{start}}}/{{*name}}")];
+    }
     let mut patterns = vec![operation.path.to_owned()];
     if operation.path.contains("{queue}") {
         patterns.push(operation.path.replace("{queue}", ""));

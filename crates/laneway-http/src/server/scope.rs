@@ -11,7 +11,7 @@ use crate::names::Segments;
 use crate::query::Query;
 
 /// Routes whose handlers check the queues in the body, or filter their response.
-const CHECKED_BY_HANDLER: [&str; 10] = [
+const CHECKED_BY_HANDLER: [&str; 20] = [
     "/api/v1/push",
     "/api/v1/ack",
     "/api/v1/ack/batch",
@@ -22,6 +22,16 @@ const CHECKED_BY_HANDLER: [&str; 10] = [
     "/api/v1/traces",
     "/api/v1/resources/queues",
     "/api/v1/status/queues",
+    "/api/v1/kv",
+    "/api/v1/kv/{ns}/{name}",
+    "/api/v1/resources/kv/list",
+    "/api/v1/locks",
+    "/api/v1/timers",
+    "/streams/v1/queries",
+    "/streams/v1/state/get",
+    "/streams/v1/state/partitions",
+    "/streams/v1/cycle",
+    "/streams/v1/claim",
 ];
 
 /// Routes that `?queue=` limits to one queue.

@@ -49,11 +49,15 @@ pub enum Permission {
     /// Read routing hints. Whoever has [`Self::Send`] or [`Self::Receive`] has this too.
     #[doc(hidden)]
     Routing,
+    /// Read KV entries, locks and stream state. Whoever has [`Self::StateWrite`] has this too.
+    StateRead,
+    /// Change them.
+    StateWrite,
 }
 
 impl Permission {
     /// What can be granted without a role. `Keys` could create an admin key, and `Cluster` could download a backup.
-    pub(super) const SINGLE: [Self; 17] = [
+    pub(super) const SINGLE: [Self; 19] = [
         Self::QueuesCreate,
         Self::QueuesUpdate,
         Self::QueuesDelete,
@@ -71,6 +75,8 @@ impl Permission {
         Self::Monitor,
         Self::Audit,
         Self::QuotasRead,
+        Self::StateRead,
+        Self::StateWrite,
     ];
 
     /// Its name in keys, tokens and errors. Unlike that of a role, it contains a dot.
@@ -96,6 +102,8 @@ impl Permission {
             Self::Keys => "keys.manage",
             Self::Cluster => "cluster.manage",
             Self::QuotasRead => "quotas.read",
+            Self::StateRead => "state.read",
+            Self::StateWrite => "state.write",
         }
     }
 
@@ -116,8 +124,16 @@ impl Permission {
             "queues-read-only" => matches!(self, QueuesList | Peek),
             "read-only" => matches!(
                 self,
-                QueuesList | Peek | RedrivesList | SubscriptionsList | Monitor | Audit | QuotasRead
+                QueuesList
+                    | Peek
+                    | RedrivesList
+                    | SubscriptionsList
+                    | Monitor
+                    | Audit
+                    | QuotasRead
+                    | StateRead
             ),
+            "state.write" | "state.*" => matches!(self, StateRead | StateWrite),
             _ => match grant.strip_suffix('*') {
                 Some(prefix) => {
                     prefix.starts_with("queues.") && prefix.ends_with('.') && self.name().starts_with(prefix)

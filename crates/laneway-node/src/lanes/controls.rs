@@ -5,6 +5,7 @@ pub(crate) mod delete;
 pub(crate) mod diagnose;
 mod expired;
 pub(crate) mod head;
+mod max_wait;
 pub(crate) mod purge;
 
 use std::time::Duration;
@@ -80,8 +81,11 @@ impl LaneControls {
             .is_some_and(|row| self.local(row.id).paused)
     }
 
-    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 1] {
-        [tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone()))]
+    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 2] {
+        [
+            tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone())),
+            tokio::spawn(max_wait::enforce(self.lanes.clone())),
+        ]
     }
 
     fn local(&self, queue: QueueId) -> Controls {

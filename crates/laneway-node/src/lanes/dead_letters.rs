@@ -360,8 +360,8 @@ pub(crate) async fn prepare_replay(
     }
     let mut frame = BytesMut::with_capacity(payload.len() + 64);
     let id = replay_transaction_id(&named.row);
-    let producer = message.producer.as_deref();
-    codec::push_frame(&mut frame, &id, message.trace_id, producer, &payload);
+    let producer = super::annotations::Annotations::for_copy(message.producer.as_deref());
+    codec::push_frame(&mut frame, &id, message.trace_id, producer.as_deref(), &payload);
     check_bytes(frame.len())?;
     Ok(Some(PreparedReplay {
         row: named.row.id,

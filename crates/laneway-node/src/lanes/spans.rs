@@ -52,7 +52,7 @@ impl Lanes {
         Ok(reply)
     }
 
-    async fn trace_dead_letters(&self, acks: &[AckItem], is_dead: impl Fn(usize) -> bool) {
+    pub(super) async fn trace_dead_letters(&self, acks: &[AckItem], is_dead: impl Fn(usize) -> bool) {
         let (mut seen, mut calls) = (BTreeSet::new(), Vec::new());
         for (at, ack) in acks.iter().enumerate() {
             if let Ok(lane) = ack.lane

@@ -6,35 +6,35 @@
 //! decision, and the participants commit after it. If this gateway dies on the way, the partitions finish the transaction
 //! themselves ([`super::overdue`]).
 
+mod part;
 mod steps;
+mod with_state;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use laneway_core::ids::{BundleId, LaneId, LeaseId, MessageId, PartitionId, Slot};
 use laneway_core::reply::{AckedItem, Bundled, Pushed as LanePushed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
-use laneway_replica::Replicas;
-use laneway_replica::partition::{Ask, BundleAsk, PartitionHandle, PushAsk};
-use laneway_replica::position::At;
-use serde::{Deserialize, Serialize};
 
+pub(crate) use self::part::TransactPart;
 use super::Lanes;
-use super::ack::{AckTarget, NO_SUCH_LEASE};
+use super::ack::AckTarget;
 use super::nack::first_error;
 use super::push::{self, LanePart};
+use super::state::{Aborted, Committed, StateRequest, StateResult, Transacted};
 use crate::api::{
     AckItem, AckOutcome, ErrorClass, PushReply, Pushed, QUEUE_MODE_GROUP, RequestError, Rollback,
     TransactOutcome, TransactReply, TransactRequest,
 };
 use crate::encryption::Keyring;
-use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
+use crate::routing::{RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
 /// A request with its acks grouped by lane and consumer group, and its pushes by lane.
 struct Grouped<'a> {
     request: &'a TransactRequest,
+    state: &'a StateRequest,
     targets: Vec<Target>,
     lanes: Vec<LanePart>,
     /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
@@ -57,6 +57,17 @@ struct Share {
     leases: Vec<usize>,
     targets: Vec<usize>,
     lanes: Vec<usize>,
+    operations: Vec<usize>,
+    moves: Vec<usize>,
+}
+
+/// A partition's response to its share.
+#[derive(Default)]
+struct PartReply {
+    /// `None` while the share is only prepared, and if it only reads.
+    bundled: Option<Bundled>,
+    results: Vec<StateResult>,
+    settled: Vec<u64>,
 }
 
 type Shares = BTreeMap<Route, Share>;
@@ -68,6 +79,8 @@ enum AttemptError {
     Refused(Route, Refusal),
     /// The transaction was aborted before the coordinator could commit it.
     Aborted,
+    /// The state store rejected one of its operations or cursor moves.
+    State(Aborted),
     Failed(RouteError),
 }
 
@@ -86,6 +99,23 @@ impl From<RouteError> for AttemptError {
 impl Lanes {
     /// Applies all acks and pushes of the request, or none.
     pub(crate) async fn transact(&self, request: TransactRequest) -> Result<TransactReply, RequestError> {
+        let Transacted { id, outcome } = self
+            .transact_with_state(&request, &StateRequest::default())
+            .await?;
+        let outcome = match outcome {
+            Ok(Committed { acks, pushes, .. }) => TransactOutcome::Committed { acks, pushes },
+            Err(Aborted::Lanes(rollback)) => TransactOutcome::RolledBack(rollback),
+            Err(other) => return Err(unexpected(&other)),
+        };
+        Ok(TransactReply { id, outcome })
+    }
+
+    /// The same, together with operations on the state store.
+    pub(super) async fn transact_with_state(
+        &self,
+        request: &TransactRequest,
+        state: &StateRequest,
+    ) -> Result<Transacted, RequestError> {
         self.check_ack_items(request.acks.len())?;
         for item in &request.pushes {
             self.check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
@@ -105,7 +135,7 @@ impl Lanes {
             self.router.discover(partition).await?;
         }
         self.router
-            .routed(|table| self.transact_routed(table, &request))
+            .routed(|table| self.transact_routed(table, request, state))
             .await
     }
 
@@ -113,13 +143,14 @@ impl Lanes {
         &self,
         table: RouteTable,
         request: &TransactRequest,
-    ) -> Result<TransactReply, RouteError> {
+        state: &StateRequest,
+    ) -> Result<Transacted, RouteError> {
         let mut id = BundleId(rand::random());
-        let rolled_back = |id, rollback| TransactReply {
+        let rolled_back = |id, rollback| Transacted {
             id,
-            outcome: TransactOutcome::RolledBack(rollback),
+            outcome: Err(Aborted::Lanes(rollback)),
         };
-        let grouped = match group_request(request) {
+        let grouped = match group_request(request, state) {
             Ok(grouped) => grouped,
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
@@ -137,9 +168,15 @@ impl Lanes {
             let queues = self.queues_for_push(&request.pushes).await?;
             let shares = partition_shares(&table, &grouped, &lease_routes, &queues);
             let (share, refusal) = match self.attempt(id, &grouped, &queues, &shares).await {
-                Ok(bundled) => {
-                    let outcome = merge_replies(&grouped, &shares, bundled);
-                    return Ok(TransactReply { id, outcome });
+                Ok(replies) => {
+                    let outcome = Ok(merge_replies(&grouped, &shares, replies));
+                    return Ok(Transacted { id, outcome });
+                }
+                Err(AttemptError::State(aborted)) => {
+                    return Ok(Transacted {
+                        id,
+                        outcome: Err(aborted),
+                    });
                 }
                 Err(AttemptError::Failed(error)) => return Err(error),
                 Err(AttemptError::Aborted) => (None, Refusal::BundlePending),
@@ -203,24 +240,18 @@ impl Lanes {
         grouped: &Grouped<'_>,
         queues: &Queues,
         shares: &Shares,
-    ) -> Result<Vec<Bundled>, AttemptError> {
+    ) -> Result<Vec<PartReply>, AttemptError> {
         if let [(&route, share)] = shares.iter().collect::<Vec<_>>()[..] {
             let part = grouped.part(share, queues, &self.keyring, None)?;
-            return match self.router.at_route(route, part).await?.noted() {
-                Reply::Bundled(bundled) => Ok(vec![bundled]),
-                Reply::Refused(refusal) => Err(AttemptError::Refused(route, refusal)),
-                reply => Err(unexpected(&reply).into()),
-            };
+            return Ok(vec![self.send_part(route, part, grouped, share).await?]);
         }
         // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later steps name no slot.
         let partitions: Vec<PartitionId> = shares.keys().map(|route| route.partition()).collect();
         let Some(&coordinator) = partitions.first() else {
             return Ok(Vec::new());
         };
-        if let Err(error) = self.prepare(id, grouped, queues, shares).await {
-            self.abort_in_background(id, partitions);
-            return Err(error);
-        }
+        let prepared = self.prepare(id, grouped, queues, shares).await;
+        let mut replies = prepared.inspect_err(|_| self.abort_in_background(id, partitions.clone()))?;
         let participants: Vec<PartitionId> = partitions[1..].to_vec();
         let decided = match self.commit_coordinator(id, coordinator, &participants).await {
             Ok(bundled) => bundled,
@@ -242,12 +273,34 @@ impl Lanes {
                 .map(|partition| self.commit_participant(id, *partition)),
         )
         .await;
-        let mut bundled = vec![decided];
-        for part in finished {
-            bundled.push(part?);
+        for (reply, bundled) in replies.iter_mut().zip([Ok(decided)].into_iter().chain(finished)) {
+            reply.bundled = Some(bundled?);
         }
         self.forget_in_background(id, coordinator);
-        Ok(bundled)
+        Ok(replies)
+    }
+
+    /// Has one partition apply or prepare its share.
+    async fn send_part(
+        &self,
+        route: Route,
+        part: TransactPart,
+        grouped: &Grouped<'_>,
+        share: &Share,
+    ) -> Result<PartReply, AttemptError> {
+        if !grouped.state.is_empty() {
+            return Box::pin(self.send_with_state(route, part, grouped.state, share)).await;
+        }
+        let bundled = match self.router.at_route(route, part).await?.noted() {
+            Reply::Bundled(bundled) => Some(bundled),
+            Reply::BundlePrepared => None,
+            Reply::Refused(refusal) => return Err(AttemptError::Refused(route, refusal)),
+            reply => return Err(unexpected(&reply).into()),
+        };
+        Ok(PartReply {
+            bundled,
+            ..PartReply::default()
+        })
     }
 }
 
@@ -285,14 +338,32 @@ fn partition_shares(
         let route = table.route(Slot::of(queues[&part.queue].id, &part.lane));
         shares.entry(route).or_default().lanes.push(at);
     }
+    for (at, op) in grouped.state.operations.iter().enumerate() {
+        shares
+            .entry(table.route(op.operation.key.slot()))
+            .or_default()
+            .operations
+            .push(at);
+    }
+    for (at, (cursor_move, _)) in grouped.state.moves.iter().enumerate() {
+        shares
+            .entry(table.route(cursor_move.slot()))
+            .or_default()
+            .moves
+            .push(at);
+    }
     shares
 }
 
 /// Puts the partitions' results into request order.
-fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, bundled: Vec<Bundled>) -> TransactOutcome {
+fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>) -> Committed {
     let mut acks = vec![AckedItem::Done; grouped.request.acks.len()];
     let mut pushes: Vec<Option<PushReply>> = vec![None; grouped.request.pushes.len()];
-    for (share, bundled) in shares.values().zip(bundled) {
+    let (mut results, mut settled) = (BTreeMap::new(), BTreeMap::new());
+    for (share, reply) in shares.values().zip(replies) {
+        results.extend(share.operations.iter().zip(reply.results));
+        settled.extend(share.moves.iter().zip(reply.settled));
+        let Some(bundled) = reply.bundled else { continue };
         for (target, acked) in share.targets.iter().zip(bundled.acks) {
             for (index, item) in grouped.targets[*target].indexes.iter().zip(acked.items) {
                 acks[*index] = item;
@@ -305,7 +376,9 @@ fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, bundled: Vec<Bundled>) 
         }
     }
     let pushes = pushes.into_iter();
-    TransactOutcome::Committed {
+    Committed {
+        results: results.into_values().collect(),
+        settled: settled.into_values().collect(),
         acks,
         pushes: pushes
             .map(|reply| reply.expect("each item is in one part"))
@@ -330,7 +403,7 @@ fn push_reply(pushed: Option<&LanePushed>, at: usize) -> PushReply {
     }
 }
 
-fn group_request(request: &TransactRequest) -> Result<Grouped<'_>, Rollback> {
+fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> Result<Grouped<'a>, Rollback> {
     let mut targets: Vec<Target> = Vec::new();
     let mut known: HashMap<(LaneId, &str), usize> = HashMap::new();
     for (place, item) in request.acks.iter().enumerate() {
@@ -364,6 +437,7 @@ fn group_request(request: &TransactRequest) -> Result<Grouped<'_>, Rollback> {
     leases.dedup();
     Ok(Grouped {
         request,
+        state,
         targets,
         lanes: push::group_by_lane(&request.pushes),
         leases,
@@ -440,87 +514,9 @@ fn rollback(grouped: &Grouped<'_>, share: &Share, refusal: Refusal) -> Option<Ro
     })
 }
 
-/// What a transaction asks of one partition.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct TransactPart {
-    /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
-    prepare: Option<(BundleId, PartitionId)>,
-    leases: Vec<LeaseId>,
-    /// The leases of the whole transaction. An ack without a lease may use any of them.
-    named_leases: Vec<LeaseId>,
-    acks: Vec<AckTarget>,
-    pushes: Vec<PushAsk>,
-}
-
-impl AtLeader for TransactPart {
-    const WRITES: bool = true;
-    type Answer = At<Reply>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<Reply>, RequestError> {
-        if !self.pushes.is_empty() {
-            replicas.check_disk()?;
-        }
-        let partition = replicas.own_partition(group)?;
-        // Until a new leader is serving, it may not know messages that the previous leader delivered.
-        partition.until_serving().await?;
-        let mut acks = Vec::with_capacity(self.acks.len());
-        for mut target in self.acks {
-            if target.lease.is_none() {
-                target.lease = implied_lease(partition, &target, &self.named_leases).await?;
-            }
-            let (ack, context, _) = target.resolve(replicas, partition).await?;
-            acks.push((ack, context.unwrap_or_default()));
-        }
-        let ask = BundleAsk {
-            prepare: self.prepare,
-            leases: self.leases,
-            acks,
-            pushes: self.pushes,
-        };
-        let bytes = ask.bytes();
-        push::check_bytes(bytes)?;
-        partition.ask(Ask::Bundle(ask), bytes).await
-    }
-
-    fn take_payload(&mut self) -> Vec<Bytes> {
-        self.pushes.iter_mut().flat_map(AtLeader::take_payload).collect()
-    }
-
-    fn set_payload(&mut self, mut payload: Bytes) -> bool {
-        self.pushes.iter_mut().all(|push| {
-            let bytes: usize = push.items.iter().map(|item| item.frame_bytes as usize).sum();
-            bytes <= payload.len() && push.set_payload(payload.split_to(bytes))
-        }) && payload.is_empty()
-    }
-}
-
-/// Chooses the lease for acks that name none: the one that holds their lane, if the transaction names it. Otherwise it
-/// returns another named lease, which the state machine rejects. That lease may have ended on this lane alone, and the ack
-/// must not settle messages that another consumer now holds.
-async fn implied_lease(
-    partition: &Arc<PartitionHandle>,
-    target: &AckTarget,
-    named: &[LeaseId],
-) -> Result<Option<LeaseId>, RequestError> {
-    match named {
-        [] if !target.is_nack() => return Ok(None),
-        [only] => return Ok(Some(*only)),
-        _ => {}
-    }
-    let (lane, group) = (target.lane, Arc::clone(&target.group));
-    let lease = partition
-        .look(move |running| running.machine.group(lane, &group)?.lease)
-        .await?;
-    let lease = lease.map(|lease| lease.id);
-    Ok(Some(match named.first() {
-        Some(first) => lease.filter(|id| named.contains(id)).unwrap_or(*first),
-        // Without a live lease, the transaction would commit and ignore the failure.
-        None => lease.unwrap_or(NO_SUCH_LEASE),
-    }))
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use laneway_core::ids::{CatalogVersion, QueueId};
     use laneway_core::settings::QueueSettings;
     use laneway_core::time::WallTime;
@@ -542,7 +538,8 @@ mod tests {
             }],
             ..TransactRequest::default()
         };
-        let grouped = group_request(&request).unwrap_or_else(|_| panic!("it has pushes only"));
+        let state = StateRequest::default();
+        let grouped = group_request(&request, &state).unwrap_or_else(|_| panic!("it has pushes only"));
         let share = Share {
             lanes: vec![0],
             ..Share::default()

@@ -138,6 +138,12 @@ verbs! {
         237: dead_letters::messages::ReplayLetter => dead_letters,
         238: lanes::dead_letters::ReplayToGroup => lanes,
         239: messages::redrive_coordinator::WaitingFor => messages,
+        240: lanes::state::leader::StateTransact => lanes,
+        241: lanes::state::listing::ListRecords => replicas,
+        242: lanes::state::listing::ListScopes => replicas,
+        243: lanes::state::streams::ClaimIdle => replicas,
+        244: lanes::state::streams::DropState => replicas,
+        245: lanes::state::listing::CountState => replicas,
     }
     at_node {
         15: cluster::Founded => cluster.founded,

@@ -45,6 +45,7 @@ impl Running {
             .open_bundles
             .send_if_modified(|known| std::mem::replace(known, open) != open);
         self.driver.finish_batch(done);
+        self.publish_next_timer();
         self.arm_timer();
     }
 
@@ -161,7 +162,9 @@ impl Running {
                     .dedup
                     .insert_for(*queue, key, place, stamps.wall, seconds);
             }
-            self.store(&change, stamps, place);
+            if let Some(change) = self.defer_release(change) {
+                self.store(&change, stamps, place);
+            }
         }
         self.record_effects(effects);
         self.handle

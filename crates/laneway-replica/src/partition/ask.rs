@@ -138,6 +138,9 @@ pub struct PartitionHandle {
     pub open_bundles: watch::Sender<usize>,
     /// Messages that this replica stored since the start of the process.
     pub stored: watch::Sender<u64>,
+    /// When the first timer is due, while this replica serves.
+    #[doc(hidden)]
+    pub next_timer: watch::Sender<Option<WallTime>>,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -166,6 +169,7 @@ impl PartitionHandle {
             applied_index: AtomicU64::new(0),
             open_bundles: watch::Sender::new(0),
             stored: watch::Sender::new(0),
+            next_timer: watch::Sender::new(None),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),
@@ -234,7 +238,7 @@ impl PartitionHandle {
     /// been, or may yet be, applied. Cancel safety: dropping the future does not withdraw a proposal; a claim
     /// that nobody waits for is released.
     pub async fn ask(&self, ask: Ask, bytes: usize) -> Result<At<Reply>, RequestError> {
-        let waiting = self.submit(ask, bytes)?;
+        let waiting = self.submit(ask.into(), bytes)?;
         waiting.outcome(self.link.waits, self).await
     }
 
@@ -245,7 +249,7 @@ impl PartitionHandle {
         let release = laneway_core::command::ReleaseClaim { lease_id, lanes };
         let (caller, _) = caller(None);
         let ask = Ask::Command(Command::ReleaseClaim(release), Bytes::new());
-        self.cast(Msg::Request(ask, caller));
+        self.cast(Msg::Request(ask.into(), caller));
     }
 
     /// Reads the machine as it is now; may miss what another leader has committed.

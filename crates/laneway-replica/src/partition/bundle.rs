@@ -168,7 +168,7 @@ impl Running {
     }
 }
 
-fn put_frames(payload: &mut BytesMut, frames: &[u8]) -> Block {
+pub(super) fn put_frames(payload: &mut BytesMut, frames: &[u8]) -> Block {
     let length = |bytes: usize| u32::try_from(bytes).expect("a request body is far below 4 GiB");
     let block = Block {
         at: length(payload.len()),

@@ -56,7 +56,11 @@ impl Running {
         if queued >= COMMANDS_ENOUGH || self.gathering.rounds >= ROUNDS_MAX {
             return false;
         }
-        let claims = self.driver.queued().filter(|(ask, _)| is_claim(ask)).count();
+        let claims = self
+            .driver
+            .queued()
+            .filter(|(request, _)| is_claim(&request.ask))
+            .count();
         if queued <= self.gathering.seen && claims >= self.gathering.woken.len() {
             return false;
         }
@@ -69,8 +73,8 @@ impl Running {
 
     fn wake_long_polls(&mut self) {
         let mut keys = Vec::new();
-        for (ask, _) in self.driver.queued().skip(self.gathering.seen) {
-            match ask {
+        for (request, _) in self.driver.queued().skip(self.gathering.seen) {
+            match &request.ask {
                 Ask::Push(push) => keys.extend(self.made_ready_by(push)),
                 Ask::Command(
                     Command::Messages(MessageCommand::Queue {

@@ -18,8 +18,12 @@ impl Running {
                 self.republish_ready();
                 tracing::info!(partition = %self.id, term, index = self.applied.map(|applied| applied.index), "partition serves");
                 self.arm_timer();
+                self.publish_next_timer();
             }
-            Event::StoppedServing => tracing::info!(partition = %self.id, "partition no longer leads here"),
+            Event::StoppedServing => {
+                self.handle.next_timer.send_replace(None);
+                tracing::info!(partition = %self.id, "partition no longer leads here");
+            }
             Event::Following => self.republish_ready(),
             Event::ProposalsFailed => self.overlay.clear(),
             Event::GroupStopped { reason } => {

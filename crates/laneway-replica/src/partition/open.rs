@@ -11,6 +11,7 @@ use laneway_storage::payload::{PayloadOptions, PayloadStore};
 use super::gather::Gathering;
 use super::overlay::Overlay;
 use super::ready::Readiness;
+use super::state::Releases;
 use super::timers::Timers;
 use super::{OpenError, Running, Stores};
 use crate::driver::{Driver, Recovery};
@@ -62,6 +63,7 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
         gathering: Gathering::default(),
         backlogged: false,
         timers: Timers::default(),
+        releases: Releases::new(),
         retention_scan: LaneScan::new(None),
         journal,
     })

@@ -4,14 +4,16 @@
 //! whose plan would depend on one waits at the head of the queue until the pipeline is empty.
 
 use laneway_core::command::Command;
+use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 
 use super::messages::dedup_keys;
+use super::state::Request;
 use super::{Ask, Running};
 
 impl Running {
     /// Whether the plan for `ask` is right whatever becomes of the entries in flight.
-    pub(super) fn is_independent(&self, ask: &Ask) -> bool {
+    pub(super) fn is_independent(&self, Request { ask, state }: &Request) -> bool {
         let is_free = |key| self.overlay.stored(key).is_none();
         match ask {
             Ask::Push(push) => {
@@ -38,7 +40,8 @@ impl Running {
                 _,
             ) => self.receive_has_work(*queue, *key),
             Ask::Command(command, _) => allows_pipelining(command),
-            Ask::Bundle(_) | Ask::Changes(_) => false,
+            Ask::Bundle(bundle) => state.is_some() && bundle.prepare.is_none() && bundle.pushes.is_empty(),
+            Ask::Changes(_) => false,
         }
     }
 }
@@ -59,6 +62,9 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
             operation,
             Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_)
         ),
+        Command::State(StateCommand::Transact(transaction)) => {
+            matches!(&transaction.lanes, LaneWork::Whole(whole) if whole.command.pushes.is_empty())
+        }
         _ => false,
     }
 }

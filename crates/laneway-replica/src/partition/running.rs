@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::journal::Position;
 use laneway_core::partition::{LaneScan, PartitionMachine};
 use laneway_core::reply::Reply;
@@ -21,6 +22,7 @@ use super::overlay::Overlay;
 use super::pipeline::allows_pipelining;
 use super::plan::Plan;
 use super::ready::Readiness;
+use super::state::{Releases, Request};
 use super::timers::Timers;
 use super::{Ask, Caller, LogPosition, OpenError, PartitionHandle, PartitionMsg, Stores};
 use crate::admission::overloaded;
@@ -48,6 +50,7 @@ pub struct Running {
     /// The last entry had no room for all queued requests.
     pub(super) backlogged: bool,
     pub(super) timers: Timers,
+    pub(super) releases: Releases,
     /// Where the next retention pass continues.
     pub(super) retention_scan: LaneScan,
     /// Records applied commands for debugging; off by default.
@@ -65,7 +68,7 @@ impl std::fmt::Debug for Running {
 impl Replica for Running {
     type Handle = PartitionHandle;
     type Machine = PartitionMachine;
-    type Request = Ask;
+    type Request = Request;
     type Reply = Reply;
     type Msg = PartitionMsg;
 
@@ -90,11 +93,11 @@ impl Replica for Running {
     }
 
     /// Under overload only new messages are rejected. Consumers are still served, because they relieve the partition.
-    fn on_request(&mut self, ask: Ask, caller: Caller) {
-        if ask.adds_messages() && self.is_overloaded() {
+    fn on_request(&mut self, request: Request, caller: Caller) {
+        if request.ask.adds_messages() && self.is_overloaded() {
             drop(caller.answer(Err(overloaded("writes"))));
         } else {
-            self.driver.enqueue(ask, Some(caller));
+            self.driver.enqueue(request, Some(caller));
         }
     }
 
@@ -144,7 +147,10 @@ impl Replica for Running {
     fn on_message(&mut self, message: PartitionMsg) {
         match message {
             PartitionMsg::Tick => self.tick(),
-            PartitionMsg::Retain => self.retain(),
+            PartitionMsg::Retain => {
+                self.release_values();
+                self.retain();
+            }
             PartitionMsg::Read(read) => read(self),
         }
     }
@@ -168,7 +174,8 @@ impl Running {
 
     /// Queues a command that the leader issues itself, such as a tick. Nobody waits for its reply.
     pub(super) fn propose_internal(&mut self, command: Command) {
-        self.driver.enqueue(Ask::Command(command, Bytes::new()), None);
+        self.driver
+            .enqueue(Ask::Command(command, Bytes::new()).into(), None);
     }
 
     /// Whether a request queued now might time out before its turn.
@@ -194,14 +201,14 @@ impl Running {
                 break;
             }
             // A split is alone in its entry, so that replicas can write the child just before they apply it.
-            let is_split = next.is_split();
+            let is_split = next.ask.is_split();
             if is_split && !draft.commands.is_empty() {
                 break;
             }
-            let Some((ask, caller)) = self.driver.dequeue() else {
+            let Some((request, caller)) = self.driver.dequeue() else {
                 break;
             };
-            self.add_to_draft(ask, caller, &mut draft);
+            self.add_to_draft(request, caller, &mut draft);
             // Reclaiming lanes moves the first offset of new lanes, so the offsets of later pushes cannot be predicted.
             if is_split || matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {
                 break;
@@ -211,15 +218,16 @@ impl Running {
         draft
     }
 
-    fn add_to_draft(&mut self, ask: Ask, caller: Option<Caller>, draft: &mut Draft) {
+    fn add_to_draft(&mut self, Request { ask, state }: Request, caller: Option<Caller>, draft: &mut Draft) {
         if caller.as_ref().is_some_and(|caller| !caller.take_up()) {
             return;
         }
-        let ask = match ask {
-            Ask::Changes(changes) => return draft.put_changes(changes, caller),
-            ask => ask,
+        let plan = match (ask, state) {
+            (Ask::Changes(changes), _) => return draft.put_changes(changes, caller),
+            (ask, Some(state)) => self.plan_with_state(ask, *state, draft),
+            (ask, None) => self.plan(ask, draft),
         };
-        match self.plan(ask, draft) {
+        match plan {
             Plan::Propose(command) => {
                 draft.bytes += COMMAND_BYTES_GUESS + listed_bytes(&command);
                 draft.commands.push(command);
@@ -260,6 +268,10 @@ fn listed_bytes(command: &Command) -> usize {
         Command::PrepareBundleV2(prepare) => {
             prepare.command.payload.len() + acks(&prepare.command.bundle, &prepare.contexts)
         }
+        Command::State(StateCommand::Transact(transaction)) => match &transaction.lanes {
+            LaneWork::Whole(whole) => acks(&whole.command, &whole.contexts),
+            LaneWork::Prepare(prepare) => acks(&prepare.command.bundle, &prepare.contexts),
+        },
         Command::Trim(trim) => 16 * trim.lanes.len(),
         Command::Seek(Seek {
             to: SeekTo::Offsets(lanes),

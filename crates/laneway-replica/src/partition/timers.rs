@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use laneway_core::command::{Command, Sweep};
+use laneway_core::internal::state;
+use laneway_core::time::LeaseTime;
 use ractor::MessagingErr;
 use ractor::concurrency::JoinHandle;
 
@@ -16,6 +18,9 @@ const TICK_US_MAX: u64 = 500_000;
 
 /// Shortest sleep of the timer, so that a burst of deadlines makes few entries.
 const TIMER_US_MIN: u64 = 2_000;
+
+/// Expired KV entries are removed this late, so that many share one entry.
+const EXPIRY_DELAY_US: u64 = 1_000_000;
 
 /// Rows of deleted queues dropped in one entry.
 const SWEEP_ROWS_MAX: u32 = 2_000;
@@ -75,7 +80,14 @@ impl Running {
             return Some(0);
         }
         let now = self.now();
+        let first_deadline = |clock| {
+            self.machine
+                .records_by_deadline(clock)
+                .next()
+                .map(|record| record.id.deadline)
+        };
         let deadline = [
+            first_deadline(state::Clock::Lease).map(LeaseTime),
             self.machine.next_lease_deadline(),
             self.machine.messages().next_deadline(),
         ]
@@ -95,7 +107,9 @@ impl Running {
                 .saturating_sub(self.timers.last_entry);
             TICK_US_MAX.saturating_sub(since)
         });
-        [lease, ripe, heartbeat].into_iter().flatten().min()
+        let expiry = first_deadline(state::Clock::Wall)
+            .map(|at| at.saturating_add(EXPIRY_DELAY_US).saturating_sub(now.wall.0));
+        [lease, ripe, heartbeat, expiry].into_iter().flatten().min()
     }
 
     pub(super) fn tick(&mut self) {

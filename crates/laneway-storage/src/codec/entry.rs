@@ -7,6 +7,7 @@ use std::cell::RefCell;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use laneway_core::command::{Block, Bundle, Command, Entry, WithNacks};
+use laneway_core::internal::state::{LaneWork, StateCommand, Transaction};
 use laneway_core::slots::Split;
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
@@ -104,6 +105,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
         Command::Messages(command) => encode_into(out, command),
         Command::Split(split) => encode_into(out, split),
         Command::Recovery(command) => encode_into(out, command),
+        Command::State(command) => encode_into(out, command),
         Command::Controls(command) => encode_into(out, command),
         Command::Sweep(sweep) => encode_into(out, sweep),
         Command::Trim(trim) => encode_into(out, trim),
@@ -153,6 +155,7 @@ fn decode_command(tag: u8, bytes: &[u8]) -> Result<Command, DecodeError> {
         120 => Command::ReplayToGroup(decode_from(bytes)?),
         121 => Command::FinishRedirect(decode_from(bytes)?),
         130 => Command::Recovery(decode_from(bytes)?),
+        140 => Command::State(decode_from(bytes)?),
         found => return Err(DecodeError::Tag { found }),
     })
 }
@@ -177,6 +180,20 @@ fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeErr
             .blocks_mut()
             .into_iter()
             .all(|block| fits(*block, blob_bytes)),
+        Command::State(StateCommand::Transact(transaction)) => {
+            let Transaction { lanes, state, frames } = &mut **transaction;
+            let bytes = match lanes {
+                LaneWork::Whole(_) => blob_bytes,
+                LaneWork::Prepare(prepare) => prepare.command.payload.len(),
+            };
+            let mut values = state
+                .operations
+                .iter_mut()
+                .filter_map(|operation| operation.action.frame_mut());
+            all_fit(lanes.bundle(), bytes)
+                && fits(*frames, bytes)
+                && values.all(|value| fits(*value, frames.bytes as usize))
+        }
         _ => true,
     };
     if is_sound { Ok(()) } else { Err(DecodeError::Block) }

@@ -23,6 +23,7 @@ pub(crate) struct Aliased<'de, A> {
     /// `None` after its last member.
     map: Option<A>,
     fields: &'static [&'static str],
+    type_name: &'static str,
     unsupported: &'static [&'static str],
     /// One bit per field that was passed on.
     seen: u64,
@@ -34,6 +35,7 @@ impl<A> Aliased<'_, A> {
         Self {
             map: Some(map),
             fields: &[],
+            type_name: "",
             unsupported: &[],
             seen: 0,
             deferred: Vec::new(),
@@ -54,7 +56,9 @@ impl<'de, A: MapAccess<'de>> Aliased<'de, A> {
                 return Ok(Some(key));
             }
             if self.unsupported.contains(&&*key) {
-                if is_empty_value(map.next_value::<&RawValue>()?.get()) {
+                if is_empty_value(map.next_value::<&RawValue>()?.get())
+                    || unsupported::is_read_later(self.type_name, &key)
+                {
                     continue;
                 }
                 return Err(Error::custom(format_args!("`{}` {NOT_SUPPORTED}", &*key)));
@@ -103,6 +107,7 @@ impl<'de, A: MapAccess<'de>> Deserializer<'de> for Aliased<'de, A> {
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         self.fields = &fields[..fields.len().min(u64::BITS as usize)];
+        self.type_name = name;
         self.unsupported = unsupported::keys_of(name);
         visitor.visit_map(self)
     }

@@ -23,9 +23,7 @@ pub fn with_item_limit<T>(items_max: usize, parse: impl FnOnce() -> T) -> Option
     ITEMS_LEFT.replace(outer).map(|_| parsed)
 }
 
-pub(crate) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
+pub fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     deserializer.deserialize_seq(ListVisitor("an array", PhantomData))
 }
 

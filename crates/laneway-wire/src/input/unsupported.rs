@@ -1,6 +1,30 @@
 //! Keys of Queen's API that Laneway does not implement. Other unknown keys are ignored, but ignoring one of these would carry out
 //! part of a request and report success.
 
+use std::cell::Cell;
+
+thread_local! {
+    /// Inside [`with_extensions`]: whether the body has one.
+    static HAS_EXTENSION: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Runs `parse` so that it skips the members of [`crate::state::Extensions`], and returns whether it met one.
+pub fn with_extensions<T>(parse: impl FnOnce() -> T) -> (T, bool) {
+    HAS_EXTENSION.set(Some(false));
+    let parsed = parse();
+    (parsed, HAS_EXTENSION.take() == Some(true))
+}
+
+/// Whether the caller reads this member in a second pass.
+pub(super) fn is_read_later(type_name: &str, key: &str) -> bool {
+    let is_extension = matches!(
+        (type_name, key),
+        ("PushItem" | "TransactionPush" | "TransactionOperation", "headers")
+            | ("TransactionRequest", "positions")
+    );
+    is_extension && HAS_EXTENSION.get().is_some() && HAS_EXTENSION.replace(Some(true)).is_some()
+}
+
 /// Follows the key in the error of a request that uses it.
 pub const NOT_SUPPORTED: &str = "is not supported";
 

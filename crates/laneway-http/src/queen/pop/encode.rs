@@ -155,8 +155,13 @@ impl Writer {
         }
         self.text(",\"data\":");
         self.payload(&message.payload);
+        let annotations = crate::queen::headers::annotations(message);
+        if let Some(headers) = annotations.headers {
+            self.text(",\"headers\":");
+            self.text(headers);
+        }
         self.text(",\"producerSub\":");
-        match &message.producer {
+        match annotations.producer {
             Some(producer) => self.string(producer),
             None => self.text("null"),
         }

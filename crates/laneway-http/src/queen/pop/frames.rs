@@ -15,6 +15,8 @@ use laneway_node::{Conflation, PoppedLane, PoppedMessage};
 
 use super::encode::{INLINE_BYTES_MAX, own_keys};
 
+use crate::queen::headers::annotations;
+
 /// `Content-Type` of the answer.
 pub(super) const CONTENT_TYPE: &str = "application/x-queen-pop";
 
@@ -98,7 +100,8 @@ impl Writer {
 
     fn message(&mut self, message: &PoppedMessage) {
         let has_trace_id = message.trace_id.map_or(0, |_| HAS_TRACE_ID);
-        let has_producer = message.producer.as_ref().map_or(0, |_| HAS_PRODUCER);
+        let producer = annotations(message).producer;
+        let has_producer = producer.map_or(0, |_| HAS_PRODUCER);
         self.bytes.put_u32_le(length(size(message)));
         self.bytes.put_u8(has_trace_id | has_producer);
         self.bytes.put_u128(message.id.0);
@@ -106,7 +109,7 @@ impl Writer {
             self.bytes.put_u128(trace_id);
         }
         self.text(&message.transaction_id);
-        if let Some(producer) = &message.producer {
+        if let Some(producer) = producer {
             self.text(producer);
         }
         if message.payload.len() <= INLINE_BYTES_MAX {
@@ -121,9 +124,8 @@ impl Writer {
 /// Bytes of a message behind its length.
 fn size(message: &PoppedMessage) -> usize {
     let trace_id = message.trace_id.map_or(0, |_| size_of::<u128>());
-    let producer = message
+    let producer = annotations(message)
         .producer
-        .as_ref()
         .map_or(0, |name| size_of::<u16>() + name.len());
     let ids = size_of::<u128>() + size_of::<u16>() + message.transaction_id.len();
     size_of::<u8>() + ids + trace_id + producer + message.payload.len()

@@ -307,20 +307,38 @@ pub(super) async fn read_header(
     lane: LaneId,
     offset: Offset,
 ) -> Result<Option<Header>, RequestError> {
+    Ok(read_headers(partition, lane, offset, offset.plus(1))
+        .await?
+        .pop()
+        .map(|(_, header)| header))
+}
+
+/// The headers of the messages in `[from, to)` that are still stored.
+pub(super) async fn read_headers(
+    partition: &PartitionHandle,
+    lane: LaneId,
+    from: Offset,
+    to: Offset,
+) -> Result<Vec<(Offset, Header)>, RequestError> {
     let stores = partition.stores()?;
     let vfs = stores.vfs.clone();
-    let mut headers = run_blocking(&*vfs, move || {
-        stores.payloads.headers(lane, offset, offset.plus(1), usize::MAX)
-    })
-    .await
-    .map_err(|error| unreadable(&error))?
-    .map_err(|error| unreadable(&error))?;
-    Ok(headers.pop().map(|header| Header {
-        pushed: header.wall,
-        transaction_id: if header.transaction_id.is_empty() {
-            MessageId::new(header.wall, lane, offset).to_string()
+    let headers = run_blocking(&*vfs, move || stores.payloads.headers(lane, from, to, usize::MAX))
+        .await
+        .map_err(|error| unreadable(&error))?
+        .map_err(|error| unreadable(&error))?;
+    let headers = headers.into_iter().map(|header| {
+        let transaction_id = if header.transaction_id.is_empty() {
+            MessageId::new(header.wall, lane, header.offset).to_string()
         } else {
             header.transaction_id
-        },
-    }))
+        };
+        (
+            header.offset,
+            Header {
+                pushed: header.wall,
+                transaction_id,
+            },
+        )
+    });
+    Ok(headers.collect())
 }

@@ -19,6 +19,7 @@ use crate::api::{
 };
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
+use crate::lanes::annotations::Annotations;
 use crate::lanes::push::Encrypt;
 use crate::routing::{unexpected, unreadable};
 
@@ -60,7 +61,7 @@ async fn push_and_delete(lanes: &Lanes, partition: &Arc<PartitionHandle>, replay
         lane: to.lane.unwrap_or_else(|| lane.into()),
         transaction_id: transaction_id.as_str().into(),
         trace_id: message.trace_id,
-        producer: message.producer.map(Arc::from),
+        producer: Annotations::for_copy(message.producer.as_deref()),
         payload: to.payload.unwrap_or(message.payload),
     };
     let _reserved = lanes

@@ -18,10 +18,12 @@ use tokio::time::Instant;
 use super::super::payloads;
 use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::budget;
+use crate::lanes::annotations::Annotations;
 use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::controls::corrections::Corrections;
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
+use laneway_core::time::WallTime;
 
 /// Asks a partition's leader to lease messages and return them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -274,10 +276,7 @@ impl Claim {
                 name: lane.name.as_str().into(),
                 lane: lane.lane,
                 attempt: lane.attempt,
-                messages: stored
-                    .into_iter()
-                    .map(|message| to_message(lane.lane, message))
-                    .collect(),
+                messages: to_batch(lane.lane, stored),
             });
         }
         if lanes.is_empty() {
@@ -398,10 +397,25 @@ pub(in crate::lanes) fn transaction_id(lane: LaneId, message: &StoredMessage) ->
     }
 }
 
+/// Stream runners sort a batch by time in milliseconds and then by id, and acknowledge by count. A timer's id was fixed before its
+/// offset, so its time is moved on where that order would differ from the lane's.
+fn to_batch(lane: LaneId, stored: Vec<StoredMessage>) -> Vec<PoppedMessage> {
+    let mut last = (0, MessageId(0));
+    let sorted = stored.into_iter().map(|message| {
+        let mut message = to_message(lane, message);
+        let millis = last.0 + u64::from(message.id < last.1);
+        message.created = message.created.max(WallTime(millis * 1000));
+        last = (message.created.0 / 1000, message.id);
+        message
+    });
+    sorted.collect()
+}
+
 /// A stored message as clients see it.
 pub(in crate::lanes) fn to_message(lane: LaneId, message: StoredMessage) -> PoppedMessage {
+    let promised = Annotations::read(message.producer.as_deref()).id;
     PoppedMessage {
-        id: MessageId::new(message.wall, lane, message.offset),
+        id: promised.unwrap_or_else(|| MessageId::new(message.wall, lane, message.offset)),
         offset: message.offset,
         transaction_id: transaction_id(lane, &message),
         trace_id: message.trace_id,

@@ -10,9 +10,10 @@ use laneway_replica::position::At;
 use tokio::time::Instant;
 
 use super::super::plain::PlainCommand;
-use super::{AttemptError, Grouped, Queues, Share, Shares};
+use super::{AttemptError, Grouped, PartReply, Queues, Share, Shares};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::Lanes;
+use crate::lanes::state::Aborted;
 use crate::routing::{Route, RouteError, refused, unexpected};
 
 /// The pause before a commit is retried to learn its outcome.
@@ -30,27 +31,40 @@ impl Lanes {
         grouped: &Grouped<'_>,
         queues: &Queues,
         shares: &Shares,
-    ) -> Result<(), AttemptError> {
+    ) -> Result<Vec<PartReply>, AttemptError> {
         let mut shares = shares.iter();
-        let Some(first) = shares.next() else { return Ok(()) };
-        let coordinator = first.0.partition();
-        let prepare = |(&route, share): (&Route, &Share)| {
-            let part = grouped.part(share, queues, &self.keyring, Some((id, coordinator)));
-            async move {
-                match self.router.at_route(route, part?).await {
-                    Ok(reply) => match reply.noted() {
-                        Reply::BundlePrepared => Ok(()),
-                        Reply::Refused(refusal) => Err(AttemptError::Refused(route, refusal)),
-                        reply => Err(unexpected(&reply).into()),
-                    },
-                    Err(error) => Err(AttemptError::Failed(error.map(not_committed))),
-                }
-            }
+        let Some(first) = shares.next() else {
+            return Ok(Vec::new());
         };
-        prepare(first).await?;
+        let coordinator = first.0.partition();
+        let prepare = async |(&route, share): (&Route, &Share)| {
+            let part = grouped.part(share, queues, &self.keyring, Some((id, coordinator)))?;
+            self.send_part(route, part, grouped, share)
+                .await
+                .map_err(|error| match error {
+                    AttemptError::Failed(error) => AttemptError::Failed(error.map(not_committed)),
+                    error => error,
+                })
+        };
+        let mut results = match prepare(first).await {
+            // Another part may have a failure that must be reported first.
+            result @ (Ok(_) | Err(AttemptError::State(_))) => vec![result],
+            Err(error) => return Err(error),
+        };
         // Wait for every reply, so that an abort finds all prepared parts.
-        let results = join_all(shares.map(prepare)).await;
-        error_to_report(results.into_iter().filter_map(Result::err)).map_or(Ok(()), Err)
+        results.extend(join_all(shares.map(prepare)).await);
+        let (mut replies, mut errors) = (Vec::new(), Vec::new());
+        for result in results {
+            match result {
+                Ok(reply) => replies.push(reply),
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.sort_by_key(|error| match error {
+            AttemptError::State(Aborted::Precondition(index, _)) => Some(*index),
+            _ => None,
+        });
+        error_to_report(errors.into_iter()).map_or(Ok(replies), Err)
     }
 
     /// Commits the coordinator's part, which decides the transaction. After an unknown outcome it retries to learn the
@@ -175,7 +189,9 @@ fn error_to_report(mut errors: impl Iterator<Item = AttemptError>) -> Option<Att
     let is_temporary = match &first {
         AttemptError::Refused(_, refusal) => refused(*refusal).class == ErrorClass::Unavailable,
         AttemptError::Failed(RouteError::Failed(error)) => error.class == ErrorClass::Unavailable,
-        AttemptError::Failed(RouteError::Outdated { .. }) | AttemptError::Aborted => false,
+        AttemptError::Failed(RouteError::Outdated { .. })
+        | AttemptError::Aborted
+        | AttemptError::State(_) => false,
     };
     let outdated = errors.find(|error| matches!(error, AttemptError::Failed(RouteError::Outdated { .. })));
     Some(outdated.filter(|_| is_temporary).unwrap_or(first))

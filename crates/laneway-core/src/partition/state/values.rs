@@ -1,0 +1,124 @@
+//! Keeps values in the payload store, so that they share its checkpoints, snapshots, splits and backups.
+//!
+//! Each slot appends its values to one lane. The lane's head passes dead values. A pin costs more memory than a record, so the head
+//! passes live values, and pins them, only while most values above it are dead.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+use super::StateTable;
+use crate::command::Block;
+use crate::ids::{LaneId, Offset, QueueId, Slot};
+use crate::partition::{LoadError, PartitionMachine};
+use crate::reply::StoreChange;
+use crate::rows::RowKey;
+use crate::state::{SlotState, StateKey, value_lane};
+
+/// More values than can lie between a head and a tail, given the limit on records.
+const SPAN_MAX: u64 = 1 << 26;
+
+/// Which values of a lane are live, from its head to its tail.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    is_live: VecDeque<bool>,
+    live: usize,
+}
+
+impl PartitionMachine {
+    pub(super) fn slot_state_mut(&mut self, slot: Slot) -> &mut SlotState {
+        self.touch(RowKey::State(StateKey::Slot(slot)));
+        self.tables.state.slots.entry(slot).or_default()
+    }
+
+    /// `block` is one frame of the entry's blob.
+    pub(super) fn store_value(&mut self, slot: Slot, block: Block) -> Offset {
+        let state = self.slot_state_mut(slot);
+        let offset = state.tail;
+        state.tail = offset.plus(1);
+        let table = &mut self.tables.state;
+        let liveness = table.liveness.entry(slot).or_default();
+        liveness.is_live.push_back(true);
+        liveness.live += 1;
+        table.changes.push(StoreChange::Stored {
+            queue: QueueId(0),
+            lane: value_lane(slot),
+            offset_first: offset,
+            count: 1,
+            block,
+            dedup: false,
+        });
+        offset
+    }
+
+    pub(super) fn release_value(&mut self, slot: Slot, offset: Offset) {
+        let (lane, start) = (value_lane(slot), self.tables.state.slots[&slot].head);
+        let StateTable {
+            liveness, changes, ..
+        } = &mut self.tables.state;
+        if offset < start {
+            return changes.push(StoreChange::Unpinned { lane, offset });
+        }
+        let Liveness { is_live, live } = liveness.entry(slot).or_default();
+        let was_live = std::mem::take(&mut is_live[index(offset, start)]);
+        assert!(was_live, "value {offset} of {slot:?} is released twice");
+        *live -= 1;
+        let mut head = start;
+        while is_live.front() == Some(&false) || is_live.len() > 2 * *live {
+            if is_live.pop_front() == Some(true) {
+                changes.push(StoreChange::Pinned { lane, offset: head });
+                *live -= 1;
+            }
+            head = head.plus(1);
+        }
+        if head > start {
+            changes.push(StoreChange::HeadMoved { lane, head });
+            self.slot_state_mut(slot).head = head;
+        }
+    }
+}
+
+impl StateTable {
+    pub(in crate::partition) fn heads(&self) -> impl Iterator<Item = (LaneId, Offset)> {
+        self.slots
+            .iter()
+            .map(|(slot, state)| (value_lane(*slot), state.head))
+    }
+
+    pub(in crate::partition) fn pins(&self) -> impl Iterator<Item = (LaneId, Offset)> {
+        self.records.ids_from(Bound::Unbounded).filter_map(|record| {
+            let (slot, offset) = (record.id.slot, record.value.offset()?);
+            (offset < self.slots[&slot].head).then(|| (value_lane(slot), offset))
+        })
+    }
+
+    /// Rebuilds which values are live.
+    pub(in crate::partition) fn finish_load(&mut self) -> Result<(), LoadError> {
+        let misfit = |key| LoadError::Misfit {
+            key: RowKey::State(key),
+        };
+        self.liveness.clear();
+        for (&slot, state) in &self.slots {
+            if state.tail.0 - state.head.0 > SPAN_MAX {
+                return Err(misfit(StateKey::Slot(slot)));
+            }
+            let is_live = vec![false; index(state.tail, state.head)].into();
+            self.liveness.insert(slot, Liveness { is_live, live: 0 });
+        }
+        for record in self.records.ids_from(Bound::Unbounded) {
+            let (slot, wrong) = (record.id.slot, misfit(StateKey::Record(record.id)));
+            let head = self.slots.get(&slot).ok_or(wrong)?.head;
+            let Some(offset) = record.value.offset().filter(|offset| *offset >= head) else {
+                continue;
+            };
+            let liveness = self.liveness.entry(slot).or_default();
+            let is_live = liveness.is_live.get_mut(index(offset, head));
+            *is_live.filter(|is_live| !**is_live).ok_or(wrong)? = true;
+            liveness.live += 1;
+        }
+        Ok(())
+    }
+}
+
+fn index(offset: Offset, head: Offset) -> usize {
+    usize::try_from(offset.0 - head.0).unwrap_or(usize::MAX)
+}

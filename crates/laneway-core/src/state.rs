@@ -1,0 +1,20 @@
+//! The state store of a partition: KV entries, lock permits, timers and stream state. Each is a [`Record`] under a [`Key`].
+//!
+//! All of it needs feature level 3. Variants are numbered by their order, and both they and fields are only ever appended.
+
+mod command;
+mod decimal;
+mod key;
+mod record;
+
+pub use command::{
+    Action, ClaimStatus, CursorMove, Extent, IdleClaim, LaneWork, NewValue, OpResult, Operation, Rejection,
+    StateCommand, StatePart, StateReply, Transaction, Verdict,
+};
+pub use decimal::Decimal;
+pub use key::{Key, Kind, LOCK_NAMESPACE, StreamScope};
+pub(crate) use record::{Changes, Moved};
+pub use record::{
+    Clock, Permit, Postponed, PreparedChanges, Record, RecordId, SlotState, StateKey, StateRow, TimerMessage,
+    Value, value_lane,
+};

@@ -1,0 +1,128 @@
+//! Keys of records, and the slots that own them.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::ids::{LaneId, SLOTS, Slot};
+
+/// The KV namespace of lock permits, which clients may read.
+pub const LOCK_NAMESPACE: &str = "queen-locks";
+
+/// What a record is. The scope of its key is a namespace, a queue name or a [`StreamScope`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    Kv,
+    Timer,
+    Stream,
+}
+
+impl Kind {
+    /// What all its keys start with.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Kv => "k",
+            Self::Timer => "t",
+            Self::Stream => "s",
+        }
+    }
+}
+
+/// `kind ‖ scope ‖ NUL ‖ name`, so that the keys of a scope are adjacent and sorted by name. A scope has no NUL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Key(Box<str>);
+
+impl Key {
+    pub fn new(kind: Kind, scope: &str, name: &str) -> Self {
+        Self([kind.prefix(), scope, "\0", name].concat().into())
+    }
+
+    /// The key of a lock's permit. Without a number, it is the prefix of all its permits.
+    pub fn permit(lock: &str, number: Option<u32>) -> Self {
+        let number = number.map(|number| number.to_string()).unwrap_or_default();
+        Self::new(Kind::Kv, LOCK_NAMESPACE, &format!("{lock}#{number}"))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub fn kind(&self) -> Kind {
+        let is_it = |kind: &Kind| self.0.starts_with(kind.prefix());
+        [Kind::Timer, Kind::Stream]
+            .into_iter()
+            .find(is_it)
+            .unwrap_or(Kind::Kv)
+    }
+
+    /// Everything before the NUL.
+    pub fn kind_and_scope(&self) -> &str {
+        self.0.split_once('\0').map_or(&self.0, |(start, _)| start)
+    }
+
+    pub fn scope(&self) -> &str {
+        self.kind_and_scope().get(1..).unwrap_or_default()
+    }
+
+    pub fn name(&self) -> &str {
+        self.0.split_once('\0').map_or("", |(_, name)| name)
+    }
+
+    pub fn is_permit(&self) -> bool {
+        self.kind() == Kind::Kv && self.scope() == LOCK_NAMESPACE
+    }
+
+    /// The lock and number of a permit's key.
+    pub fn lock(&self) -> (&str, Option<u32>) {
+        let name = self.name();
+        let (lock, number) = name.split_once('#').unwrap_or((name, ""));
+        (lock, number.parse().ok())
+    }
+
+    /// The source lane of stream state.
+    pub fn lane(&self) -> Option<LaneId> {
+        let scope = (self.kind() == Kind::Stream).then(|| self.scope())?;
+        Some(StreamScope::parse(scope)?.lane)
+    }
+
+    /// Stream state lives with its lane, and all permits of a lock share a slot. Golden-tested: it never changes.
+    pub fn slot(&self) -> Slot {
+        if let Some(lane) = self.lane() {
+            return lane.slot();
+        }
+        let hashed = if self.is_permit() { self.lock().0 } else { &self.0 };
+        Slot(
+            u16::try_from(xxh3_64(hashed.as_bytes()) % u64::from(SLOTS))
+                .expect("a remainder of 1024 fits u16"),
+        )
+    }
+}
+
+/// The state of one query on one lane. A reset starts a new generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamScope {
+    pub query: u64,
+    pub generation: u64,
+    pub lane: LaneId,
+}
+
+impl StreamScope {
+    /// The fields have a fixed width, so keys sort by them.
+    pub fn key(self, name: &str) -> Key {
+        let scope = format!("{}{:016x}", self.of_all_lanes(), self.lane.0);
+        Key::new(Kind::Stream, &scope, name)
+    }
+
+    /// What the scopes of this generation start with.
+    pub fn of_all_lanes(self) -> String {
+        format!("{:016x}{:016x}", self.query, self.generation)
+    }
+
+    pub fn parse(scope: &str) -> Option<Self> {
+        let field = |at: usize| u64::from_str_radix(scope.get(at..at + 16)?, 16).ok();
+        Some(Self {
+            query: field(0)?,
+            generation: field(16)?,
+            lane: LaneId(field(32)?),
+        })
+    }
+}

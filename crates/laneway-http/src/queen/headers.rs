@@ -1,0 +1,51 @@
+//! The `headers` of lane messages.
+
+use std::collections::BTreeMap;
+
+use laneway_node::internal::Annotations;
+use laneway_node::{PoppedMessage, PushItem};
+use laneway_wire::input::is_empty_value;
+use laneway_wire::state::{HEADERS_BYTES_MAX, HEADERS_MAX};
+use serde_json::value::RawValue;
+
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+
+/// Validates headers, and stores them with their message.
+pub(super) fn attach(item: &mut PushItem, headers: Option<&RawValue>) -> Result<(), ApiError> {
+    let Some(json) = headers.map(RawValue::get).filter(|json| !is_empty_value(json)) else {
+        return Ok(());
+    };
+    if json.len() > HEADERS_BYTES_MAX {
+        return Err(ApiError::too_large_for("headers", json.len(), HEADERS_BYTES_MAX));
+    }
+    let parsed: Option<BTreeMap<String, String>> = serde_json::from_str(json).ok();
+    let Some(parsed) = parsed.filter(|parsed| parsed.len() <= HEADERS_MAX && !parsed.contains_key("")) else {
+        let message = format!(
+            "headers must be an object of at most {HEADERS_MAX} names with text values; nothing was done"
+        );
+        return Err(ApiError::bad_request(message));
+    };
+    let json = serde_json::to_string(&parsed).expect("plain data is JSON");
+    item.producer = Annotations {
+        headers: Some(&json),
+        ..Annotations::read(item.producer.as_deref())
+    }
+    .write();
+    Ok(())
+}
+
+/// An older node would show the headers as the name of the producer.
+pub(super) async fn check_level(gateway: &Gateway, items: &[PushItem]) -> Result<(), ApiError> {
+    if items
+        .iter()
+        .any(|item| Annotations::read(item.producer.as_deref()).headers.is_some())
+    {
+        gateway.node.state().require("a message with headers").await?;
+    }
+    Ok(())
+}
+
+pub(super) fn annotations(message: &PoppedMessage) -> Annotations<'_> {
+    Annotations::read(message.producer.as_deref())
+}

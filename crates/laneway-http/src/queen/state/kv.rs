@@ -1,0 +1,97 @@
+//! `/api/v1/kv`
+
+mod request;
+mod results;
+
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use laneway_node::TransactRequest;
+use laneway_node::access::Principal;
+use laneway_node::internal::state::{Aborted, StateRequest};
+use laneway_wire::state::{KV_OPERATIONS_MAX, KvOperation, KvPrecondition, KvResult, Results};
+
+pub(super) use self::request::{KV, KvCall, Prefix};
+pub(super) use self::results::row;
+use super::{aborted, scope_and_name};
+use crate::access::caller;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+
+pub(super) fn parse(body: &[u8]) -> Result<KvCall, ApiError> {
+    KvCall::parse(&KV.operations(body, KV_OPERATIONS_MAX)?, false)
+}
+
+pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let (parts, received) = gateway.receive(request).await?;
+    Ok(
+        match run(&gateway, caller(&parts.extensions), parse(&received.bytes)?).await? {
+            Ok(results) => json::response(StatusCode::OK, &Results { results }),
+            Err(failed) => json::response(StatusCode::OK, &failed),
+        },
+    )
+}
+
+/// `GET`, `PUT` and `DELETE` of one key.
+pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let (parts, received) = gateway.receive(request).await?;
+    if parts.uri.query().is_some_and(|query| !query.is_empty()) {
+        return Err(KV.invalid(
+            "kv_bad_key",
+            "this route takes no query; write a ? in a key as %3F",
+        ));
+    }
+    let given: KvOperation = json::parse(&received.bytes).map_err(|error| KV.malformed(error))?;
+    if given.op.is_some() || given.ns.is_some() || given.key.is_some() {
+        return Err(KV.invalid(
+            KV.bad_body,
+            "the method and the path give op, ns and key; leave them out of the body",
+        ));
+    }
+    let op = match parts.method {
+        Method::PUT => "put",
+        Method::DELETE => "delete",
+        _ => "get",
+    };
+    let (ns, key) = scope_and_name(parts.uri.path(), 3)?;
+    let operation = KvOperation {
+        op: Some(op.to_owned()),
+        ns: Some(ns),
+        key: Some(key),
+        ..given
+    };
+    Ok(
+        match run(
+            &gateway,
+            caller(&parts.extensions),
+            KvCall::new(vec![operation], false)?,
+        )
+        .await?
+        {
+            Ok(results) => json::response(StatusCode::OK, &results[0]),
+            Err(failed) => json::response(StatusCode::OK, &failed),
+        },
+    )
+}
+
+async fn run(
+    gateway: &Gateway,
+    caller: &Principal,
+    call: KvCall,
+) -> Result<Result<Vec<KvResult>, KvPrecondition>, ApiError> {
+    call.check(caller)?;
+    let mut state = StateRequest::default();
+    call.add_to(&mut state);
+    match gateway
+        .node
+        .state()
+        .transact(&TransactRequest::default(), &state)
+        .await?
+        .outcome
+    {
+        Ok(committed) => Ok(Ok(call.results(gateway, &committed.results).await?)),
+        Err(Aborted::Precondition(at, result)) => Ok(Err(call.precondition(at, &result)?)),
+        Err(other) => Err(aborted(other)),
+    }
+}

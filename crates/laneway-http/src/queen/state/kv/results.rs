@@ -1,0 +1,151 @@
+//! The results of KV operations.
+
+use std::collections::BTreeSet;
+
+use laneway_core::internal::state::{Action, Key, Verdict};
+use laneway_node::internal::state::{Fetch, Found, StateResult};
+use laneway_wire::state::{Json, KV_READ_BYTES_MAX, KvPrecondition, KvResult, KvRow};
+use serde_json::value::RawValue;
+
+use super::request::{KvCall, Prefix, Step};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::queen::state::{page, value_of};
+use crate::stamp;
+
+impl KvCall {
+    /// Also lists the prefixes, which therefore see the call's writes.
+    pub(in crate::queen::state) async fn results(
+        &self,
+        gateway: &Gateway,
+        results: &[StateResult],
+    ) -> Result<Vec<KvResult>, ApiError> {
+        let (mut all, mut room) = (Vec::with_capacity(self.steps.len()), KV_READ_BYTES_MAX);
+        for (index, (op, step)) in self.steps.iter().enumerate() {
+            let result = match step {
+                Step::One(at, value) => self.one(*at, &results[*at], value.as_ref())?,
+                Step::Many(keys, reads) => many(keys, &results[reads.clone()], &mut room)?,
+                Step::Prefix(prefix) => list(gateway, prefix, &mut room).await?,
+            };
+            all.push(KvResult {
+                index,
+                op: (*op).to_owned(),
+                ..result
+            });
+        }
+        Ok(all)
+    }
+
+    /// `at` is the index of the failed operation in the state store.
+    pub(in crate::queen::state) fn precondition(
+        &self,
+        at: usize,
+        result: &StateResult,
+    ) -> Result<KvPrecondition, ApiError> {
+        let is_it = |(_, step): &(&str, Step)| matches!(step, Step::One(other, _) if *other == at);
+        let failed = self.one(at, result, None)?;
+        Ok(KvPrecondition {
+            ok: false,
+            reason: "kv_precondition".to_owned(),
+            failed_index: self.steps.iter().position(is_it).unwrap_or_default(),
+            kv_reason: failed.reason.unwrap_or_default(),
+            version: failed.version.unwrap_or_default(),
+            value: failed.value.unwrap_or_default(),
+        })
+    }
+
+    fn one(&self, at: usize, result: &StateResult, written: Option<&Json>) -> Result<KvResult, ApiError> {
+        let (operation, found) = (self.operations[at].operation(), result.found.first());
+        let (key, stored) = (
+            Some(operation.key.name().to_owned()),
+            found.map(value_of).transpose()?.flatten(),
+        );
+        let version = found.map(|found| found.record.id.version);
+        if operation.action == Action::Get {
+            return Ok(KvResult {
+                found: Some(found.is_some()),
+                key,
+                value: stored,
+                version,
+                expires_at: found.map(|found| found.deadline.map(stamp::micros)),
+                updated_at: found.map(|found| stamp::micros(found.record.time)),
+                ..KvResult::default()
+            });
+        }
+        let reason = match result.verdict {
+            Verdict::Applied | Verdict::Repeated => None,
+            Verdict::Exists => Some("exists"),
+            Verdict::Absent => Some("absent"),
+            Verdict::Version => Some("version"),
+            Verdict::Limit => Some("limit"),
+            Verdict::Type => Some("type"),
+        };
+        let value = match (&operation.action, reason) {
+            (Action::Check { .. }, None) => None,
+            (Action::Put { .. }, None) => written.cloned(),
+            (_, Some("limit")) => stored.or_else(|| RawValue::from_string("0".to_owned()).ok()),
+            _ => Some(stored.unwrap_or_default()),
+        };
+        Ok(KvResult {
+            applied: Some(reason.is_none()),
+            reason: reason.map(str::to_owned),
+            key,
+            value,
+            version: Some(version.unwrap_or(0)),
+            ..KvResult::default()
+        })
+    }
+}
+
+fn many(keys: &[Key], results: &[StateResult], room: &mut u64) -> Result<KvResult, ApiError> {
+    let (mut rows, mut truncated) = (Vec::new(), false);
+    let all = || results.iter().flat_map(|result| &result.found);
+    for found in all() {
+        let row = row(found, Fetch::IfRoom)?;
+        truncated = *room == 0 || row.value.is_none();
+        if truncated {
+            break;
+        }
+        *room = room.saturating_sub(found.bytes());
+        rows.push(row);
+    }
+    let mut listed: BTreeSet<&Key> = all().map(|found| &found.record.key).collect();
+    let missing = keys
+        .iter()
+        .filter(|key| listed.insert(key))
+        .map(|key| key.name().to_owned());
+    Ok(KvResult {
+        rows: Some(rows),
+        missing: Some(missing.collect()),
+        truncated: Some(truncated),
+        ..KvResult::default()
+    })
+}
+
+/// Without room it still returns one row, so that paging goes on.
+async fn list(gateway: &Gateway, given: &Prefix, room: &mut u64) -> Result<KvResult, ApiError> {
+    let limit = if *room == 0 { 1 } else { given.limit };
+    let listing = gateway
+        .node
+        .state()
+        .list(given.prefix.clone(), given.after.as_deref(), limit, given.fetch)
+        .await?;
+    *room = room.saturating_sub(listing.rows.iter().map(|(_, found)| found.bytes()).sum());
+    let page = page(listing, |(_, found)| row(&found, given.fetch))?;
+    Ok(KvResult {
+        rows: Some(page.rows),
+        truncated: Some(page.truncated),
+        next_after: Some(page.next_after),
+        ..KvResult::default()
+    })
+}
+
+pub(in crate::queen::state) fn row(found: &Found, fetch: Fetch) -> Result<KvRow, ApiError> {
+    Ok(KvRow {
+        key: found.record.key.name().to_owned(),
+        value: value_of(found)?.filter(|_| fetch != Fetch::Nothing),
+        version: found.record.id.version,
+        expires_at: found.deadline.map(stamp::micros),
+        updated_at: stamp::micros(found.record.time),
+    })
+}

@@ -1,0 +1,248 @@
+//! `POST /api/v1/locks`
+
+use std::collections::BTreeSet;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::future::join_all;
+use laneway_core::internal::state::{Action, Key, LOCK_NAMESPACE, Value, Verdict};
+use laneway_node::access::Permission;
+use laneway_node::internal::state::{Fetch, Found, StateResult};
+use laneway_wire::state::*;
+
+use super::{Api, op, position_of, run, ttl_seconds};
+use crate::access::caller;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::names::quoted;
+use crate::{json, stamp};
+
+const LOCKS: Api = Api {
+    code: "locks_bad_request",
+    bad_body: "locks_bad_body",
+    too_many: "locks_too_many_ops",
+};
+
+const OPS: [&str; 4] = ["acquire", "renew", "release", "get"];
+
+#[derive(Debug)]
+pub(super) struct LockOp {
+    op: &'static str,
+    key: Key,
+    action: Action,
+}
+
+pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let (parts, received) = gateway.receive(request).await?;
+    let (operations, caller) = (parse(&received.bytes)?, caller(&parts.extensions));
+    for LockOp { key, action, .. } in &operations {
+        caller.check(if action.is_read() {
+            Permission::StateRead
+        } else {
+            Permission::StateWrite
+        })?;
+        caller.check_queue(key.lock().0)?;
+    }
+    let results = operations
+        .iter()
+        .enumerate()
+        .map(|(index, operation)| run_one(&gateway, index, operation));
+    let results = join_all(results).await.into_iter().collect::<Result<_, _>>()?;
+    Ok(json::response(StatusCode::OK, &Results { results }))
+}
+
+pub(super) fn parse(body: &[u8]) -> Result<Vec<LockOp>, ApiError> {
+    let (mut operations, mut names, mut permits) = (Vec::new(), BTreeSet::new(), 0);
+    for (at, raw) in LOCKS
+        .operations(body, LOCK_OPERATIONS_MAX)?
+        .into_iter()
+        .enumerate()
+    {
+        let given = json::parse(raw.get().as_bytes()).map_err(|error| LOCKS.malformed(error));
+        let operation = given
+            .and_then(validate)
+            .map_err(|error| error.at("operation", at))?;
+        let name = operation.key.lock().0;
+        if !names.insert(name.to_owned()) {
+            return Err(LOCKS.invalid(
+                "locks_duplicate_name_in_call",
+                format!("a call may name lock {} once", quoted(name)),
+            ));
+        }
+        permits += if let Action::Acquire { limit, .. } = operation.action {
+            limit
+        } else {
+            1
+        };
+        operations.push(operation);
+    }
+    if permits > LOCK_PERMITS_MAX {
+        return Err(LOCKS.invalid(
+            "locks_too_many_slots",
+            format!("the limits of a call may add up to {LOCK_PERMITS_MAX}"),
+        ));
+    }
+    Ok(operations)
+}
+
+fn validate(given: LockOperation) -> Result<LockOp, ApiError> {
+    let Some(op) = position_of(given.op.as_deref(), &OPS).map(|at| OPS[at]) else {
+        return Err(LOCKS.invalid(
+            "locks_unknown_op",
+            format!("op must be one of {}", OPS.join(", ")),
+        ));
+    };
+    let name = check_names(&given)?;
+    let ttl = || {
+        let seconds = given
+            .ttl_seconds
+            .as_deref()
+            .and_then(ttl_seconds)
+            .filter(|_| given.forever != Some(true));
+        seconds.ok_or_else(|| {
+            LOCKS.invalid(
+                "locks_bad_ttl",
+                format!(
+                    "{op} needs ttlSeconds, a whole number from 1 to {TTL_SECONDS_MAX}; no lock lasts forever"
+                ),
+            )
+        })
+    };
+    let token = || {
+        let token = given
+            .token
+            .and_then(|token| u64::try_from(token).ok())
+            .filter(|token| *token > 0);
+        token.ok_or_else(|| {
+            LOCKS.invalid(
+                "locks_bad_token",
+                format!("{op} needs the token of the last acquire or renewal"),
+            )
+        })
+    };
+    let (owner, slot) = (given.owner.clone(), || {
+        within("locks_bad_slot", "slot", given.slot, 0).map(Some)
+    });
+    let (number, action) = match op {
+        "acquire" => (
+            None,
+            Action::Acquire {
+                owner,
+                ttl_seconds: ttl()?,
+                limit: within("locks_bad_limit", "limit", given.limit, 1)?,
+            },
+        ),
+        "renew" => (
+            slot()?,
+            Action::Renew {
+                owner,
+                ttl_seconds: ttl()?,
+                token: token()?,
+            },
+        ),
+        "release" => (
+            slot()?,
+            Action::Delete {
+                expect: Some(token()?),
+            },
+        ),
+        _ => (None, Action::Holders),
+    };
+    Ok(LockOp {
+        op,
+        key: Key::permit(name, number),
+        action,
+    })
+}
+
+/// Returns the name of the lock.
+fn check_names(given: &LockOperation) -> Result<&str, ApiError> {
+    let fits =
+        |text: &str| (1..=LOCK_NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+    let rule = format!("must have 1 to {LOCK_NAME_BYTES_MAX} bytes, and no control character");
+    if !given.owner.as_deref().is_none_or(fits) {
+        return Err(LOCKS.invalid("locks_bad_owner", format!("owner {rule}")));
+    }
+    let name = given
+        .name
+        .as_deref()
+        .filter(|name| fits(name) && !name.contains('#'));
+    name.ok_or_else(|| LOCKS.invalid("locks_bad_name", format!("name {rule} or #")))
+}
+
+/// One of the [`LOCK_LIMIT_MAX`] numbers from `first` on, which is also the default.
+fn within(reason: &'static str, field: &str, given: Option<i64>, first: u32) -> Result<u32, ApiError> {
+    let last = first + LOCK_LIMIT_MAX - 1;
+    let number = given.map_or(Some(first), |number| u32::try_from(number).ok());
+    let number = number.filter(|number| (first..=last).contains(number));
+    number.ok_or_else(|| LOCKS.invalid(reason, format!("{field} must be from {first} to {last}")))
+}
+
+async fn run_one(gateway: &Gateway, index: usize, operation: &LockOp) -> Result<LockResult, ApiError> {
+    let run = async |key, action| {
+        Ok::<_, ApiError>(
+            run(gateway, vec![op(key, action, Fetch::Nothing)], 0)
+                .await?
+                .results
+                .remove(0),
+        )
+    };
+    let StateResult { verdict, mut found } = run(operation.key.clone(), operation.action.clone()).await?;
+    let (op, name, applied) = (operation.op, operation.key.lock().0, verdict.is_applied());
+    let mut result = LockResult {
+        index,
+        op: op.to_owned(),
+        name: name.to_owned(),
+        acquired: (op == "acquire").then_some(applied),
+        renewed: (op == "renew").then_some(applied),
+        released: (op == "release").then_some(applied),
+        held: (op == "get").then_some(!found.is_empty()),
+        already: verdict == Verdict::Repeated,
+        slot: operation.key.lock().1,
+        ..LockResult::default()
+    };
+    if op == "get" {
+        result.holders = Some(found.iter().map(holder).collect());
+    } else if !applied {
+        if op != "acquire" {
+            found = run(Key::permit(name, None), Action::Holders).await?.found;
+        }
+        let brief = |LockHolder { slot, owner, .. }| LockHolder {
+            slot,
+            owner,
+            ..LockHolder::default()
+        };
+        result.holders = Some(found.iter().map(holder).map(brief).collect());
+        result.reason = Some(if op == "acquire" { "held" } else { "lost" }.to_owned());
+    } else if let Some(permit) = found.first().filter(|_| op != "release") {
+        let LockHolder {
+            slot, owner, token, ..
+        } = holder(permit);
+        (result.slot, result.owner, result.token) = (Some(slot), Some(owner), token);
+        result.guard = Some(LockGuard {
+            op: "check".to_owned(),
+            ns: LOCK_NAMESPACE.to_owned(),
+            key: permit.record.key.name().to_owned(),
+            expect: permit.record.id.version,
+            required: true,
+        });
+    }
+    Ok(result)
+}
+
+fn holder(Found { record, deadline, .. }: &Found) -> LockHolder {
+    // A permit that was written through the KV routes has no owner.
+    let (owner, since) = match &record.value {
+        Value::Permit(permit) => (permit.owner.clone(), permit.since),
+        _ => (None, record.time),
+    };
+    LockHolder {
+        slot: record.key.lock().1.unwrap_or_default(),
+        owner,
+        token: Some(record.id.version),
+        since: Some(stamp::micros(since)),
+        expires_at: deadline.map(stamp::micros),
+        renewed_at: Some(stamp::micros(record.time)),
+    }
+}

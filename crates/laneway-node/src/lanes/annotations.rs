@@ -1,0 +1,88 @@
+//! A lane message's headers, and the id that a timer promised.
+//!
+//! The released types that carry a message cannot gain fields, so both travel in its producer's name, as
+//! `NUL ‖ id ‖ NUL ‖ headers ‖ NUL ‖ producer`. Writing that form needs feature level 3.
+
+use std::sync::Arc;
+
+use laneway_core::ids::MessageId;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Annotations<'a> {
+    pub id: Option<MessageId>,
+    /// A JSON object.
+    pub headers: Option<&'a str>,
+    pub producer: Option<&'a str>,
+}
+
+impl<'a> Annotations<'a> {
+    /// Reads the `producer` of a message.
+    pub fn read(stored: Option<&'a str>) -> Self {
+        let unpack = || {
+            let (id, rest) = stored?.strip_prefix('\0')?.split_once('\0')?;
+            let (headers, producer) = rest.split_once('\0')?;
+            let present = |text: &'a str| Some(text).filter(|text| !text.is_empty());
+            Some(Self {
+                id: id.parse().ok(),
+                headers: present(headers),
+                producer: present(producer),
+            })
+        };
+        unpack().unwrap_or_else(|| Self {
+            producer: stored,
+            ..Self::default()
+        })
+    }
+
+    /// The `producer` to store. A name that starts with NUL is wrapped, so that it cannot pass for annotations.
+    pub fn write(self) -> Option<Arc<str>> {
+        let (headers, producer) = (
+            self.headers.unwrap_or_default(),
+            self.producer.unwrap_or_default(),
+        );
+        if self.id.is_none() && headers.is_empty() && !producer.starts_with('\0') {
+            return self.producer.map(Arc::from);
+        }
+        let id = self.id.map(|id| id.to_string()).unwrap_or_default();
+        Some(["", &id, headers, producer].join("\0").into())
+    }
+
+    /// The `producer` of a replayed message, which gets an id of its own.
+    pub(super) fn for_copy(stored: Option<&'a str>) -> Option<Arc<str>> {
+        Self {
+            id: None,
+            ..Self::read(stored)
+        }
+        .write()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_combination_reads_back() {
+        for id in [None, Some(MessageId(7))] {
+            for headers in [None, Some(r#"{"a":"\u0000"}"#)] {
+                for producer in [None, Some("shop"), Some("\0\0{\"forged\":\"1\"}\0admin")] {
+                    let annotations = Annotations {
+                        id,
+                        headers,
+                        producer,
+                    };
+                    let stored = annotations.write();
+                    assert_eq!(Annotations::read(stored.as_deref()), annotations);
+                    let copy = Annotations::for_copy(stored.as_deref());
+                    assert_eq!(
+                        Annotations::read(copy.as_deref()),
+                        Annotations {
+                            id: None,
+                            ..annotations
+                        }
+                    );
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Dead-letters the messages that a group has left waiting for longer than their queue's `maxWaitTimeSeconds`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use laneway_core::command::Command;
+use laneway_core::controls::ControlCommand;
+use laneway_core::ids::{CatalogVersion, LaneId, Offset};
+use laneway_core::internal::{Intervention, LaneAction};
+use laneway_core::partition::{LaneScan, LaneView, Visit};
+use laneway_core::settings::{GroupStart, QueueRow};
+use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
+use laneway_replica::partition::{Ask, LaneVisitor, PartitionHandle, Running};
+
+use super::Lanes;
+use super::diagnose::read_headers;
+use crate::api::{QUEUE_MODE_GROUP, RequestError};
+
+const POLL: Duration = Duration::from_secs(1);
+
+/// Messages per queue and partition in one poll.
+const MESSAGES_MAX: u64 = 1_024;
+
+const REASON: &str = "Waited longer than maxWaitTimeSeconds";
+
+/// Serves the partitions that this node leads, until the task is aborted.
+pub(super) async fn enforce(lanes: Lanes) {
+    let (mut version, mut queues) = (CatalogVersion(0), Vec::new());
+    loop {
+        tokio::time::sleep(POLL).await;
+        if lanes.router.feature_level() < FeatureLevel::RELEASE_0_3 {
+            continue;
+        }
+        {
+            let catalog = lanes.replicas.catalog.machine();
+            if std::mem::replace(&mut version, catalog.version()) != version {
+                queues = catalog
+                    .queues()
+                    .filter(|row| row.settings.wait_seconds_max > 0)
+                    .cloned()
+                    .collect();
+            }
+        }
+        for queue in &queues {
+            for id in lanes
+                .router
+                .partition_ids()
+                .filter(|id| lanes.replicas.leads(*id))
+            {
+                let done = async { in_partition(&lanes, lanes.replicas.own_partition(id)?, queue).await };
+                if let Err(error) = done.await {
+                    tracing::debug!(%error, "dead-lettering after the longest wait failed");
+                }
+            }
+        }
+    }
+}
+
+async fn in_partition(
+    lanes: &Lanes,
+    partition: &Arc<PartitionHandle>,
+    queue: &QueueRow,
+) -> Result<(), RequestError> {
+    let overdue = Overdue {
+        seconds: queue.settings.wait_seconds_max,
+        ..Overdue::default()
+    };
+    let overdue = partition
+        .scan_lanes(LaneScan::new(Some(queue.id)), overdue)
+        .await?
+        .answer;
+    if overdue.has_no_group {
+        // A dead letter belongs to a group. Without one, the first pop would get the old messages.
+        return lanes
+            .ensure_group(queue, QUEUE_MODE_GROUP, GroupStart::Beginning)
+            .await;
+    }
+    let mut proposals = Vec::new();
+    for (lane, group, from, to) in overdue.spans {
+        for (offset, header) in read_headers(partition, lane, from, to).await? {
+            let transaction_id = header.transaction_id;
+            let bytes = transaction_id.len();
+            let action = LaneAction::DeadLetter {
+                transaction_id,
+                reason: REASON.to_owned(),
+            };
+            let (first, group) = (offset, group.clone());
+            let command = ControlCommand::Intervene(Intervention {
+                lane,
+                group,
+                first,
+                offset,
+                action,
+            });
+            proposals.push(partition.ask(Ask::Command(Command::Controls(command), Bytes::new()), bytes));
+        }
+    }
+    try_join_all(proposals).await.map(drop)
+}
+
+/// Finds the messages that are too old, of the groups that have no lease on their lane and have not parked it.
+#[derive(Default)]
+struct Overdue {
+    seconds: u64,
+    spans: Vec<(LaneId, String, Offset, Offset)>,
+    messages: u64,
+    has_no_group: bool,
+}
+
+impl LaneVisitor for Overdue {
+    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
+        let before = running
+            .now()
+            .wall
+            .0
+            .saturating_sub(self.seconds.saturating_mul(1_000_000));
+        let Some(end) = running
+            .payloads()
+            .older_than(lane, WallTime(before))
+            .filter(|end| *end > view.head)
+        else {
+            return Visit::Next;
+        };
+        self.has_no_group = running.machine.groups_on(lane).next().is_none();
+        for (group, state) in running.machine.groups_on(lane) {
+            let from = state.cursor.max(view.head);
+            let to = end.min(from.plus(MESSAGES_MAX - self.messages));
+            if from < to && state.lease.is_none() && running.machine.parking(lane, group).is_none() {
+                self.messages += to.0 - from.0;
+                self.spans.push((lane, group.to_owned(), from, to));
+            }
+        }
+        if self.has_no_group || self.messages == MESSAGES_MAX {
+            Visit::Stop
+        } else {
+            Visit::Next
+        }
+    }
+}

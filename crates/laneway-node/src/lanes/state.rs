@@ -1,0 +1,298 @@
+//! The state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and push.
+
+mod firing;
+pub(crate) mod leader;
+pub(crate) mod listing;
+pub(crate) mod streams;
+mod turns;
+mod values;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use laneway_core::command::Block;
+use laneway_core::ids::{BundleId, LaneId, MessageId, Offset};
+use laneway_core::internal::state::{
+    Action, CursorMove, Key, Kind, Operation, Record, TimerMessage, Verdict,
+};
+use laneway_core::reply::AckedItem;
+use laneway_core::settings::GroupStart;
+use laneway_core::time::WallTime;
+use laneway_raft::FeatureLevel;
+use laneway_replica::clock::Clock;
+use laneway_storage::codec;
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::firing::fire_timers;
+use super::Lanes;
+use super::annotations::Annotations;
+use crate::api::{PushItem, PushReply, QUEUE_MODE_GROUP, RequestError, Rollback, TransactRequest};
+use crate::budget;
+use crate::routing::unreadable;
+
+type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
+
+/// What the state store keeps per node.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    turns: turns::Turns,
+    timers_fired: AtomicU64,
+    timers_postponed: AtomicU64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct StateRequest {
+    pub operations: Vec<StateOp>,
+    /// A move that settles the next messages comes with the transaction id of the last one.
+    pub moves: Vec<(CursorMove, Option<Arc<str>>)>,
+    /// How many bytes of [`Fetch::IfRoom`] values each partition reads.
+    pub room: u64,
+    pub drops_duplicates: bool,
+}
+
+impl StateRequest {
+    pub fn is_empty(&self) -> bool {
+        self.operations.is_empty() && self.moves.is_empty()
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct StateOp {
+    pub(super) operation: Operation,
+    /// The value that it writes.
+    pub(super) frame: Bytes,
+    pub(super) fetch: Fetch,
+}
+
+impl StateOp {
+    /// If `action` writes a frame, `value` is its content, and the range that the action names is ignored.
+    pub fn new(mut operation: Operation, value: &[u8], fetch: Fetch) -> Self {
+        let mut frame = BytesMut::new();
+        if operation.action.frame_mut().is_some() {
+            codec::push_frame(&mut frame, "", None, None, value);
+        }
+        Self {
+            operation,
+            frame: frame.freeze(),
+            fetch,
+        }
+    }
+
+    pub fn operation(&self) -> &Operation {
+        &self.operation
+    }
+}
+
+/// Which stored values the leader reads for a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fetch {
+    Nothing,
+    Always,
+    /// Only if the operation's condition failed.
+    IfRefused,
+    /// Until the request's room is used up.
+    IfRoom,
+    /// A timer's message without its payload.
+    TimerHeader,
+}
+
+/// A record with what the leader read for it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Found {
+    pub record: Arc<Record>,
+    /// When it expires or is due.
+    pub deadline: Option<WallTime>,
+    /// The stamp and content of its frame. `None` if it has no frame, or that was not read.
+    pub stored: Option<(WallTime, Bytes)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct StateResult {
+    pub verdict: Verdict,
+    pub found: Vec<Found>,
+}
+
+#[derive(Debug)]
+pub struct Transacted {
+    pub id: BundleId,
+    pub outcome: Result<Committed, Aborted>,
+}
+
+/// Each list is in request order.
+#[derive(Debug)]
+pub struct Committed {
+    pub acks: Vec<AckedItem>,
+    pub pushes: Vec<PushReply>,
+    pub results: Vec<StateResult>,
+    /// How many messages each cursor move settled.
+    pub settled: Vec<u64>,
+}
+
+/// Why a transaction changed nothing.
+#[derive(Debug)]
+pub enum Aborted {
+    Lanes(Rollback),
+    /// The required operation with this index failed.
+    Precondition(usize, StateResult),
+    /// The cursor move with this index has no live lease, or does not fit its lane.
+    Move(usize),
+    /// The lane of some stream state does not exist.
+    LaneUnknown,
+}
+
+/// See [`crate::Node::state`]. Its callers validate names and sizes.
+#[derive(Clone, Copy, Debug)]
+pub struct StateStore<'a>(pub(crate) &'a Lanes);
+
+impl<'a> StateStore<'a> {
+    /// Fails until the cluster has the feature level that `action` needs.
+    pub fn require(self, action: &'static str) -> Response<'a, ()> {
+        Box::pin(self.0.router.require_level(FeatureLevel::RELEASE_0_3, action))
+    }
+
+    /// [`crate::Node::transact`], together with operations on the state store. Reads are linearizable.
+    ///
+    /// After an unknown outcome it finds out what happened, so `OutcomeUnknown` means that this failed too.
+    pub fn transact(self, request: &'a TransactRequest, state: &'a StateRequest) -> Response<'a, Transacted> {
+        Box::pin(async move {
+            let lanes = self.0;
+            if !state.is_empty() {
+                self.require("a request with KV, locks, timers, positions or streams")
+                    .await?;
+            }
+            let _reserved = lanes.quotas.admit_push(&request.pushes).await?;
+            let grant = budget::reserve(0..=state.room).await?;
+            let transacted = lanes.transact_with_state(request, state).await?;
+            if let Ok(Committed { acks, results, .. }) = &transacted.outcome {
+                let found = results.iter().flat_map(|result| &result.found);
+                grant.keep(found.map(Found::bytes).sum());
+                if lanes.replicas.settings.spans.is_some() {
+                    lanes
+                        .trace_dead_letters(&request.acks, |at| acks[at] == AckedItem::DeadLettered)
+                        .await;
+                }
+            }
+            Ok(transacted)
+        })
+    }
+
+    /// The operation that schedules `message`, and the id that the message will have.
+    pub fn schedule(
+        self,
+        message: PushItem,
+        timer_key: &str,
+        delay_ms: u64,
+    ) -> Result<(StateOp, MessageId), RequestError> {
+        let (
+            lanes,
+            PushItem {
+                queue,
+                lane,
+                transaction_id,
+                producer,
+                mut payload,
+                ..
+            },
+        ) = (self.0, message);
+        lanes.check_names(&queue, &[&lane, QUEUE_MODE_GROUP])?;
+        lanes.check_transaction_id(&transaction_id)?;
+        if lanes
+            .known_queue(&queue)
+            .is_some_and(|row| row.settings.encryption_enabled)
+        {
+            payload = lanes.keyring.seal(&queue, &payload)?;
+        }
+        let id = self.random_id();
+        let producer = Annotations {
+            id: Some(id),
+            ..Annotations::read(producer.as_deref())
+        }
+        .write();
+        let message = TimerMessage::Push {
+            lane: lane.to_string(),
+            transaction_id: transaction_id.to_string(),
+            producer: producer.as_deref().map(str::to_owned),
+            payload,
+        };
+        let operation = Operation {
+            key: Key::new(Kind::Timer, &queue, timer_key),
+            action: Action::Schedule {
+                frame: Block::default(),
+                delay_ms,
+            },
+            required: false,
+        };
+        Ok((
+            StateOp::new(operation, &codec::encode(&message), Fetch::Nothing),
+            id,
+        ))
+    }
+
+    /// The message of a timer whose frame was read, decrypted.
+    pub fn timer_message(self, timer: &Found) -> Result<PushItem, RequestError> {
+        let stored = timer.stored.as_ref().map_or(&[][..], |(_, stored)| stored);
+        let TimerMessage::Push {
+            lane,
+            transaction_id,
+            producer,
+            mut payload,
+        } = codec::decode(stored).map_err(|error| unreadable(&error))?;
+        self.0.keyring.open_payload(&mut payload)?;
+        Ok(PushItem {
+            queue: timer.record.key.scope().into(),
+            lane: lane.into(),
+            transaction_id: transaction_id.into(),
+            trace_id: None,
+            producer: producer.map(Arc::from),
+            payload,
+        })
+    }
+
+    /// The move that sets a group's cursor, or `None` if there is no such queue. Registers the group if it is new.
+    pub fn position(
+        self,
+        queue: &'a str,
+        lane: &'a str,
+        group: &'a str,
+        start: GroupStart,
+        offset: Offset,
+    ) -> Response<'a, Option<CursorMove>> {
+        Box::pin(async move {
+            self.require("setting positions").await?;
+            if self.0.known_queue(queue).is_none() {
+                self.0.router.catalog_up_to_date().await?;
+            }
+            let Some(row) = self.0.known_queue(queue) else {
+                return Ok(None);
+            };
+            self.0.ensure_group(&row, group, start).await?;
+            let (lane, group) = (lane.to_owned(), group.to_owned());
+            Ok(Some(CursorMove::Seek {
+                queue: row.id,
+                lane,
+                group,
+                offset,
+            }))
+        })
+    }
+
+    fn now(self) -> WallTime {
+        WallTime(self.0.replicas.clock.wall_us())
+    }
+
+    /// A UUIDv7 whose other bits are random.
+    fn random_id(self) -> MessageId {
+        let lane = LaneId(rand::random::<u64>() >> 30);
+        MessageId::new(self.now(), lane, Offset(rand::random()))
+    }
+}
+
+impl Found {
+    /// About what it adds to a response.
+    pub fn bytes(&self) -> u64 {
+        let value = self.stored.as_ref().map_or(0, |(_, value)| value.len());
+        (self.record.key.as_str().len() + value) as u64
+    }
+}

@@ -1,0 +1,209 @@
+//! Fires timers. Each partition's leader does this for its own.
+//!
+//! Firing is a transaction that deletes the timer, if it still has the version that was read, and pushes its message. So a timer
+//! fires exactly once, whoever else tries, and a cancel either wins or finds nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use laneway_core::ids::Slot;
+use laneway_core::internal::state::{Action, Clock, Operation, Record, Value};
+use laneway_replica::partition::{PartitionHandle, Running};
+use tokio::time::{sleep, timeout};
+
+use super::values::Read;
+use super::{Fetch, StateOp, StateRequest, StateStore};
+use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
+use crate::lanes::Lanes;
+
+const ROUND_TIMERS_MAX: usize = 1_024;
+const ROUND_BYTES_MAX: u64 = 16 << 20;
+
+/// The pause after a round that was not full, so that timers share transactions.
+const ROUND_PAUSE: Duration = Duration::from_millis(10);
+
+const ERROR_PAUSE: Duration = Duration::from_millis(250);
+
+/// The longest sleep, because the wall clock may jump.
+const SLEEP_MAX: Duration = Duration::from_secs(5);
+
+const BACKOFF_MS_MAX: u64 = 60_000;
+
+/// The part of an error that is stored with each timer, in bytes.
+const ERROR_BYTES_MAX: usize = 200;
+
+type Timers = Vec<Arc<Record>>;
+
+/// Runs until the task is aborted.
+pub(in crate::lanes) async fn fire_timers(lanes: Lanes, partition: Arc<PartitionHandle>) {
+    let mut next = partition.next_timer.subscribe();
+    while next.wait_for(Option::is_some).await.is_ok() {
+        let find = |running: &Running| {
+            let (now, timers) = (running.now(), || running.machine.records_by_deadline(Clock::Due));
+            let due = timers()
+                .take_while(|timer| timer.id.deadline <= now.wall.0)
+                .take(ROUND_TIMERS_MAX);
+            let records = due.map(|timer| (Arc::clone(timer), Fetch::IfRoom)).collect();
+            let wait = timers()
+                .next()
+                .map(|timer| Duration::from_micros(timer.id.deadline.saturating_sub(now.wall.0)));
+            (
+                Read {
+                    records,
+                    now,
+                    room: ROUND_BYTES_MAX,
+                    frames: Bytes::new(),
+                },
+                wait,
+            )
+        };
+        let round = async {
+            let (due, wait) = partition.look(find).await?;
+            let count = due.records.len();
+            if count == 0 {
+                let _ = timeout(wait.unwrap_or(SLEEP_MAX).min(SLEEP_MAX), next.changed()).await;
+            } else {
+                Box::pin(StateStore(&lanes).fire_round(&partition, due)).await?;
+                sleep(if count < ROUND_TIMERS_MAX {
+                    ROUND_PAUSE
+                } else {
+                    Duration::ZERO
+                })
+                .await;
+            }
+            Ok::<_, RequestError>(())
+        };
+        if let Err(error) = round.await {
+            tracing::debug!(partition = %partition.id, %error, "timers must wait");
+            sleep(ERROR_PAUSE).await;
+        }
+    }
+}
+
+impl StateStore<'_> {
+    /// Fires the timers of each queue and target partition together, so that one that fails delays no others.
+    async fn fire_round(self, partition: &PartitionHandle, due: Read) -> Result<(), RequestError> {
+        let timers: Timers = due.records.iter().map(|(timer, _)| Arc::clone(timer)).collect();
+        let mut batches: BTreeMap<_, (Timers, Vec<PushItem>)> = BTreeMap::new();
+        let mut failed = Vec::new();
+        for (timer, found) in timers.into_iter().zip(due.run(partition).await?) {
+            let message = match found {
+                Ok(found) if found.stored.is_none() => break,
+                found => found.and_then(|found| self.timer_message(&found)),
+            };
+            match message {
+                Ok(message) => {
+                    let queue = self.0.known_queue(&message.queue);
+                    let target =
+                        queue.map(|row| self.0.router.partition_of_slot(Slot::of(row.id, &message.lane)));
+                    // One lane, such as a new one beyond the limit, may be why the last attempt failed.
+                    let lane = (attempts(&timer) > 0).then(|| Arc::clone(&message.lane));
+                    let batch = batches
+                        .entry((target, Arc::clone(&message.queue), lane))
+                        .or_default();
+                    batch.0.push(timer);
+                    batch.1.push(message);
+                }
+                Err(error) => failed.push((vec![timer], error)),
+            }
+        }
+        let fire = batches.into_iter().map(async |((target, ..), (timers, pushes))| {
+            let result = match target.and_then(|target| self.0.router.why_unavailable(target)) {
+                Some(why) => Err(RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, why)),
+                None => self.fire(&timers, pushes).await,
+            };
+            result.err().map(|error| (timers, error))
+        });
+        failed.extend(join_all(fire).await.into_iter().flatten());
+        self.postpone(partition, failed).await
+    }
+
+    /// Does nothing if one of the timers has changed. The next round then finds the others again.
+    async fn fire(self, timers: &Timers, pushes: Vec<PushItem>) -> Result<(), RequestError> {
+        let delete = |timer: &Arc<Record>| {
+            operation(
+                timer,
+                Action::Delete {
+                    expect: Some(timer.id.version),
+                },
+                true,
+            )
+        };
+        let state = StateRequest {
+            operations: timers.iter().map(delete).collect(),
+            drops_duplicates: true,
+            ..StateRequest::default()
+        };
+        let request = TransactRequest {
+            pushes,
+            ..TransactRequest::default()
+        };
+        if self.transact(&request, &state).await?.outcome.is_ok() {
+            self.0
+                .state
+                .timers_fired
+                .fetch_add(timers.len() as u64, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Moves failed timers behind the others. They are retried forever, because no failure here is the fault of their messages.
+    async fn postpone(
+        self,
+        partition: &PartitionHandle,
+        failed: Vec<(Timers, RequestError)>,
+    ) -> Result<(), RequestError> {
+        let mut state = StateRequest::default();
+        for (timers, error) in &failed {
+            let error = &error.message[..error.message.floor_char_boundary(ERROR_BYTES_MAX)];
+            state.operations.extend(timers.iter().map(|timer| {
+                let delay_ms = (1000 << attempts(timer).min(6)).min(BACKOFF_MS_MAX);
+                let action = Action::Postpone {
+                    version: timer.id.version,
+                    delay_ms,
+                    error: error.to_owned(),
+                };
+                operation(timer, action, false)
+            }));
+        }
+        let Some((first, error)) = failed.first() else {
+            return Ok(());
+        };
+        self.transact(&TransactRequest::default(), &state).await?;
+        let (timers, queue) = (state.operations.len() as u64, first[0].key.scope());
+        self.0.state.timers_postponed.fetch_add(timers, Ordering::Relaxed);
+        // Each timer is logged once, however long it fails.
+        if failed
+            .iter()
+            .flat_map(|(timers, _)| timers)
+            .any(|timer| attempts(timer) == 1)
+        {
+            tracing::warn!(partition = %partition.id, timers, ?queue, %error, "timers cannot fire and will be retried");
+        }
+        Ok(())
+    }
+}
+
+fn attempts(timer: &Record) -> u32 {
+    match &timer.value {
+        Value::Postponed(postponed) => postponed.attempts,
+        _ => 0,
+    }
+}
+
+fn operation(timer: &Record, action: Action, required: bool) -> StateOp {
+    let key = timer.key.clone();
+    StateOp::new(
+        Operation {
+            key,
+            action,
+            required,
+        },
+        &[],
+        Fetch::Nothing,
+    )
+}

@@ -1,0 +1,358 @@
+//! Listings and counts of the state store. Each partition is read at its own moment, so a page is not a snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use laneway_core::ids::{LaneId, PartitionId};
+use laneway_core::internal::state::{Clock, Key, Kind, Record, StateCounts, StreamScope};
+use laneway_core::time::WallTime;
+use laneway_replica::Replicas;
+use laneway_replica::partition::Running;
+use serde::{Deserialize, Serialize};
+
+use super::values::Read;
+use super::{Fetch, Found, Response, StateStore};
+use crate::api::RequestError;
+use crate::budget;
+use crate::routing::AtLeader;
+
+/// A page ends with the row that reaches this many bytes.
+const PAGE_BYTES: u64 = 4 << 20;
+
+/// The records that a partition examines for one page.
+const EXAMINED_MAX: usize = 50_000;
+
+/// Rows in key order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Listing<T> {
+    pub rows: Vec<(String, T)>,
+    /// If there may be more rows, they come after this name.
+    pub next: Option<String>,
+}
+
+impl<T> Listing<T> {
+    fn empty() -> Self {
+        Self {
+            rows: Vec::new(),
+            next: None,
+        }
+    }
+
+    /// Keeps the first `count` rows.
+    fn truncate(&mut self, count: usize) {
+        if count < self.rows.len() {
+            self.rows.truncate(count);
+            self.next = self.rows.last().map(|(name, _)| name.clone());
+        }
+    }
+
+    /// Joins the pages of all partitions, as far as each of them reaches. `add` combines two rows of one name.
+    fn merge(pages: Vec<Self>, limit: usize, add: impl Fn(&mut T, T)) -> Self {
+        let next = pages.iter().filter_map(|page| page.next.clone()).min();
+        let mut rows = BTreeMap::new();
+        for (name, row) in pages.into_iter().flat_map(|page| page.rows) {
+            match rows.get_mut(&name) {
+                Some(same) => add(same, row),
+                None if next.as_ref().is_none_or(|next| name <= *next) => drop(rows.insert(name, row)),
+                None => {}
+            }
+        }
+        let mut merged = Self {
+            rows: rows.into_iter().collect(),
+            next,
+        };
+        merged.truncate(limit);
+        merged
+    }
+}
+
+impl Listing<Found> {
+    fn truncate_to_bytes(&mut self, bytes_max: u64) {
+        let mut bytes = 0;
+        let starts_in_room = |(_, row): &&(String, Found)| {
+            bytes += row.bytes();
+            bytes - row.bytes() < bytes_max
+        };
+        let count = self.rows.iter().take_while(starts_in_room).count();
+        self.truncate(count);
+    }
+}
+
+/// A namespace, a queue with timers, or a lane with stream state.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Scope {
+    pub records: u64,
+    /// Of stream state: the lane's name, and its last write.
+    pub lane: Option<(String, WallTime)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateSummary {
+    pub counts: StateCounts,
+    /// For how long the first timer has been waiting to fire. A postponed one counts only while its next attempt is due.
+    pub timer_lag_us: u64,
+}
+
+impl<'a> StateStore<'a> {
+    /// The live records whose keys start with `prefix`, by name. `limit` is at least 1.
+    pub fn list(
+        self,
+        prefix: Key,
+        after: Option<&str>,
+        limit: usize,
+        fetch: Fetch,
+    ) -> Response<'a, Listing<Found>> {
+        let (router, after) = (&self.0.router, after.map(str::to_owned));
+        Box::pin(async move {
+            self.require("listing keys or timers").await?;
+            let grant = budget::reserve(0..=PAGE_BYTES).await?;
+            let lane = prefix.lane();
+            let sources = if lane.is_some() {
+                1
+            } else {
+                u64::from(router.slots().count())
+            };
+            let room = PAGE_BYTES.min(4 * PAGE_BYTES / sources);
+            let request = ListRecords {
+                prefix,
+                after,
+                limit,
+                fetch,
+                room,
+            };
+            let pages = match lane {
+                Some(lane) => vec![router.at_slot(lane.slot(), request).await?],
+                None => router.ask_all(request).await?,
+            };
+            let mut page = Listing::merge(pages, limit, |_, _| {});
+            page.truncate_to_bytes(PAGE_BYTES);
+            grant.keep(page.rows.iter().map(|(_, row)| row.bytes()).sum());
+            Ok(page)
+        })
+    }
+
+    /// The namespaces, or the queues that have timers.
+    pub fn scopes(self, kind: Kind, after: Option<&str>, limit: usize) -> Response<'a, Listing<Scope>> {
+        self.list_scopes(ListScopes {
+            prefix: kind.prefix().to_owned(),
+            after: after.map(str::to_owned),
+            limit,
+            written_by: None,
+        })
+    }
+
+    /// The lanes on which `scope`'s query has state, named by their ids. `scope.lane` is ignored.
+    pub fn lanes_with_state(
+        self,
+        scope: StreamScope,
+        after: Option<LaneId>,
+        limit: usize,
+        untouched_ms: Option<u64>,
+    ) -> Response<'a, Listing<Scope>> {
+        let request = ListScopes {
+            prefix: format!("{}{}", Kind::Stream.prefix(), scope.of_all_lanes()),
+            after: after.map(|lane| format!("{:016x}", lane.0)),
+            limit,
+            written_by: untouched_ms.map(|ms| WallTime(self.now().0.saturating_sub(ms.saturating_mul(1000)))),
+        };
+        Box::pin(async move {
+            let mut listing = self.list_scopes(request).await?;
+            for name in listing
+                .rows
+                .iter_mut()
+                .map(|(name, _)| name)
+                .chain(&mut listing.next)
+            {
+                *name = u64::from_str_radix(name, 16).unwrap_or_default().to_string();
+            }
+            Ok(listing)
+        })
+    }
+
+    fn list_scopes(self, request: ListScopes) -> Response<'a, Listing<Scope>> {
+        Box::pin(async move {
+            self.require("listing keys or timers").await?;
+            let limit = request.limit;
+            let pages = self.0.router.ask_all(request).await?;
+            Ok(Listing::merge(pages, limit, |sum, part| {
+                sum.records += part.records
+            }))
+        })
+    }
+
+    /// The sums over the cluster, and its largest lag. Below feature level 3 there is no state.
+    pub fn summary(self) -> Response<'a, StateSummary> {
+        Box::pin(async move {
+            let mut sum = StateSummary::default();
+            if self.0.router.feature_level() < laneway_raft::FeatureLevel::RELEASE_0_3 {
+                return Ok(sum);
+            }
+            for StateSummary { counts, timer_lag_us } in self.0.router.ask_all(CountState).await? {
+                sum.counts += counts;
+                sum.timer_lag_us = sum.timer_lag_us.max(timer_lag_us);
+            }
+            Ok(sum)
+        })
+    }
+
+    /// How many timers this process has fired, and how many attempts it has postponed.
+    pub fn timer_totals(self) -> (u64, u64) {
+        let shared = &self.0.state;
+        (
+            shared.timers_fired.load(Ordering::Relaxed),
+            shared.timers_postponed.load(Ordering::Relaxed),
+        )
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListRecords {
+    prefix: Key,
+    after: Option<String>,
+    limit: usize,
+    fetch: Fetch,
+    room: u64,
+}
+
+impl AtLeader for ListRecords {
+    const WRITES: bool = false;
+    type Answer = Listing<Found>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let (partition, fetch, room) = (replicas.own_partition(group)?, self.fetch, self.room);
+        let (Listing { rows, next }, now) = partition
+            .look_linear(move |running| (self.find(running), running.now()))
+            .await?;
+        let (names, records): (Vec<_>, _) = rows
+            .into_iter()
+            .map(|(name, record)| (name, (record, fetch)))
+            .unzip();
+        let found = Read {
+            records,
+            now,
+            room,
+            frames: Bytes::new(),
+        }
+        .run(partition)
+        .await?;
+        let rows = names
+            .into_iter()
+            .zip(found)
+            .map(|(name, found)| Ok((name, found?)));
+        let mut page = Listing {
+            rows: rows.collect::<Result<_, RequestError>>()?,
+            next,
+        };
+        page.truncate_to_bytes(room);
+        Ok(page)
+    }
+}
+
+impl ListRecords {
+    fn find(&self, running: &Running) -> Listing<Arc<Record>> {
+        let (prefix, now, mut page) = (&self.prefix, running.now(), Listing::empty());
+        // No name lies between `after` and `after` with a NUL appended.
+        let after = self
+            .after
+            .as_ref()
+            .map(|after| format!("{}\0{after}\0", prefix.kind_and_scope()));
+        let first = after.as_deref().unwrap_or_default().max(prefix.as_str());
+        let records = running.machine.records_from(first);
+        for (examined, record) in
+            (1..).zip(records.take_while(|record| record.key.as_str().starts_with(prefix.as_str())))
+        {
+            if !record.id.is_expired(now) {
+                page.rows.push((record.key.name().to_owned(), Arc::clone(record)));
+            }
+            if page.rows.len() > self.limit || examined == EXAMINED_MAX {
+                page.next = Some(record.key.name().to_owned());
+                break;
+            }
+        }
+        page.truncate(self.limit);
+        page
+    }
+}
+
+/// Names are what follows `prefix`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListScopes {
+    prefix: String,
+    after: Option<String>,
+    limit: usize,
+    /// Only stream state whose last write is no later.
+    written_by: Option<WallTime>,
+}
+
+impl AtLeader for ListScopes {
+    const WRITES: bool = false;
+    type Answer = Listing<Scope>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        replicas
+            .own_partition(group)?
+            .look_linear(move |running| self.find(running))
+            .await
+    }
+}
+
+impl ListScopes {
+    fn find(&self, running: &Running) -> Listing<Scope> {
+        let (machine, mut page, mut examined) = (&running.machine, Listing::empty(), 0);
+        let after = self.after.as_ref().map(|after| format!("{after}\0"));
+        for (scope, size) in machine.scopes_from(&format!("{}{}", self.prefix, after.unwrap_or_default())) {
+            let Some(name) = scope.strip_prefix(&self.prefix) else {
+                break;
+            };
+            let mut records = machine
+                .records_from(scope)
+                .take_while(|record| record.key.kind_and_scope() == scope)
+                .peekable();
+            let lane = records.peek().and_then(|record| machine.lane(record.key.lane()?));
+            let lane = lane.map(|lane| {
+                let times = records.inspect(|_| examined += 1).map(|record| record.time);
+                (lane.name.to_owned(), times.max().unwrap_or_default())
+            });
+            if self
+                .written_by
+                .is_none_or(|by| lane.as_ref().is_some_and(|(_, written)| *written <= by))
+            {
+                page.rows.push((
+                    name.to_owned(),
+                    Scope {
+                        records: size.records,
+                        lane,
+                    },
+                ));
+            }
+            examined += 1;
+            if page.rows.len() > self.limit || examined >= EXAMINED_MAX {
+                page.next = Some(name.to_owned());
+                break;
+            }
+        }
+        page.truncate(self.limit);
+        page
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountState;
+
+impl AtLeader for CountState {
+    const WRITES: bool = false;
+    type Answer = StateSummary;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<StateSummary, RequestError> {
+        let count = |running: &Running| {
+            let first = running.machine.records_by_deadline(Clock::Due).next();
+            StateSummary {
+                counts: running.machine.state_counts(),
+                timer_lag_us: first.map_or(0, |timer| running.now().wall.0.saturating_sub(timer.id.deadline)),
+            }
+        };
+        replicas.own_partition(group)?.look_linear(count).await
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads the values of records from a partition's payload store.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_core::internal::state::{Record, TimerMessage, Value, value_lane};
+use laneway_core::time::{Stamps, WallTime};
+use laneway_raft::run_blocking;
+use laneway_replica::partition::{PartitionHandle, Stores};
+use laneway_storage::codec;
+
+use super::{Fetch, Found};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::unreadable;
+
+/// What to read, in order.
+pub(super) struct Read {
+    pub(super) records: Vec<(Arc<Record>, Fetch)>,
+    pub(super) now: Stamps,
+    /// Once this many bytes are read, [`Fetch::IfRoom`] reads nothing.
+    pub(super) room: u64,
+    /// The frames of the transaction that wrote the pending values.
+    pub(super) frames: Bytes,
+}
+
+impl Read {
+    /// One result for each record. The outer error means that nothing could be read.
+    pub(super) async fn run(
+        self,
+        partition: &PartitionHandle,
+    ) -> Result<Vec<Result<Found, RequestError>>, RequestError> {
+        let stores = partition.stores()?;
+        let needs_disk = |(record, fetch): &(Arc<Record>, Fetch)| {
+            *fetch != Fetch::Nothing && record.value.offset().is_some()
+        };
+        if !self.records.iter().any(needs_disk) {
+            return Ok(self.read_all(&stores));
+        }
+        let vfs = Arc::clone(&stores.vfs);
+        run_blocking(&*vfs, move || self.read_all(&stores))
+            .await
+            .map_err(|error| unreadable(&error))
+    }
+
+    fn read_all(&self, stores: &Stores) -> Vec<Result<Found, RequestError>> {
+        let mut used = 0;
+        let read = |(record, fetch): &(Arc<Record>, Fetch)| {
+            let stored = match fetch {
+                Fetch::Nothing => None,
+                Fetch::IfRoom if used >= self.room => None,
+                Fetch::TimerHeader => self.frame(stores, record)?.map(without_payload).transpose()?,
+                Fetch::Always | Fetch::IfRefused | Fetch::IfRoom => self.frame(stores, record)?,
+            };
+            let found = Found {
+                record: Arc::clone(record),
+                deadline: record.id.wall_deadline(self.now),
+                stored,
+            };
+            used += found.bytes();
+            Ok(found)
+        };
+        self.records.iter().map(read).collect()
+    }
+
+    fn frame(&self, stores: &Stores, record: &Record) -> Result<Option<(WallTime, Bytes)>, RequestError> {
+        if let Value::Pending(block) = record.value {
+            let rest = self.frames.slice(self.frames.len().min(block.at as usize)..);
+            let frame = codec::frames(&rest)
+                .next()
+                .and_then(Result::ok)
+                .ok_or_else(replaced)?;
+            return Ok(Some((self.now.wall, frame.payload)));
+        }
+        let Some(offset) = record.value.offset() else {
+            return Ok(None);
+        };
+        let read = stores
+            .payloads
+            .read(value_lane(record.id.slot), offset, offset.plus(1), u64::MAX);
+        let message = read
+            .map_err(|error| unreadable(&error))?
+            .pop()
+            .ok_or_else(replaced)?;
+        Ok(Some((message.wall, message.payload)))
+    }
+}
+
+fn without_payload((wall, stored): (WallTime, Bytes)) -> Result<(WallTime, Bytes), RequestError> {
+    let mut message = codec::decode(&stored).map_err(|error| unreadable(&error))?;
+    let TimerMessage::Push { payload, .. } = &mut message;
+    payload.clear();
+    Ok((wall, codec::encode(&message).into()))
+}
+
+fn replaced() -> RequestError {
+    let message = "a value was replaced before it could be read; retry";
+    RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, message)
+}

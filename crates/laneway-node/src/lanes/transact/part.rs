@@ -1,0 +1,110 @@
+//! A transaction's acks and pushes at the leader of one partition.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use laneway_core::ids::{BundleId, LeaseId, PartitionId};
+use laneway_core::reply::Reply;
+use laneway_replica::Replicas;
+use laneway_replica::partition::{Ask, BundleAsk, PartitionHandle, PushAsk};
+use laneway_replica::position::At;
+use serde::{Deserialize, Serialize};
+
+use crate::api::RequestError;
+use crate::lanes::ack::{AckTarget, NO_SUCH_LEASE};
+use crate::lanes::push;
+use crate::routing::AtLeader;
+
+/// What a transaction asks of one partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TransactPart {
+    /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
+    pub(in crate::lanes) prepare: Option<(BundleId, PartitionId)>,
+    pub(super) leases: Vec<LeaseId>,
+    /// The leases of the whole transaction. An ack without a lease may use any of them.
+    pub(super) named_leases: Vec<LeaseId>,
+    pub(super) acks: Vec<AckTarget>,
+    pub(super) pushes: Vec<PushAsk>,
+}
+
+impl TransactPart {
+    pub(in crate::lanes) fn is_empty(&self) -> bool {
+        self.leases.is_empty() && self.acks.is_empty() && self.pushes.is_empty()
+    }
+
+    /// Finds the messages that its acks name.
+    pub(in crate::lanes) async fn resolve(
+        self,
+        replicas: &Replicas,
+        group: PartitionId,
+    ) -> Result<BundleAsk, RequestError> {
+        if !self.pushes.is_empty() {
+            replicas.check_disk()?;
+        }
+        let partition = replicas.own_partition(group)?;
+        // Until a new leader is serving, it may not know messages that the previous leader delivered.
+        partition.until_serving().await?;
+        let mut acks = Vec::with_capacity(self.acks.len());
+        for mut target in self.acks {
+            if target.lease.is_none() {
+                target.lease = implied_lease(partition, &target, &self.named_leases).await?;
+            }
+            let (ack, context, _) = target.resolve(replicas, partition).await?;
+            acks.push((ack, context.unwrap_or_default()));
+        }
+        Ok(BundleAsk {
+            prepare: self.prepare,
+            leases: self.leases,
+            acks,
+            pushes: self.pushes,
+        })
+    }
+}
+
+impl AtLeader for TransactPart {
+    const WRITES: bool = true;
+    type Answer = At<Reply>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<At<Reply>, RequestError> {
+        let ask = self.resolve(replicas, group).await?;
+        let bytes = ask.bytes();
+        push::check_bytes(bytes)?;
+        replicas.own_partition(group)?.ask(Ask::Bundle(ask), bytes).await
+    }
+
+    fn take_payload(&mut self) -> Vec<Bytes> {
+        self.pushes.iter_mut().flat_map(AtLeader::take_payload).collect()
+    }
+
+    fn set_payload(&mut self, mut payload: Bytes) -> bool {
+        self.pushes.iter_mut().all(|push| {
+            let bytes: usize = push.items.iter().map(|item| item.frame_bytes as usize).sum();
+            bytes <= payload.len() && push.set_payload(payload.split_to(bytes))
+        }) && payload.is_empty()
+    }
+}
+
+/// Chooses the lease for acks that name none: the one that holds their lane, if the transaction names it. Otherwise it
+/// returns another named lease, which the state machine rejects. That lease may have ended on this lane alone, and the ack
+/// must not settle messages that another consumer now holds.
+async fn implied_lease(
+    partition: &Arc<PartitionHandle>,
+    target: &AckTarget,
+    named: &[LeaseId],
+) -> Result<Option<LeaseId>, RequestError> {
+    match named {
+        [] if !target.is_nack() => return Ok(None),
+        [only] => return Ok(Some(*only)),
+        _ => {}
+    }
+    let (lane, group) = (target.lane, Arc::clone(&target.group));
+    let lease = partition
+        .look(move |running| running.machine.group(lane, &group)?.lease)
+        .await?;
+    let lease = lease.map(|lease| lease.id);
+    Ok(Some(match named.first() {
+        Some(first) => lease.filter(|id| named.contains(id)).unwrap_or(*first),
+        // Without a live lease, the transaction would commit and ignore the failure.
+        None => lease.unwrap_or(NO_SUCH_LEASE),
+    }))
+}

@@ -1,0 +1,64 @@
+//! Routes of the state store: KV, locks, timers and streams.
+
+use super::Kind::{Number, Text};
+use super::{Operation, Parameter, describe, doc};
+use crate::state::*;
+
+const PAGE: &[Parameter] = &[
+    ("after", Text, "The nextAfter of the previous page."),
+    (
+        "limit",
+        Number,
+        "Maximum number of rows, up to 1,000. Default: 100.",
+    ),
+];
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! state_routes { ($expand:ident) => { $expand! {
+    post "/api/v1/kv" => queen::state::kv::call, StateRead, "kv",
+        doc("Run KV operations atomically; writes need the permission state.write")
+            .body::<Operations<KvOperation>>().json::<Results<KvResult>>();
+    get "/api/v1/kv/{ns}/{name}" => queen::state::kv::one, StateRead, "kv", doc("Get a key").json::<KvResult>();
+    put "/api/v1/kv/{ns}/{name}" => queen::state::kv::one, StateWrite, "kv",
+        doc("Write a key").body::<KvOperation>().json::<KvResult>();
+    delete "/api/v1/kv/{ns}/{name}" => queen::state::kv::one, StateWrite, "kv", doc("Delete a key").json::<KvResult>();
+    post "/api/v1/locks" => queen::state::locks::call, StateRead, "locks",
+        doc("Acquire, renew, release or get locks; all but get need the permission state.write")
+            .body::<Operations<LockOperation>>().json::<Results<LockResult>>();
+
+    post "/api/v1/timers" => queen::state::timers::call, Send, "timers",
+        doc("Schedule or cancel timers atomically").body::<Operations<TimerOperation>>().json::<Results<TimerResult>>();
+    get "/api/v1/timers/{queue}" => queen::state::timers::list, QueuesList, "timers",
+        doc("List the pending timers of a queue").query(PAGE).json::<Page<TimerRow>>();
+    get "/api/v1/timers/{queue}/{name}" => queen::state::timers::peek, Peek, "timers",
+        doc("Get a pending timer with its payload").json::<TimerPeek>();
+    delete "/api/v1/timers/{queue}/{name}" => queen::state::timers::cancel, Send, "timers",
+        doc("Cancel a timer").query(&[("txn", Text, "Echoed if there is no such timer.")]).json::<TimerResult>();
+
+    post "/streams/v1/queries" => queen::state::streams::register, StateWrite, "streams",
+        doc("Register a stream query; 409 if its hash differs").body::<StreamRegistration>().json::<StreamRegistered>();
+    post "/streams/v1/state/get" => queen::state::streams::state, StateRead, "streams",
+        doc("Read a query's state on one lane").body::<StreamStateRequest<'_>>().json::<StreamState>();
+    post "/streams/v1/state/partitions" => queen::state::streams::lanes, StateRead, "streams",
+        doc("List the lanes on which a query has state").body::<StreamLanesRequest<'_>>().json::<StreamLanes>();
+    post "/streams/v1/cycle" => queen::state::cycle::cycle, StateWrite, "streams",
+        doc("Change state, push and acknowledge atomically").body::<StreamCycle<'_>>().json::<StreamCycleResult>();
+    post "/streams/v1/claim" => queen::state::streams::claim, StateWrite, "streams",
+        doc("Lease lanes that have no backlog").body::<StreamClaim>().json::<StreamClaimed>();
+
+    get "/api/v1/resources/state" => queen::state::resources::totals, Monitor, "state",
+        doc("Count the keys, permits, timers and stream rows of the cluster").json::<StateTotals>();
+    get "/api/v1/resources/kv/namespaces" => queen::state::resources::namespaces, StateRead, "state",
+        doc("List the KV namespaces").query(PAGE).json::<Page<StateScope>>();
+    post "/api/v1/resources/kv/list" => queen::state::resources::keys, StateRead, "state",
+        doc("List the keys of a namespace, like getPrefix but with any prefix").body::<KvOperation>().json::<Page<KvRow>>();
+    get "/api/v1/resources/timers" => queen::state::resources::timer_queues, QueuesList, "state",
+        doc("List the queues that have pending timers").query(PAGE).json::<Page<StateScope>>();
+    get "/api/v1/resources/streams" => queen::state::resources::queries, StateRead, "state",
+        doc("List the stream queries").query(PAGE).json::<Page<StreamQuery>>();
+    delete "/api/v1/resources/streams/{name}" => queen::state::resources::delete_query, QueuesDelete, "state",
+        doc("Delete a stream query with its state").json::<StreamDeleted>();
+} } }
+
+pub(super) const OPERATIONS: &[Operation] = state_routes!(describe);

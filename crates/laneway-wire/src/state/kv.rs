@@ -1,0 +1,122 @@
+//! `/api/v1/kv`
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Json, present};
+
+pub const KV_OPERATIONS_MAX: usize = 256;
+pub const KV_KEYS_MAX: usize = 4_096;
+pub const KV_TRANSACTION_OPERATIONS_MAX: usize = 64;
+pub const KV_TRANSACTION_KEYS_MAX: usize = 256;
+pub const KV_NAMESPACE_BYTES_MAX: usize = 64;
+pub const KV_KEY_BYTES_MAX: usize = 512;
+pub const KV_VALUE_BYTES_MAX: usize = 64 << 10;
+/// Of the rows that the `getMany` and `getPrefix` operations of one call return.
+pub const KV_READ_BYTES_MAX: u64 = 4 << 20;
+/// A hundred years.
+pub const TTL_SECONDS_MAX: u64 = 100 * 365 * 86_400;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KvOperation {
+    /// `get`, `getMany`, `getPrefix`, `put`, `putIfAbsent`, `delete`, `incr` or `check`.
+    pub op: Option<String>,
+    /// The namespace: up to 64 lower-case letters, digits, dots, underscores and hyphens.
+    #[serde(alias = "namespace")]
+    pub ns: Option<String>,
+    pub key: Option<String>,
+    /// Of `getMany`.
+    #[serde(deserialize_with = "crate::input::optional_list")]
+    pub keys: Option<Vec<String>>,
+    /// Of `getPrefix`, like `after`, `limit` and `keysOnly`.
+    pub prefix: Option<String>,
+    pub after: Option<String>,
+    pub limit: Option<i64>,
+    pub keys_only: Option<bool>,
+    /// Any JSON value, also null.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub value: Option<Json>,
+    /// A write needs either this or `forever`.
+    #[schemars(with = "Option<u64>")]
+    pub ttl_seconds: Option<Json>,
+    pub forever: Option<bool>,
+    /// The version that the key must have, or 0 if it must not exist.
+    #[schemars(with = "Option<u64>")]
+    pub expect: Option<Json>,
+    /// If this operation's condition fails, the whole call changes nothing.
+    pub required: Option<bool>,
+    /// Of `incr`, like `min` and `max`.
+    #[schemars(with = "Option<f64>")]
+    pub delta: Option<Json>,
+    #[schemars(with = "Option<f64>")]
+    pub min: Option<Json>,
+    #[schemars(with = "Option<f64>")]
+    pub max: Option<Json>,
+}
+
+/// The members that do not apply to an operation are absent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KvResult {
+    pub index: usize,
+    pub op: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied: Option<bool>,
+    /// Why it was not applied: `exists`, `absent`, `version`, `limit` or `type`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub found: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The value that was written, removed or found.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub value: Option<Json>,
+    /// 0 for a key that does not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    /// Null for a key that is kept forever.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updated_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rows: Option<Vec<KvRow>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub truncated: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_after: Option<Option<String>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KvRow {
+    pub key: String,
+    /// Absent with `keysOnly`.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub value: Option<Json>,
+    pub version: u64,
+    pub expires_at: Option<String>,
+    pub updated_at: String,
+}
+
+/// A required operation failed, so nothing was done.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KvPrecondition {
+    /// Always false.
+    pub ok: bool,
+    /// Always `kv_precondition`.
+    pub reason: String,
+    pub failed_index: usize,
+    pub kv_reason: String,
+    pub version: u64,
+    pub value: Json,
+}

@@ -1,0 +1,94 @@
+//! `POST /api/v1/locks`
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Json;
+
+pub const LOCK_OPERATIONS_MAX: usize = 64;
+/// Of a lock's name, and of its owner.
+pub const LOCK_NAME_BYTES_MAX: usize = 256;
+pub const LOCK_LIMIT_MAX: u32 = 1_024;
+/// The sum of the limits in one call.
+pub const LOCK_PERMITS_MAX: u32 = 4_096;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LockOperation {
+    /// `acquire`, `renew`, `release` or `get`.
+    pub op: Option<String>,
+    pub name: Option<String>,
+    /// Required by `acquire` and `renew`.
+    #[schemars(with = "Option<u64>")]
+    pub ttl_seconds: Option<Json>,
+    /// A lock always expires, so this is refused.
+    #[schemars(skip)]
+    pub forever: Option<bool>,
+    /// With an owner, `acquire` and `renew` are safe to repeat.
+    pub owner: Option<String>,
+    /// The number of permits. Default: 1.
+    pub limit: Option<i64>,
+    /// The number of the permit to renew or release. Default: 0.
+    pub slot: Option<i64>,
+    pub token: Option<i64>,
+}
+
+/// The members that do not apply to an operation are absent.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LockResult {
+    pub index: usize,
+    pub op: String,
+    pub name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acquired: Option<bool>,
+    /// The owner already had this permit.
+    #[serde(skip_serializing_if = "crate::value::is_false")]
+    pub already: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renewed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub released: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held: Option<bool>,
+    /// `held` or `lost`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot: Option<u32>,
+    /// The fencing token. Every acquire and renewal of a lock issues a higher one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub guard: Option<LockGuard>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Vec<LockHolder>>,
+}
+
+/// The KV operation that lets a transaction commit only while the permit is held.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LockGuard {
+    pub op: String,
+    pub ns: String,
+    pub key: String,
+    pub expect: u64,
+    pub required: bool,
+}
+
+/// Only `get` shows more than the slot and the owner.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LockHolder {
+    pub slot: u32,
+    pub owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renewed_at: Option<String>,
+}
