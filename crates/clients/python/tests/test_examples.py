@@ -72,6 +72,19 @@ def test_worker(laneway_url):
         assert process.communicate(timeout=WAIT)[0] == "billing customer-42 20\n"
 
 
+def test_exactly_once(laneway_url):
+    with laneway.Client(laneway_url) as client, example("exactly_once.py", laneway_url) as process:
+        orders = client.lane_queue("orders")
+        for order_id in ["a", "a", "b"]:
+            orders.send({"id": order_id, "customer": "ada", "total": 20})
+        wait_until(lambda: orders.info()["totals"]["completed"] == 3)
+        process.send_signal(signal.SIGINT)
+        assert process.communicate(timeout=WAIT)[0] == "already billed a\n"
+        assert client.kv("revenue").get("ada").value == 40
+        assert [timer.key for timer in client.timers("reminders").list()] == ["a", "b"]
+        assert client.lane_queue("receipts").info()["totals"]["total"] == 2
+
+
 def test_pages_show_the_worker_that_is_run():
     block = f"```python\n{(PACKAGE / 'examples/worker.py').read_text()}```\n"
     root = PACKAGE.parents[2]

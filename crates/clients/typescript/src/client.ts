@@ -1,8 +1,11 @@
 import { checkInteger, checkOptions } from './errors.js';
+import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
+import { Lock } from './lock.js';
 import { MessageQueue } from './message-queue.js';
 import type { Context } from './queue.js';
 import { SendBuffer } from './send-buffer.js';
+import { Timers } from './timers.js';
 import { Transaction } from './transaction.js';
 import { Transport } from './transport.js';
 
@@ -75,6 +78,20 @@ export class Client {
   messageQueue<T = unknown>(name: string): MessageQueue<T> {
     if (!this.#messageQueues.has(name)) this.#messageQueues.set(name, new MessageQueue(this.#context, name));
     return this.#messageQueues.get(name) as MessageQueue<T>;
+  }
+
+  /** `T` is the type of the values. It is not checked at run time. */
+  kv<T = unknown>(namespace: string): Kv<T> {
+    return new Kv(this.#context.transport, namespace);
+  }
+
+  /** With a `limit`, it is a semaphore of so many permits. */
+  lock(name: string, options: { limit?: number } = {}): Lock {
+    return new Lock(this.#context.transport, name, options);
+  }
+
+  timers<T = unknown>(queue: string): Timers<T> {
+    return new Timers(this.#context.transport, queue);
   }
 
   transaction(): Transaction {

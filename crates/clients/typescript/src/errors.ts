@@ -39,6 +39,18 @@ export class NotFoundError extends LanewayError {}
 /** The transaction was rolled back. The code is `ack_rejected`, `duplicate` or `bad_request`. */
 export class TransactionError extends LanewayError {}
 
+/** The condition of a KV write failed. `value` and `version` are the key's current ones. */
+export class ConditionError extends TransactionError {
+  declare readonly namespace: string;
+  declare readonly key: string;
+  declare readonly reason: string;
+  declare readonly value: unknown;
+  declare readonly version: number;
+}
+
+/** The permit has expired or was taken away. A transaction that it guarded was rolled back. */
+export class LockLostError extends LanewayError {}
+
 /** The signature of a webhook request is malformed, wrong or too old. */
 export class SignatureError extends LanewayError {}
 
@@ -128,6 +140,13 @@ export function checkInteger(name: string, value: number, min: number, max: numb
     throw invalid(`${name} must be an integer from ${min} to ${max}, not ${inspect(value)}`);
   }
   return value;
+}
+
+/** For a name that goes into a URL, where half of a surrogate pair has no form. */
+export function checkName(what: string, name: string): string {
+  if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name))
+    throw invalid(`${what} must be text that is not empty`);
+  return name;
 }
 
 /** A misspelled or misplaced option would otherwise be ignored. The errors quote no value, which may be a secret. */

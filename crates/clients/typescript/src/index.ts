@@ -1,9 +1,11 @@
 export { Client, type ClientOptions } from './client.js';
 export {
   AuthError,
+  ConditionError,
   DeadLetter,
   InvalidRequestError,
   LanewayError,
+  LockLostError,
   NotFoundError,
   OutcomeUnknownError,
   RetryAfter,
@@ -12,11 +14,14 @@ export {
   UnavailableError,
 } from './errors.js';
 export { RawJson } from './json.js';
+export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './kv.js';
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
+export type { Lock, Permit } from './lock.js';
 export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
 export type { Sent } from './producer.js';
 export type { FailedMessage, WorkOptions } from './queue.js';
+export type { ScheduleOptions, Timer, Timers } from './timers.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
 export type { LaneQueueInfo, MessageQueueInfo } from './wire.js';

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
-import { LanewayError, checkInteger, checkOptions, invalid } from './errors.js';
+import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { Handler } from './message.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
@@ -60,10 +60,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
 
   /** @internal */
   constructor(context: Context, kind: QueueKind, name: string) {
-    // Half of a surrogate pair has no form in a URL.
-    if (typeof name !== 'string' || !/^\P{Surrogate}+$/u.test(name))
-      throw invalid('a queue name must be text that is not empty');
-    this.name = name;
+    this.name = checkName('a queue name', name);
     this.#context = context;
     this.#kind = kind;
   }

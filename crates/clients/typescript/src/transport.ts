@@ -38,8 +38,8 @@ export interface TransportOptions {
 type Part<R extends keyof Routes, K extends string> = Routes[R] extends Record<K, infer T> ? T : never;
 
 export interface Request<R extends keyof Routes> {
-  /** The value of the route's one path parameter. */
-  parameter?: string;
+  /** The value of the route's path parameter, or a list if it has several. */
+  parameter?: string | string[];
   query?: Part<R, 'query'>;
   /** A string is JSON text already. */
   body?: Part<R, 'body'> | string;
@@ -59,6 +59,8 @@ export interface Retry {
   node?: number;
   /** Whether the caller can repeat the call after an unknown outcome. */
   repeatable: boolean;
+  /** Gives up at an unknown outcome, because the broker would not recognize a second attempt. */
+  atMostOnce?: boolean;
 }
 
 interface Node {
@@ -165,7 +167,7 @@ export class Transport {
         if (error.code === 'certificate') untrusted++;
         const delayMs = backoffMs(failures);
         const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
-        if (!transient || performance.now() + delayMs >= deadline) {
+        if (!transient || (outcomeUnknown && retry.atMostOnce) || performance.now() + delayMs >= deadline) {
           throw outcomeUnknown ? new OutcomeUnknownError(error, retry.repeatable) : error;
         }
         await sleep(delayMs);
@@ -173,9 +175,9 @@ export class Transport {
     }
   }
 
-  /** Sends a request that does no harm when it is repeated. */
-  call<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
-    return this.retry({ repeatable: true }, (node) => this.attempt(route, { ...request, node }));
+  /** Retries a request. If it is not `repeatable`, it does so only while nothing can have been applied. */
+  call<R extends keyof Routes>(route: R, request: Request<R>, repeatable = true): Promise<Routes[R]['response']> {
+    return this.retry({ repeatable, atMostOnce: !repeatable }, (node) => this.attempt(route, { ...request, node }));
   }
 
   ensureOpen(): void {
@@ -198,7 +200,8 @@ export class Transport {
     request: Request<R>,
   ): Promise<{ status: number; text: string }> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PATCH', string];
-    const path = template.replace(/{\w+}/, () => encodeURIComponent(request.parameter ?? ''));
+    const parameters = [request.parameter].flat();
+    const path = template.replace(/{\w+}/g, () => encodeURIComponent(parameters.shift() ?? ''));
     const limitMs = (request.timeoutMs ?? this.#timeoutMs) + (request.waitMs ?? 0);
     const controller = new AbortController();
     const abort = (): void => controller.abort();
@@ -266,12 +269,17 @@ function parseResponse(status: number, text: string): unknown {
       status,
     });
   }
-  // Queen's routes send {error, code}, and /v1 sends {error: {message, code}}.
-  const { error, code } = (body ?? {}) as {
+  // Queen's routes send {error, code} and perhaps a detail, and /v1 sends {error: {message, code}}.
+  const {
+    error,
+    code,
+    detail: prose,
+  } = (body ?? {}) as {
     error?: string | { message?: string; code?: string } | null;
     code?: string;
+    detail?: string;
   };
-  const detail = typeof error === 'object' ? error : { message: error, code };
+  const detail = typeof error === 'object' ? error : { message: prose ?? error, code };
   throw errorOf(detail?.code ?? `http_${status}`, detail?.message ?? `HTTP status ${status}`, status);
 }
 

@@ -14,10 +14,23 @@ export interface Routes {
   };
   'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
   'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { renewed: number } };
-  'POST /api/v1/transaction': { body: { operations: Operation[] }; response: TransactionResponse };
+  'POST /api/v1/transaction': {
+    body: { operations: Operation[]; kv: KvOperation[]; timers: TimerOperation[] };
+    response: TransactionResponse;
+  };
   'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
   'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };
   'GET /api/v1/resources/queues/{queue}': { response: LaneQueueInfo };
+
+  'POST /api/v1/kv': { body: { operations: KvOperation[] }; response: { results: KvResult[] } };
+  'POST /api/v1/resources/kv/list': { body: PageQuery & { ns: string; prefix: string }; response: Page<KvRow> };
+  'POST /api/v1/locks': { body: { operations: LockOperation[] }; response: { results: LockResult[] } };
+  'POST /api/v1/timers': {
+    body: { operations: TimerOperation[] };
+    response: { results: { ok?: boolean; messageId?: string | null }[] };
+  };
+  'GET /api/v1/timers/{queue}': { query: PageQuery; response: Page<Partial<TimerRow>> };
+  'GET /api/v1/timers/{queue}/{name}': { response: Partial<TimerRow> };
 
   'POST /v1/queues': { body: QueueSettings & { name: string; type: MessageQueueInfo['type'] }; response: unknown };
   'GET /v1/queues/{id}': { response: MessageQueueInfo };
@@ -122,10 +135,88 @@ export interface AckResult {
 
 export type Operation = ({ type: 'ack' } & Ack) | ({ type: 'push' } & PushItem);
 
-interface TransactionResponse {
+export interface TransactionResponse {
   success: boolean;
   reason?: string | null;
   error?: string | null;
+  failedIndex?: number;
+  kvReason?: string;
+  value?: unknown;
+  version?: number;
+}
+
+interface PageQuery {
+  after?: string;
+  limit?: number;
+}
+
+export interface Page<Row> {
+  rows: Row[];
+  nextAfter?: string | null;
+}
+
+export interface KvOperation {
+  op: string;
+  ns: string;
+  key?: string;
+  keys?: string[];
+  ttlSeconds?: number;
+  expect?: number;
+  required?: boolean;
+}
+
+export interface KvResult {
+  applied?: boolean | null;
+  reason?: string | null;
+  value?: unknown;
+  version?: number | null;
+  rows?: KvRow[] | null;
+  missing?: string[] | null;
+  truncated?: boolean | null;
+}
+
+export interface KvRow {
+  key: string;
+  value?: unknown;
+  version: number;
+  expiresAt?: string | null;
+}
+
+export interface LockOperation {
+  op: string;
+  name: string;
+  owner?: string;
+  ttlSeconds?: number;
+  limit?: number;
+  slot?: number;
+  token?: number;
+}
+
+export interface LockResult {
+  acquired?: boolean | null;
+  renewed?: boolean | null;
+  released?: boolean | null;
+  slot?: number | null;
+  token?: number | null;
+  guard?: { op: string; ns: string; key: string } | null;
+}
+
+export interface TimerOperation {
+  op: string;
+  queue: string;
+  timerKey: string;
+  partition?: string;
+  delayMs?: number;
+  txn?: string;
+  payload?: string;
+}
+
+export interface TimerRow {
+  timerKey: string;
+  partition: string;
+  deliverAt: string;
+  messageId: string;
+  payload?: string | null;
 }
 
 interface LaneOptions {

@@ -6,9 +6,11 @@
 from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue
 from ._errors import (
     AuthError,
+    ConditionError,
     DeadLetter,
     InvalidRequestError,
     LanewayError,
+    LockLostError,
     NotFoundError,
     OutcomeUnknownError,
     RetryAfter,
@@ -16,35 +18,52 @@ from ._errors import (
     TransactionError,
     UnavailableError,
 )
+from ._kv import AsyncKv, Entry, Written
+from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
+from ._sync_state import Kv, Lock, Permit, Timers
+from ._timers import AsyncTimers, Timer
 from ._transaction import AsyncTransaction
 from ._webhook import verify_webhook
 from ._worker import AsyncWorker
 
 __all__ = [
     "AsyncClient",
+    "AsyncKv",
     "AsyncLaneQueue",
+    "AsyncLock",
     "AsyncMessageQueue",
+    "AsyncPermit",
+    "AsyncTimers",
     "AsyncTransaction",
     "AsyncWorker",
     "AuthError",
     "Client",
+    "ConditionError",
     "DeadLetter",
+    "Entry",
     "FailedMessage",
     "InvalidRequestError",
+    "Kv",
     "LaneQueue",
     "LanewayError",
+    "Lock",
+    "LockLostError",
     "Message",
     "MessageQueue",
     "NotFoundError",
     "OutcomeUnknownError",
+    "Permit",
     "RetryAfter",
     "Sent",
     "SignatureError",
+    "Timer",
+    "Timers",
     "Transaction",
     "TransactionError",
     "UnavailableError",
     "Worker",
+    "Written",
     "verify_webhook",
 ]

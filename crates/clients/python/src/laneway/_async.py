@@ -13,10 +13,13 @@ from . import _dead_letters, _json, _tracing
 from . import _wire as wire
 from ._dispatcher import StartHandler
 from ._errors import LanewayError, NotFoundError
+from ._kv import AsyncKv
+from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
+from ._timers import AsyncTimers
 from ._transaction import LANE_DEFAULT, AsyncTransaction
 from ._transport import Settings, Transport, escape, new_id
 from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
@@ -108,6 +111,15 @@ class AsyncClient:
 
     def message_queue(self, name: str) -> AsyncMessageQueue:
         return AsyncMessageQueue(self, name)
+
+    def kv(self, namespace: str) -> AsyncKv:
+        return AsyncKv(self._transport, namespace)
+
+    def lock(self, name: str, *, limit: int = 1) -> AsyncLock:
+        return AsyncLock(self._transport, name, limit)
+
+    def timers(self, queue: str) -> AsyncTimers:
+        return AsyncTimers(self._transport, queue)
 
     def transaction(self) -> AsyncTransaction:
         return AsyncTransaction(self._transport)

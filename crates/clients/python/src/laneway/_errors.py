@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
 from . import _wire as wire
 
@@ -49,6 +50,20 @@ class TransactionError(LanewayError):
     """The transaction was rolled back. `code` is `ack_rejected`, `duplicate` or `bad_request`."""
 
 
+class ConditionError(TransactionError):
+    """The condition of a KV write failed. `value` and `version` are the key's current ones."""
+
+    namespace: str
+    key: str
+    reason: str
+    value: Any
+    version: int
+
+
+class LockLostError(LanewayError):
+    """The permit has expired or was taken away. A transaction that it guarded was rolled back."""
+
+
 class SignatureError(LanewayError):
     """A webhook request's signature is malformed, wrong or too old."""
 
@@ -93,7 +108,7 @@ def of_response(status: int, body: object) -> LanewayError:
         if isinstance(detail, dict):
             code, message = detail.get("code", code), detail.get("message", message)
         elif isinstance(detail, str):
-            code, message = body.get("code", code), detail
+            code, message = body.get("code", code), body.get("detail", detail)
     if status in (408, 429) or (status >= 500 and status != 507):
         return UnavailableError(message, code, status, retryable=True)
     return _CLASS_OF_STATUS.get(status, LanewayError)(message, code, status)

@@ -26,6 +26,7 @@ from ._errors import LanewayError
 from ._message import FailedMessage, Sent
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
+from ._sync_state import Kv, Lock, Timers
 from ._threads import Handler, HandlerPool, LoopThread
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed
@@ -69,6 +70,15 @@ class Client:
 
     def message_queue(self, name: str) -> MessageQueue:
         return MessageQueue(self, name)
+
+    def kv(self, namespace: str) -> Kv:
+        return Kv(self, lambda client: client.kv(namespace))
+
+    def lock(self, name: str, *, limit: int = 1) -> Lock:
+        return Lock(self, lambda client: client.lock(name, limit=limit))
+
+    def timers(self, queue: str) -> Timers:
+        return Timers(self, lambda client: client.timers(queue))
 
     def transaction(self) -> Transaction:
         return Transaction(self)
@@ -180,7 +190,7 @@ class Transaction(Operations):
         self._client = client
 
     def commit(self) -> None:
-        """Raises `TransactionError` if nothing was applied, or `OutcomeUnknownError`."""
+        """Raises `TransactionError` or `LockLostError` if nothing was applied, or `OutcomeUnknownError`."""
         self._client._run(lambda client: self._commit(client._transport))
 
     def __enter__(self) -> Transaction:

@@ -1,19 +1,27 @@
-"""Acks and pushes on lane queues that apply together or not at all."""
+"""Acks, pushes, KV writes and timers that apply together or not at all."""
 
 from __future__ import annotations
 
 import asyncio
 from time import monotonic
 from types import TracebackType
+from typing import TYPE_CHECKING
 
-from . import _errors, _json, _tracing
+from . import _errors, _json, _kv, _timers, _tracing
 from . import _wire as wire
-from ._errors import LanewayError, TransactionError
+from ._errors import ConditionError, LanewayError, TransactionError
+from ._kv import Expiry, IncrOptions, PutOptions
+from ._locks import BasePermit
 from ._message import Message
 from ._sources import popped
 from ._transport import Transport, backoff, new_id
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
 LANE_DEFAULT = "Default"
+# How often a commit is sent again because a renewal has overtaken its guard.
+_GUARD_RETRIES_MAX = 3
 
 
 class Operations:
@@ -21,6 +29,9 @@ class Operations:
 
     def __init__(self) -> None:
         self._operations: list[bytes] = []
+        self._guards: list[BasePermit] = []
+        self._writes: list[bytes] = []
+        self._timers: list[bytes] = []
         self._acked: list[Message] = []
         self._has_own_dedup_ids = False
         self._is_over = False
@@ -53,9 +64,38 @@ class Operations:
         )
         self._has_own_dedup_ids |= bool(dedup_id)
 
-    def _add(self, operation: wire.TransactionOperation) -> None:
+    def kv_put(self, namespace: str, key: str, value: object, **options: Unpack[PutOptions]) -> None:
+        """If the condition of this or another write fails, the commit raises `ConditionError`."""
+        self._add_to(self._writes, _kv.write("put", namespace, key, options, value=value, required=True))
+
+    def kv_put_if_absent(self, namespace: str, key: str, value: object, **options: Unpack[Expiry]) -> None:
+        self.kv_put(namespace, key, value, expect=0, **options)
+
+    def kv_delete(self, namespace: str, key: str, *, expect: int | None = None) -> None:
+        """Without `expect`, the key may be missing."""
+        delete = _kv.write("delete", namespace, key, {}, expect=expect, required=expect is not None)
+        self._add_to(self._writes, delete)
+
+    def kv_incr(self, namespace: str, key: str, delta: float = 1, **options: Unpack[IncrOptions]) -> None:
+        self._add_to(self._writes, _kv.write("incr", namespace, key, options, delta=delta, required=True))
+
+    def guard(self, permit: BasePermit) -> None:
+        """The commit raises `LockLostError` unless the permit is still held then."""
         self._check_open()
-        self._operations.append(_json.encode(operation))
+        self._guards.append(permit)
+
+    def schedule(self, queue: str, key: str, data: object, *, delay: float, lane: str | None = None) -> None:
+        self._add_to(self._timers, _timers.schedule(queue, key, data, delay, lane))
+
+    def cancel_timer(self, queue: str, key: str) -> None:
+        self._add_to(self._timers, _timers.cancel(queue, key))
+
+    def _add(self, operation: wire.TransactionOperation) -> None:
+        self._add_to(self._operations, operation)
+
+    def _add_to(self, section: list[bytes], operation: object) -> None:
+        self._check_open()
+        section.append(_json.encode(operation))
 
     def _check_open(self) -> None:
         if self._is_over:
@@ -69,7 +109,7 @@ class Operations:
     async def _commit(self, transport: Transport) -> None:
         self._check_open()
         self._end()
-        if not self._operations:
+        if not (self._operations or self._guards or self._writes or self._timers):
             return
         # Marked first: the commit can end the lease, which the worker must not take for a loss.
         marked = [message for message in self._acked if not message._is_in_transaction]
@@ -83,34 +123,63 @@ class Operations:
             raise
 
     async def _post(self, transport: Transport) -> None:
-        body = b'{"operations":[%b]}' % b",".join(self._operations)
         headers = {"traceparent": traceparent} if (traceparent := _tracing.traceparent()) else None
         deadline = monotonic() + transport.settings.delivery_timeout
-        failures, may_have_committed = 0, False
+        failures, overtaken, may_have_committed = 0, 0, False
         while True:
             try:
                 response: wire.TransactionResponse = await transport.request(
                     "POST",
                     "/api/v1/transaction",
-                    body,
+                    self._body(),
                     headers=headers,
                     seconds=transport.settings.attempt_timeout,
                 )
                 if response["success"]:
                     return
                 code = response.get("reason") or "unknown"
+                if code == "kv_precondition":
+                    overtaken += 1
+                    self._refresh_guard_or_raise(response, overtaken <= _GUARD_RETRIES_MAX)
+                    continue
                 if code == "duplicate" and may_have_committed and not self._has_own_dedup_ids:
                     # Only an earlier attempt can have stored these ids.
                     return
                 raise TransactionError(response.get("error") or "rolled back", code)
             except LanewayError as error:
                 may_have_committed |= _errors.may_have_applied(error)
-                if not error.retryable or monotonic() >= deadline:
+                # The broker does not deduplicate KV writes and timers, so it could apply them twice.
+                is_unsafe = may_have_committed and (self._writes or self._timers)
+                if not error.retryable or is_unsafe or monotonic() >= deadline:
                     if may_have_committed:
                         raise _errors.outcome_unknown("the transaction may have committed", error) from None
                     raise
             failures += 1
             await asyncio.sleep(backoff(failures))
+
+    def _body(self) -> bytes:
+        guards = [_json.encode(permit._guard | {"expect": permit.token}) for permit in self._guards]
+        sections = {b"operations": self._operations, b"kv": guards + self._writes, b"timers": self._timers}
+        members = (b'"%b":[%b]' % (name, b",".join(items)) for name, items in sections.items() if items)
+        return b"{%b}" % b",".join(members)
+
+    def _refresh_guard_or_raise(self, failed: wire.TransactionResponse, may_retry: bool) -> None:
+        """Returns only if a guard has lost to a renewal of its own permit."""
+        index, value = failed["failedIndex"] - len(self._operations), failed["value"]
+        if index < len(self._guards):
+            permit = self._guards[index]
+            if permit._is_over or not isinstance(value, dict) or value.get("owner") != permit.owner:
+                raise permit._lose()
+            permit.token = max(permit.token, failed["version"])
+            if may_retry:
+                return
+            raise TransactionError("renewals kept overtaking the transaction's guard", "kv_precondition")
+        write = _json.decode(self._writes[index - len(self._guards)])
+        text = f"the condition on key {write['key']!r} in {write['ns']!r} failed: {failed['kvReason']}"
+        error = ConditionError(text, "kv_precondition")
+        error.namespace, error.key, error.reason = write["ns"], write["key"], failed["kvReason"]
+        error.value, error.version = value, failed["version"]
+        raise error
 
 
 class AsyncTransaction(Operations):
@@ -121,7 +190,7 @@ class AsyncTransaction(Operations):
         self._transport = transport
 
     async def commit(self) -> None:
-        """Raises `TransactionError` if nothing was applied, or `OutcomeUnknownError`."""
+        """Raises `TransactionError` or `LockLostError` if nothing was applied, or `OutcomeUnknownError`."""
         await self._commit(self._transport)
 
     async def __aenter__(self) -> AsyncTransaction:

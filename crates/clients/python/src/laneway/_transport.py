@@ -22,6 +22,8 @@ from ._errors import LanewayError, NotFoundError, UnavailableError
 URL_DEFAULT = "127.0.0.1:6632"
 # The broker remembers a message queue's idempotency keys for twice as long.
 DELIVERY_TIMEOUT_MAX = 300
+# The most keys or timers that the broker lists in one response.
+PAGE_MAX = 1000
 
 # Seconds for which a node is used only if all others have failed too.
 _AVOID_AFTER_TIMEOUT = 30.0
@@ -181,6 +183,11 @@ class Transport:
                     raise
             failures += 1
             await asyncio.sleep(backoff(failures))
+
+    async def operate(self, path: str, operation: object, *, is_idempotent: bool = True) -> Any:
+        """Calls a KV, lock or timer route with one operation, and returns its result."""
+        response = await self.call("POST", path, {"operations": [operation]}, is_idempotent=is_idempotent)
+        return response["results"][0]
 
     def _open(self) -> aiohttp.ClientSession:
         if self._is_closed:

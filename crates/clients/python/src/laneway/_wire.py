@@ -90,9 +90,38 @@ class TransactionOperation(TypedDict, total=False):
 
 
 class TransactionResponse(TypedDict, total=False):
+    failedIndex: int
+    kvReason: str
+    value: Any
+    version: int
     success: bool
     reason: str | None
     error: str | None
+
+
+# KV and timers
+
+
+class KvResult(TypedDict, total=False):
+    applied: bool | None
+    reason: str | None
+    value: Any
+    version: int | None
+
+
+class KvRow(TypedDict, total=False):
+    key: str
+    value: Any
+    version: int
+    expiresAt: str | None
+
+
+class TimerRow(TypedDict, total=False):
+    timerKey: str
+    partition: str
+    deliverAt: str
+    messageId: str
+    payload: str | None
 
 
 # Message queues

@@ -1,0 +1,88 @@
+"""The blocking forms of KV, locks and timers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from ._async import AsyncClient
+from ._kv import AsyncKv
+from ._locks import AsyncLock, BasePermit
+from ._timers import AsyncTimers
+
+if TYPE_CHECKING:
+    from ._sync import Client
+
+A = TypeVar("A")
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class _Handle(Generic[A]):
+    """Makes its asyncio counterpart for each call, because a forked process has a client of its own."""
+
+    def __init__(self, client: Client, make: Callable[[AsyncClient], A]) -> None:
+        self._client, self._make = client, make
+
+
+def _blocking(
+    method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[_Handle[A], P], T]:
+    def call(self: _Handle[A], /, *args: P.args, **options: P.kwargs) -> T:
+        return self._client._run(lambda client: method(self._make(client), *args, **options))
+
+    return wraps(method)(call)
+
+
+class Kv(_Handle[AsyncKv]):
+    """The keys of one namespace. Values are JSON."""
+
+    get = _blocking(AsyncKv.get)
+    get_many = _blocking(AsyncKv.get_many)
+    list = _blocking(AsyncKv.list)
+    put = _blocking(AsyncKv.put)
+    put_if_absent = _blocking(AsyncKv.put_if_absent)
+    delete = _blocking(AsyncKv.delete)
+    incr = _blocking(AsyncKv.incr)
+
+
+class Timers(_Handle[AsyncTimers]):
+    """The pending timers of one lane queue, each under its own key."""
+
+    schedule = _blocking(AsyncTimers.schedule)
+    cancel = _blocking(AsyncTimers.cancel)
+    peek = _blocking(AsyncTimers.peek)
+    list = _blocking(AsyncTimers.list)
+
+
+class Lock(_Handle[AsyncLock]):
+    """A lock, or a semaphore of `limit` permits."""
+
+    def acquire(self, *, ttl: int, owner: str | None = None) -> Permit | None:
+        """A permit for `ttl` seconds, or `None` if all are taken. Calls with one `owner` share a permit."""
+        started, acquired = monotonic(), _blocking(AsyncLock._acquire)(self, ttl, owner)
+        return Permit(self._client, acquired, ttl, started) if acquired["acquired"] else None
+
+
+class Permit(BasePermit):
+    """A `with` block releases it, and raises `LockLostError` if it did not last until then."""
+
+    def __init__(self, client: Client, acquired: Any, ttl: int, started: float) -> None:
+        super().__init__(acquired, ttl, started)
+        self._client = client
+
+    def renew(self) -> None:
+        """Starts the permit's time again, and raises its token. Raises `LockLostError` if it is too late."""
+        self._client._run(lambda client: self._renew(client._transport))
+
+    def release(self) -> bool:
+        """False if the permit was no longer held."""
+        return self._client._run(lambda client: self._release(client._transport))
+
+    def __enter__(self) -> Permit:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        self._client._run(lambda client: self._exit(client._transport, kind is not None))

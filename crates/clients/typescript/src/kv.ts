@@ -1,0 +1,152 @@
+/** Keys with versions and expiry. */
+
+import { checkInteger, checkOptions, invalid } from './errors.js';
+import { type RawJson, toJson } from './json.js';
+import { toSeconds } from './queue.js';
+import type { Transport } from './transport.js';
+import type { KvOperation, KvRow, Page } from './wire.js';
+
+/** The most keys or timers that the broker lists in one response. */
+const PAGE_MAX = 1_000;
+const WRITE_OPTIONS = {
+  put: ['ttlMs', 'forever', 'expect'],
+  putIfAbsent: ['ttlMs', 'forever'],
+  delete: ['expect'],
+  incr: ['ttlMs', 'forever', 'min', 'max'],
+} as const;
+
+export type Expiry = { ttlMs: number; forever?: never } | { forever: true; ttlMs?: never };
+
+export interface Expect {
+  /** The version that the key must have, or 0 if it must not exist. */
+  expect?: number;
+}
+
+/** Both are inclusive. A sum beyond them is not written. */
+export interface Bounds {
+  min?: number;
+  max?: number;
+}
+
+export interface ListOptions {
+  /** To go on with a listing, pass its last key. */
+  after?: string;
+  /** The default is 100. */
+  limit?: number;
+}
+
+export interface Entry<T = unknown> {
+  readonly key: string;
+  readonly value: T;
+  readonly version: number;
+  /** A key that is kept forever has none. */
+  readonly expiresAt: Date | undefined;
+}
+
+/** The result of a write. If it was not applied, `value` and `version` are the key's current ones, or null and 0. */
+export interface Written<T = unknown> {
+  readonly applied: boolean;
+  readonly reason: 'exists' | 'absent' | 'version' | 'limit' | 'type' | undefined;
+  readonly value: T | null;
+  readonly version: number;
+}
+
+/** The keys of one namespace. */
+export class Kv<T = unknown> {
+  readonly namespace: string;
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport, namespace: string) {
+    this.#transport = transport;
+    this.namespace = namespace;
+  }
+
+  async get(key: string): Promise<Entry<T> | undefined> {
+    return (await this.getMany([key])).get(key);
+  }
+
+  /** Those of up to 4,096 keys that exist. Beyond 4 MiB, it takes several reads. */
+  async getMany(keys: readonly string[]): Promise<Map<string, Entry<T>>> {
+    if (typeof keys === 'string') throw invalid('getMany needs a list of keys, not one');
+    const found = new Map<string, Entry<T>>();
+    for (let unread = [...keys]; unread.length > 0;) {
+      const body = { operations: [{ op: 'getMany', ns: this.namespace, keys: unread }] };
+      const [result] = (await this.#transport.call('POST /api/v1/kv', { body })).results;
+      for (const row of result?.rows ?? []) found.set(row.key, toEntry(row));
+      const missing = new Set(result?.missing);
+      unread = result?.truncated ? unread.filter((key) => !found.has(key) && !missing.has(key)) : [];
+    }
+    return found;
+  }
+
+  /** The first entries in key order. */
+  async list(prefix = '', options: ListOptions = {}): Promise<Entry<T>[]> {
+    const rows = await listRows(options, (page) =>
+      this.#transport.call('POST /api/v1/resources/kv/list', { body: { ns: this.namespace, prefix, ...page } }),
+    );
+    return rows.map(toEntry<T>);
+  }
+
+  async put(key: string, value: T | RawJson, options: Expiry & Expect): Promise<Written<T>> {
+    return this.#write(writeJson('put', this.namespace, key, value, options));
+  }
+
+  async putIfAbsent(key: string, value: T | RawJson, options: Expiry): Promise<Written<T>> {
+    return this.#write(writeJson('putIfAbsent', this.namespace, key, value, options));
+  }
+
+  async delete(key: string, options: Expect = {}): Promise<Written<T>> {
+    return this.#write(writeJson('delete', this.namespace, key, undefined, options));
+  }
+
+  /** Adds to a number. A missing key counts as 0, and only then does the expiry apply. */
+  async incr(key: string, delta: number, options: Expiry & Bounds): Promise<Written<T>> {
+    return this.#write(writeJson('incr', this.namespace, key, delta, options));
+  }
+
+  /** A second attempt could count twice, overwrite a later value, or lose its condition to the first. */
+  async #write(operation: string): Promise<Written<T>> {
+    const { results } = await this.#transport.call('POST /api/v1/kv', { body: `{"operations":[${operation}]}` }, false);
+    const { applied, reason, value, version } = results[0] as Written<T>;
+    return { applied, reason, value, version };
+  }
+}
+
+/**
+ * Returns the JSON text of a write. `operand` is its value or delta.
+ * @internal
+ */
+export function writeJson(
+  op: keyof typeof WRITE_OPTIONS,
+  ns: string,
+  key: string,
+  operand: unknown,
+  options: { ttlMs?: number; forever?: true } & Expect & Bounds,
+  required = false,
+): string {
+  checkOptions(op, options, WRITE_OPTIONS[op]);
+  const { ttlMs, ...rest } = options;
+  // The broker would take null for no condition at all.
+  if (rest.expect !== undefined) checkInteger('expect', rest.expect, 0, Number.MAX_SAFE_INTEGER);
+  const json = toJson({ op, ns, key, required, ttlSeconds: toSeconds('ttlMs', ttlMs), ...rest } satisfies KvOperation);
+  return op === 'delete' ? json : `${json.slice(0, -1)},"${op === 'incr' ? 'delta' : 'value'}":${toJson(operand)}}`;
+}
+
+/** @internal */
+export async function listRows<R>(options: ListOptions, read: (page: ListOptions) => Promise<Page<R>>): Promise<R[]> {
+  checkOptions('list', options, ['after', 'limit']);
+  const limit = checkInteger('limit', options.limit ?? 100, 1, Number.MAX_SAFE_INTEGER);
+  const rows: R[] = [];
+  let { after } = options;
+  do {
+    const page = await read({ after, limit: Math.min(limit - rows.length, PAGE_MAX) });
+    rows.push(...page.rows);
+    after = page.nextAfter ?? undefined;
+  } while (after && rows.length < limit);
+  return rows;
+}
+
+function toEntry<T>({ key, value, version, expiresAt }: KvRow): Entry<T> {
+  return { key, value: value as T, version, expiresAt: expiresAt ? new Date(expiresAt) : undefined };
+}
