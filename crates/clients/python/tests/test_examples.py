@@ -90,3 +90,8 @@ def test_pages_show_the_worker_that_is_run():
     root = PACKAGE.parents[2]
     for page in [PACKAGE / "README.md", root / "README.md", root / "docs/clients.md"]:
         assert block in page.read_text(), page
+
+
+def test_the_manual_shows_the_exactly_once_worker_that_is_run():
+    block = f"```python\n{(PACKAGE / 'examples/exactly_once.py').read_text()}```\n"
+    assert block in (PACKAGE.parents[2] / "docs/state.md").read_text()
