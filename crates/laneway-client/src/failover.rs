@@ -98,6 +98,25 @@ impl Cluster {
         self.retry(None, Some(Instant::now() + RETRY_TIMEOUT), call).await
     }
 
+    /// Like [`Self::request`], for a call that must not be carried out twice. An unknown outcome ends it.
+    pub(crate) async fn request_at_most_once<T, E, F>(
+        &self,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, LanewayError>
+    where
+        E: Into<LanewayError>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let (deadline, mut backoff) = (Instant::now() + RETRY_TIMEOUT, Backoff::default());
+        loop {
+            let result = self.attempt(self.choose(None), &call).await;
+            match result.map_err(LanewayError::of_atomic_call) {
+                Err(error) if error.is_retryable() && Instant::now() < deadline => backoff.wait(&error).await,
+                result => return result,
+            }
+        }
+    }
+
     pub(crate) fn node_count(&self) -> usize {
         self.nodes.clients.len()
     }

@@ -1,4 +1,5 @@
 //! Rust client of Laneway. A [`Cluster`] names queues, whose [`Producer`] and [`Worker`] batch, retry and fail over.
+//! It also gives handles for [`Kv`], a [`Lock`] and [`Timers`].
 //! Below them, [`Client`] has one method for each verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
 //!
 //! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call that may or may not have
@@ -35,6 +36,7 @@ mod queue;
 mod quotas;
 mod recovery;
 mod redrive;
+mod state;
 mod status;
 mod stuck;
 mod transport;
@@ -61,6 +63,10 @@ pub use pop::{Pop, Start};
 pub use producer::{NewMessage, PendingSend, Producer, ProducerOptions, Sent};
 pub use push::Push;
 pub use redrive::{DeadLetter, DeadLetterQuery, DeadLetterScope};
+pub use state::Page;
+pub use state::kv::{Conflict, ConflictReason, Expiry, Kv, KvEntry};
+pub use state::lock::{Lock, Permit};
+pub use state::timers::{NewTimer, Timer, Timers};
 pub use stuck::{HeadAction, LaneTarget, StuckQuery};
 pub use transport::Client;
 pub use webhook::verify_webhook;

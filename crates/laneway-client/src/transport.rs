@@ -7,8 +7,8 @@ use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_H
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{ClientError, Refusal};
 use crate::partial::MissingPartitions;
@@ -270,6 +270,12 @@ fn builder(base: &str, roots: &[Certificate]) -> reqwest::ClientBuilder {
         .fold(builder, reqwest::ClientBuilder::add_root_certificate)
 }
 
+/// The prose of an error from the state store's routes, whose `error` only repeats the code.
+#[derive(Deserialize)]
+struct Detail {
+    detail: String,
+}
+
 struct Answer {
     status: StatusCode,
     body: Vec<u8>,
@@ -290,7 +296,7 @@ impl Answer {
             Ok(body) => Refusal {
                 status,
                 code: body.code,
-                message: body.error,
+                message: serde_json::from_slice(&self.body).map_or(body.error, |Detail { detail }| detail),
                 retry_after,
             },
             Err(_) => Refusal {

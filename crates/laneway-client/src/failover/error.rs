@@ -17,7 +17,7 @@ pub struct LanewayError {
 
 impl LanewayError {
     /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`, `connection_failed`,
-    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout` and `closed`.
+    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`, `wrong_type` and `lock_lost`.
     pub fn code(&self) -> &str {
         &self.code
     }
@@ -87,6 +87,12 @@ impl LanewayError {
 
     pub(crate) fn maybe_done(mut self) -> Self {
         self.outcome_unknown = true;
+        self
+    }
+
+    /// A call that is all or nothing did nothing if the broker responds with `retry`.
+    pub(crate) fn of_atomic_call(mut self) -> Self {
+        self.outcome_unknown &= self.code != "retry";
         self
     }
 

@@ -1,22 +1,29 @@
-//! Acknowledging a message and pushing others in one commit.
+//! Acknowledging a message with pushes, KV writes and timers in one commit.
 
+use std::ops::RangeBounds;
 use std::sync::atomic::Ordering::SeqCst;
 
-use laneway_wire::{PushItem, Text, TransactionResponse};
-use serde::Serialize;
+use laneway_wire::state::{KvOperation, TimerOperation};
+use laneway_wire::{PushItem, Text};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::Message;
 use crate::failover::RETRY_TIMEOUT;
 use crate::handle::Kind;
-use crate::{Client, LanewayError, Push};
+use crate::state::{kv, timers};
+use crate::{Client, Conflict, Expiry, LanewayError, NewTimer, Permit, Push};
 
-/// Acknowledges a message of a lane queue and pushes to lane queues, all or nothing.
+/// Acknowledges a message of a lane queue, pushes to lane queues, and changes keys and timers, all or nothing.
 #[derive(Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction<'a> {
     message: &'a Message,
     pushes: Vec<Push>,
+    /// A value that has no JSON form fails the commit.
+    kv: Vec<Result<KvOperation, LanewayError>>,
+    timers: Vec<TimerOperation>,
 }
 
 impl Message {
@@ -25,6 +32,8 @@ impl Message {
         Transaction {
             message: self,
             pushes: Vec::new(),
+            kv: Vec::new(),
+            timers: Vec::new(),
         }
     }
 }
@@ -32,6 +41,22 @@ impl Message {
 #[derive(Serialize)]
 struct Request<'a> {
     operations: Vec<Operation<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    kv: Vec<KvOperation>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    timers: Vec<TimerOperation>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Response {
+    success: bool,
+    reason: Option<String>,
+    error: Option<String>,
+    failed_index: Option<usize>,
+    kv_reason: Option<String>,
+    version: Option<u64>,
+    value: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -48,18 +73,83 @@ enum Operation<'a> {
     },
 }
 
-impl Transaction<'_> {
+impl<'a> Transaction<'a> {
     /// Adds a message to push.
     pub fn push(mut self, push: Push) -> Self {
         self.pushes.push(push);
         self
     }
 
-    /// Commits, and retries transient failures for up to a minute. The lease makes a second commit impossible.
-    ///
-    /// Return an error from the handler, also one with an unknown outcome: the message comes again only if nothing was
-    /// committed.
+    /// Adds a [`Kv::put`](crate::Kv::put).
+    pub fn kv_put(
+        self,
+        namespace: &str,
+        key: &str,
+        value: &(impl Serialize + ?Sized),
+        expiry: Expiry,
+        expect: Option<u64>,
+    ) -> Self {
+        self.require(kv::put(namespace, key, value, expiry, expect))
+    }
+
+    /// Adds a [`Kv::put_if_absent`](crate::Kv::put_if_absent).
+    pub fn kv_put_if_absent(
+        self,
+        namespace: &str,
+        key: &str,
+        value: &(impl Serialize + ?Sized),
+        expiry: Expiry,
+    ) -> Self {
+        self.kv_put(namespace, key, value, expiry, Some(0))
+    }
+
+    /// Adds a [`Kv::delete`](crate::Kv::delete). Without `expect`, the key may be missing.
+    pub fn kv_delete(mut self, namespace: &str, key: &str, expect: Option<u64>) -> Self {
+        let mut delete = kv::operation("delete", namespace, key, expect);
+        delete.required = Some(expect.is_some());
+        self.kv.push(Ok(delete));
+        self
+    }
+
+    /// Adds a [`Kv::incr`](crate::Kv::incr).
+    pub fn kv_incr(
+        self,
+        namespace: &str,
+        key: &str,
+        delta: i64,
+        expiry: Expiry,
+        bounds: impl RangeBounds<i64>,
+    ) -> Self {
+        self.require(Ok(kv::incr(namespace, key, delta, expiry, &bounds)))
+    }
+
+    /// Commits only while `permit` is held. The borrow prevents a renewal, which would change the token.
+    pub fn guard(self, permit: &'a Permit) -> Self {
+        self.require(Ok(permit.guard()))
+    }
+
+    /// Adds a [`Timers::schedule`](crate::Timers::schedule).
+    pub fn schedule(mut self, queue: &str, timer: NewTimer) -> Self {
+        self.timers.push(timer.operation(queue));
+        self
+    }
+
+    /// Adds a [`Timers::cancel`](crate::Timers::cancel). The timer may be missing.
+    pub fn cancel_timer(mut self, queue: &str, key: &str) -> Self {
+        self.timers.push(timers::cancel(queue, key));
+        self
+    }
+
+    /// Like [`Self::try_commit`], but a conflict is an error, with the code `kv_precondition` or `lock_lost`.
     pub async fn commit(self) -> Result<(), LanewayError> {
+        Ok(self.try_commit().await??)
+    }
+
+    /// Commits, unless a KV condition or a guard fails. The message is then still the handler's to settle.
+    ///
+    /// Transient failures are retried for up to a minute, if that cannot commit twice. Return an error from the handler,
+    /// also one with an unknown outcome: the message comes again only if nothing was committed.
+    pub async fn try_commit(self) -> Result<Result<(), Conflict>, LanewayError> {
         let (lease, index) = (&self.message.lease, self.message.index);
         if lease.worker.queue.kind != Kind::Lane {
             return Err(LanewayError::invalid("only lane queues have transactions"));
@@ -80,27 +170,55 @@ impl Transaction<'_> {
         });
         let request = &Request {
             operations: std::iter::once(ack).chain(pushes).collect(),
+            kv: self.kv.into_iter().collect::<Result<_, _>>()?,
+            timers: self.timers,
         };
         let commit = |client: Client| async move {
-            let response: TransactionResponse<'static> = client.post("/api/v1/transaction", request).await?;
-            if response.success {
-                return Ok(());
-            }
-            let (code, text) = (
-                response.reason.unwrap_or_default(),
-                response.error.unwrap_or_default(),
-            );
-            Err(LanewayError::new(&code, text))
+            let response: Response = client.post("/api/v1/transaction", request).await?;
+            response.outcome(request)
         };
+        let cluster = &lease.worker.queue.cluster;
         lease.in_transaction.store(true, SeqCst);
-        let deadline = Instant::now() + RETRY_TIMEOUT;
-        lease
-            .worker
-            .queue
-            .cluster
-            .retry(None, Some(deadline), commit)
-            .await?;
-        lease.committed.fetch_max(index + 1, SeqCst);
-        Ok(())
+        // Only the last ack ends the lease. While the lease lives, the broker accepts a repeated ack and commits again.
+        let outcome = if index + 1 == lease.receipts.len() {
+            cluster
+                .retry(None, Some(Instant::now() + RETRY_TIMEOUT), commit)
+                .await?
+        } else {
+            cluster.request_at_most_once(commit).await?
+        };
+        if outcome.is_ok() {
+            lease.committed.fetch_max(index + 1, SeqCst);
+        }
+        Ok(outcome)
+    }
+
+    fn require(mut self, operation: Result<KvOperation, LanewayError>) -> Self {
+        self.kv.push(operation.map(|operation| KvOperation {
+            required: Some(true),
+            ..operation
+        }));
+        self
+    }
+}
+
+impl Response {
+    fn outcome(self, request: &Request<'_>) -> Result<Result<(), Conflict>, LanewayError> {
+        if self.success {
+            return Ok(Ok(()));
+        }
+        // The index counts the ack and the pushes too.
+        let failed = self
+            .failed_index
+            .and_then(|index| index.checked_sub(request.operations.len()));
+        match failed.and_then(|index| request.kv.get(index)) {
+            Some(operation) => {
+                Conflict::new(operation, self.kv_reason.as_deref(), self.version, self.value).map(Err)
+            }
+            None => Err(LanewayError::new(
+                &self.reason.unwrap_or_default(),
+                self.error.unwrap_or_default(),
+            )),
+        }
     }
 }
