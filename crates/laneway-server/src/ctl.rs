@@ -36,6 +36,7 @@ mod push;
 mod queues;
 mod quotas;
 mod retry;
+mod state;
 mod status;
 mod table;
 mod tail;
@@ -113,6 +114,18 @@ enum CtlCommand {
     /// Manage dead letters.
     #[command(subcommand)]
     Dlq(dlq::DlqCommand),
+    /// Read and write the keys of the KV store.
+    #[command(subcommand)]
+    Kv(state::kv::KvCommand),
+    /// Show locks and semaphores, and free stuck permits.
+    #[command(subcommand, alias = "locks")]
+    Lock(state::lock::LockCommand),
+    /// Manage timers, which push a message later.
+    #[command(subcommand, alias = "timers")]
+    Timer(state::timer::TimerCommand),
+    /// Show and delete stream queries.
+    #[command(subcommand, alias = "streams")]
+    Stream(state::stream::StreamCommand),
     /// Manage nodes and replicas.
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -170,6 +183,10 @@ impl CtlCommand {
             Self::Lane(command) => command.changes(),
             Self::Message(_) => true,
             Self::Dlq(command) => command.changes(),
+            Self::Kv(command) => command.changes(),
+            Self::Lock(command) => command.changes(),
+            Self::Timer(command) => command.changes(),
+            Self::Stream(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
             Self::Audit(_) | Self::Backup(_) | Self::Overview(_) => false,
@@ -285,6 +302,10 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Lane(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Message(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Dlq(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Kv(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Lock(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Timer(command) => command.run(&client, json, args.yes).await,
+        CtlCommand::Stream(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json, args.yes).await,
         CtlCommand::Backup(command) => command.run(&client, json).await,

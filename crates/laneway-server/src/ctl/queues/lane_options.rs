@@ -31,6 +31,9 @@ pub(super) struct LaneOptions {
     /// Keep messages that have used their retries as dead letters. Otherwise they are dropped.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letters: Option<bool>,
+    /// Messages that a consumer group has left waiting for longer are dead-lettered for that group; 0 turns this off.
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    max_wait_time: Option<u32>,
     /// For pops across queues.
     #[arg(long)]
     namespace: Option<String>,
@@ -49,9 +52,6 @@ pub(super) struct LaneOptions {
     /// Sets priority.
     #[arg(long, allow_negative_numbers = true, help_heading = STORED_ONLY)]
     priority: Option<i64>,
-    /// Sets maxWaitTimeSeconds.
-    #[arg(long, value_name = "DURATION", value_parser = flags::seconds, help_heading = STORED_ONLY)]
-    max_wait_time: Option<u32>,
     /// Sets minPopWaitTime.
     #[arg(long, value_name = "DURATION", value_parser = flags::millis, help_heading = STORED_ONLY)]
     min_pop_wait_time: Option<u32>,
