@@ -80,6 +80,8 @@ impl PartitionMachine {
         let table = split.table();
         let moves = |slot| table.owner(slot) == split.child;
         let mut outcome = Outcome::reply(Reply::Split(SplitReply::Done));
+        // Values that expired with this entry are released before their lanes are dropped.
+        outcome.changes.append(&mut self.tables.state.changes);
         let lanes = self.heads().filter(|(lane, _)| moves(lane.slot()));
         outcome
             .changes

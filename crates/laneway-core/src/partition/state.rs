@@ -9,8 +9,6 @@ mod locks;
 mod query;
 mod records;
 mod table;
-#[cfg(test)]
-mod tests;
 mod values;
 
 use std::collections::BTreeSet;

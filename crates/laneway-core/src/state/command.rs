@@ -98,7 +98,7 @@ pub enum Action {
         delay_ms: u64,
         error: String,
     },
-    /// The key of this and of `Holders` is the prefix of a lock's permits. Neither may be part of a prepare.
+    /// The key of this and of `Holders` is the prefix of a lock's permits. Neither they nor `Renew` may be part of a prepare.
     Acquire {
         owner: Option<String>,
         ttl_seconds: u64,

@@ -30,6 +30,7 @@ use super::Lanes;
 use super::annotations::Annotations;
 use crate::api::{PushItem, PushReply, QUEUE_MODE_GROUP, RequestError, Rollback, TransactRequest};
 use crate::budget;
+use crate::encryption::is_sealed;
 use crate::routing::unreadable;
 
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
@@ -50,6 +51,8 @@ pub struct StateRequest {
     /// How many bytes of [`Fetch::IfRoom`] values each partition reads.
     pub room: u64,
     pub drops_duplicates: bool,
+    /// Its pushes are encrypted even if their queues are not.
+    pub encrypts: bool,
 }
 
 impl StateRequest {
@@ -232,6 +235,11 @@ impl<'a> StateStore<'a> {
 
     /// The message of a timer whose frame was read, decrypted.
     pub fn timer_message(self, timer: &Found) -> Result<PushItem, RequestError> {
+        Ok(self.open_timer(timer)?.0)
+    }
+
+    /// The same, and whether it was encrypted.
+    fn open_timer(self, timer: &Found) -> Result<(PushItem, bool), RequestError> {
         let stored = timer.stored.as_ref().map_or(&[][..], |(_, stored)| stored);
         let TimerMessage::Push {
             lane,
@@ -239,15 +247,17 @@ impl<'a> StateStore<'a> {
             producer,
             mut payload,
         } = codec::decode(stored).map_err(|error| unreadable(&error))?;
+        let was_encrypted = is_sealed(&payload);
         self.0.keyring.open_payload(&mut payload)?;
-        Ok(PushItem {
+        let message = PushItem {
             queue: timer.record.key.scope().into(),
             lane: lane.into(),
             transaction_id: transaction_id.into(),
             trace_id: None,
             producer: producer.map(Arc::from),
             payload,
-        })
+        };
+        Ok((message, was_encrypted))
     }
 
     /// The move that sets a group's cursor, or `None` if there is no such queue. Registers the group if it is new.

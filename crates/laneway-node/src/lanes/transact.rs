@@ -39,6 +39,8 @@ struct Grouped<'a> {
     lanes: Vec<LanePart>,
     /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
     leases: Vec<LeaseId>,
+    /// After a conflict over keys, the parts are prepared one after another. Such transactions cannot deadlock, so they wait longer.
+    in_order: bool,
 }
 
 /// The acks of one lane and group.
@@ -59,6 +61,8 @@ struct Share {
     lanes: Vec<usize>,
     operations: Vec<usize>,
     moves: Vec<usize>,
+    /// No later partition has operations, so waiting for a key here cannot close a cycle.
+    has_last_keys: bool,
 }
 
 /// A partition's response to its share.
@@ -150,7 +154,7 @@ impl Lanes {
             id,
             outcome: Err(Aborted::Lanes(rollback)),
         };
-        let grouped = match group_request(request, state) {
+        let mut grouped = match group_request(request, state) {
             Ok(grouped) => grouped,
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
@@ -198,6 +202,7 @@ impl Lanes {
             if !is_transient || !retry.wait().await {
                 return Err(refused(refusal).into());
             }
+            grouped.in_order |= refusal == Refusal::BundlePending && !state.is_empty();
             leases_are_routed = !matches!(refusal, Refusal::BundleLeaseEnded { .. });
             if refusal == Refusal::QueueGone {
                 // The queue was deleted meanwhile, and a push creates it again.
@@ -289,7 +294,7 @@ impl Lanes {
         share: &Share,
     ) -> Result<PartReply, AttemptError> {
         if !grouped.state.is_empty() {
-            return Box::pin(self.send_with_state(route, part, grouped.state, share)).await;
+            return Box::pin(self.send_with_state(route, part, grouped, share)).await;
         }
         let bundled = match self.router.at_route(route, part).await?.noted() {
             Reply::Bundled(bundled) => Some(bundled),
@@ -344,6 +349,9 @@ fn partition_shares(
             .or_default()
             .operations
             .push(at);
+    }
+    if let Some(last) = shares.values_mut().rfind(|share| !share.operations.is_empty()) {
+        last.has_last_keys = true;
     }
     for (at, (cursor_move, _)) in grouped.state.moves.iter().enumerate() {
         shares
@@ -441,6 +449,7 @@ fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> R
         targets,
         lanes: push::group_by_lane(&request.pushes),
         leases,
+        in_order: false,
     })
 }
 
@@ -467,7 +476,7 @@ impl Grouped<'_> {
         let pushes = share.lanes.iter().map(|at| {
             let part = &self.lanes[*at];
             let row = &queues[&part.queue];
-            let encrypted = row.settings.encryption_enabled;
+            let encrypted = row.settings.encryption_enabled || self.state.encrypts;
             let encrypted = encrypted.then(|| part.encrypted(&self.request.pushes, keyring));
             let encrypted = encrypted.transpose()?;
             let ids = part

@@ -93,17 +93,17 @@ impl StateStore<'_> {
         for (timer, found) in timers.into_iter().zip(due.run(partition).await?) {
             let message = match found {
                 Ok(found) if found.stored.is_none() => break,
-                found => found.and_then(|found| self.timer_message(&found)),
+                found => found.and_then(|found| self.open_timer(&found)),
             };
             match message {
-                Ok(message) => {
+                Ok((message, encrypts)) => {
                     let queue = self.0.known_queue(&message.queue);
                     let target =
                         queue.map(|row| self.0.router.partition_of_slot(Slot::of(row.id, &message.lane)));
                     // One lane, such as a new one beyond the limit, may be why the last attempt failed.
                     let lane = (attempts(&timer) > 0).then(|| Arc::clone(&message.lane));
                     let batch = batches
-                        .entry((target, Arc::clone(&message.queue), lane))
+                        .entry((target, encrypts, Arc::clone(&message.queue), lane))
                         .or_default();
                     batch.0.push(timer);
                     batch.1.push(message);
@@ -111,19 +111,22 @@ impl StateStore<'_> {
                 Err(error) => failed.push((vec![timer], error)),
             }
         }
-        let fire = batches.into_iter().map(async |((target, ..), (timers, pushes))| {
-            let result = match target.and_then(|target| self.0.router.why_unavailable(target)) {
-                Some(why) => Err(RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, why)),
-                None => self.fire(&timers, pushes).await,
-            };
-            result.err().map(|error| (timers, error))
-        });
+        let fire = batches
+            .into_iter()
+            .map(async |((target, encrypts, ..), (timers, pushes))| {
+                let result = match target.and_then(|target| self.0.router.why_unavailable(target)) {
+                    Some(why) => Err(RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, why)),
+                    None => self.fire(&timers, pushes, encrypts).await,
+                };
+                result.err().map(|error| (timers, error))
+            });
         failed.extend(join_all(fire).await.into_iter().flatten());
         self.postpone(partition, failed).await
     }
 
     /// Does nothing if one of the timers has changed. The next round then finds the others again.
-    async fn fire(self, timers: &Timers, pushes: Vec<PushItem>) -> Result<(), RequestError> {
+    /// What was encrypted stays so, even if its queue has been deleted or configured otherwise.
+    async fn fire(self, timers: &Timers, pushes: Vec<PushItem>, encrypts: bool) -> Result<(), RequestError> {
         let delete = |timer: &Arc<Record>| {
             operation(
                 timer,
@@ -136,6 +139,7 @@ impl StateStore<'_> {
         let state = StateRequest {
             operations: timers.iter().map(delete).collect(),
             drops_duplicates: true,
+            encrypts,
             ..StateRequest::default()
         };
         let request = TransactRequest {

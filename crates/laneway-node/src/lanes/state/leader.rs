@@ -25,6 +25,9 @@ use crate::routing::AtLeader;
 /// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a deadlock.
 const PARTICIPANT_WAIT: Duration = Duration::from_millis(100);
 
+/// The same if the transaction takes its partitions in order. After a second, its coordinator would abort it anyway.
+const IN_ORDER_WAIT: Duration = Duration::from_secs(1);
+
 /// How often the first in line checks whether its key is free.
 const POLL: Duration = Duration::from_millis(1);
 
@@ -38,6 +41,8 @@ pub(crate) struct StateTransact {
     /// One for each cursor move.
     pub(in crate::lanes) transaction_ids: Vec<Option<Arc<str>>>,
     pub(in crate::lanes) room: u64,
+    /// The transaction holds no key in a later partition.
+    pub(in crate::lanes) in_order: bool,
 }
 
 /// The machine's reply, and the records of all its results in order.
@@ -121,10 +126,10 @@ impl StateTransact {
         let is_participant = bundle
             .prepare
             .is_some_and(|(_, coordinator)| coordinator != partition.id);
-        let wait = if is_participant {
-            PARTICIPANT_WAIT
-        } else {
-            Duration::from_millis(lanes.replicas.limits.leader_wait_ms)
+        let wait = match (is_participant, self.in_order) {
+            (true, false) => PARTICIPANT_WAIT,
+            (true, true) => IN_ORDER_WAIT,
+            (false, _) => Duration::from_millis(lanes.replicas.limits.leader_wait_ms),
         };
         let (deadline, turns) = (Instant::now() + wait, &lanes.state.turns);
         let keys = self.state.operations.iter().map(|operation| &operation.key);

@@ -51,8 +51,16 @@ impl Lanes {
             result @ (Ok(_) | Err(AttemptError::State(_))) => vec![result],
             Err(error) => return Err(error),
         };
+        while grouped.in_order
+            && matches!(results.last(), Some(Ok(_) | Err(AttemptError::State(_))))
+            && let Some(share) = shares.next()
+        {
+            results.push(prepare(share).await);
+        }
         // Wait for every reply, so that an abort finds all prepared parts.
-        results.extend(join_all(shares.map(prepare)).await);
+        if !grouped.in_order {
+            results.extend(join_all(shares.map(prepare)).await);
+        }
         let (mut replies, mut errors) = (Vec::new(), Vec::new());
         for result in results {
             match result {

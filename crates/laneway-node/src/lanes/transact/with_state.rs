@@ -8,11 +8,11 @@ use laneway_core::internal::state::{Kind, Rejection, StatePart, StateReply};
 use laneway_core::reply::{Refusal, Reply};
 use tokio::time::Instant;
 
-use super::{AttemptError, PartReply, Share, TransactPart};
+use super::{AttemptError, Grouped, PartReply, Share, TransactPart};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::Lanes;
 use crate::lanes::state::leader::{Answer, StateTransact};
-use crate::lanes::state::{Aborted, StateRequest, StateResult};
+use crate::lanes::state::{Aborted, StateResult};
 use crate::routing::{RetryDeadline, Route, RouteError, refused, unexpected};
 
 impl Lanes {
@@ -20,10 +20,10 @@ impl Lanes {
         &self,
         route: Route,
         lanes: TransactPart,
-        state: &StateRequest,
+        grouped: &Grouped<'_>,
         share: &Share,
     ) -> Result<PartReply, AttemptError> {
-        let request = request_for(lanes, state, share);
+        let (state, request) = (grouped.state, request_for(lanes, grouped, share));
         let is_final = request.lanes.prepare.is_none() && !request.is_read();
         let (reply, found) = if is_final {
             self.send_once(route, request).await?
@@ -108,7 +108,8 @@ impl Lanes {
     }
 }
 
-fn request_for(lanes: TransactPart, state: &StateRequest, share: &Share) -> StateTransact {
+fn request_for(lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> StateTransact {
+    let state = grouped.state;
     let (mut frames, mut operations) = (BytesMut::new(), Vec::with_capacity(share.operations.len()));
     let length = |bytes: usize| u32::try_from(bytes).expect("a request body is far below 4 GiB");
     let ops = share.operations.iter().map(|at| &state.operations[*at]);
@@ -136,6 +137,7 @@ fn request_for(lanes: TransactPart, state: &StateRequest, share: &Share) -> Stat
         fetches: ops.map(|op| op.fetch).collect(),
         transaction_ids,
         room: state.room,
+        in_order: grouped.in_order || share.has_last_keys,
     }
 }
 
