@@ -22,6 +22,7 @@ mod recovery;
 mod scan;
 mod seek;
 pub(super) mod split;
+mod state;
 mod trim;
 
 use super::{Limits, PartitionMachine};

@@ -14,6 +14,7 @@ mod golden_recovery;
 mod golden_registry;
 mod golden_replay;
 mod golden_split;
+mod golden_state;
 mod store;
 mod version;
 mod vfs;

@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 52] = [
+const FILES: [&str; 54] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -23,6 +23,8 @@ const FILES: [&str; 52] = [
     "controls-entry-1.bin",
     "controls-rows-1.bin",
     "recovery-entry-1.bin",
+    "state-entry-1.bin",
+    "state-rows-1.bin",
     "catalog-repair-entry-1.bin",
     "catalog-parking-entry-1.bin",
     "catalog-parking-rows-1.bin",

@@ -1,0 +1,215 @@
+//! The stored forms of the state store. The rows come from a machine that has applied the commands.
+
+use bytes::Bytes;
+use laneway_core::command::{Block, Bundle, Command, Entry, PrepareBundle, RequestKey, WithNacks};
+use laneway_core::ids::{BundleId, LaneId, LeaseId, Offset, PartitionId, QueueId};
+use laneway_core::internal::state::*;
+use laneway_core::partition::{Limits, PartitionMachine};
+use laneway_core::rows::{Row, RowKey};
+use laneway_core::time::{LeaseTime, Stamps, WallTime};
+use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
+
+use crate::golden::{golden, origin};
+
+const FRAME: Block = Block { at: 0, bytes: 5 };
+
+fn transact(lanes: LaneWork, state: StatePart) -> Command {
+    Command::State(StateCommand::Transact(Box::new(Transaction {
+        lanes,
+        state,
+        frames: FRAME,
+    })))
+}
+
+fn whole(actions: Vec<(Key, Action)>, moves: Vec<CursorMove>) -> Command {
+    let request = Some(RequestKey {
+        id: format!("r{}", actions.len()),
+        part: 1,
+        content: 2,
+    });
+    let operations = actions.into_iter().map(|(key, action)| Operation {
+        key,
+        action,
+        required: false,
+    });
+    let state = StatePart {
+        operations: operations.collect(),
+        moves,
+        drops_duplicates: true,
+        request,
+        is_resend: false,
+    };
+    transact(
+        LaneWork::Whole(WithNacks {
+            command: Bundle::default(),
+            contexts: Vec::new(),
+        }),
+        state,
+    )
+}
+
+fn entry() -> Entry {
+    let (kv, timer) = (
+        |name| Key::new(Kind::Kv, "ns", name),
+        |name| Key::new(Kind::Timer, "q", name),
+    );
+    let (number, owner) = (Decimal::parse("-1.5").unwrap(), Some("me".to_owned()));
+    let put = |value| Action::Put {
+        value,
+        ttl_seconds: Some(3),
+        expect: Some(0),
+    };
+    let schedule = Action::Schedule {
+        frame: FRAME,
+        delay_ms: 4,
+    };
+    let version = 2 * 1024 + u64::from(timer("late").slot().0);
+    let writes = vec![
+        (kv("a"), put(NewValue::Frame(FRAME))),
+        (kv("b"), put(NewValue::Number(number))),
+        (
+            kv("b"),
+            Action::Incr {
+                delta: number,
+                min: Some(number),
+                max: None,
+                ttl_seconds: None,
+            },
+        ),
+        (kv("a"), Action::Get),
+        (kv("a"), Action::Check { expect: 1 }),
+        (kv("c"), Action::Delete { expect: None }),
+        (timer("late"), schedule),
+        (
+            Key::permit("l", None),
+            Action::Acquire {
+                owner: owner.clone(),
+                ttl_seconds: 5,
+                limit: 2,
+            },
+        ),
+        (
+            Key::permit("l", Some(0)),
+            Action::Renew {
+                owner,
+                ttl_seconds: 6,
+                token: 7,
+            },
+        ),
+        (Key::permit("l", None), Action::Holders),
+    ];
+    let postpone = Action::Postpone {
+        version,
+        delay_ms: 8,
+        error: "full".to_owned(),
+    };
+    let (lane, group, lease) = (LaneId(9), "g".to_owned(), LeaseId(10));
+    let extents = [
+        Extent::Batch,
+        Extent::Nothing,
+        Extent::Next {
+            count: 1,
+            last: vec![Offset(11)],
+        },
+    ];
+    let mut moves = Vec::from(extents.map(|extent| CursorMove::Settle {
+        lane,
+        group: group.clone(),
+        lease,
+        extent,
+    }));
+    moves.push(CursorMove::Seek {
+        queue: QueueId(12),
+        lane: "x".to_owned(),
+        group: group.clone(),
+        offset: Offset(13),
+    });
+    let command = PrepareBundle {
+        id: BundleId(14),
+        decider: PartitionId(0),
+        bundle: Bundle::default(),
+        payload: Bytes::from_static(b"frame"),
+        keys: Vec::new(),
+    };
+    let held = [(kv("d"), put(NewValue::Frame(FRAME))), (kv("a"), Action::Get)];
+    let operations = held
+        .map(|(key, action)| Operation {
+            key,
+            action,
+            required: true,
+        })
+        .into();
+    let commands = vec![
+        whole(writes, Vec::new()),
+        whole(vec![(timer("late"), postpone)], Vec::new()),
+        whole(Vec::new(), moves),
+        transact(
+            LaneWork::Prepare(WithNacks {
+                command,
+                contexts: Vec::new(),
+            }),
+            StatePart {
+                operations,
+                ..StatePart::default()
+            },
+        ),
+        Command::State(StateCommand::Claim(IdleClaim {
+            lease_id: lease,
+            queue: QueueId(12),
+            group,
+            lanes: vec![lane],
+            lease_ms: 15,
+        })),
+        Command::State(StateCommand::DropStreamState {
+            query: 16,
+            generation: 17,
+        }),
+    ];
+    Entry {
+        stamps: Stamps {
+            lease: LeaseTime(1_000),
+            wall: WallTime(2_000),
+        },
+        commands,
+        blob: Bytes::from_static(b"frame"),
+    }
+}
+
+#[test]
+fn state_commands_are_golden() {
+    let stored = golden("state-entry-1.bin", &encode_entry(origin(), &entry()));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry());
+    let outside = Entry {
+        blob: Bytes::new(),
+        ..entry()
+    };
+    assert!(decode_entry(&encode_entry(origin(), &outside)).is_err());
+}
+
+#[test]
+fn state_rows_are_golden() {
+    let (mut machine, entry) = (PartitionMachine::new(PartitionId(0), Limits::default()), entry());
+    machine.begin_entry(entry.stamps);
+    for command in entry.commands {
+        machine.apply(command);
+    }
+    assert_eq!(machine.state_counts().failing_timers, 1);
+    machine.begin_checkpoint(true);
+    let message = TimerMessage::Push {
+        lane: "a".to_owned(),
+        transaction_id: "t".to_owned(),
+        producer: Some("p".to_owned()),
+        payload: Bytes::from_static(b"1"),
+    };
+    let stored = golden(
+        "state-rows-1.bin",
+        &encode(&(machine.checkpoint_step(100).rows, &message)),
+    );
+    let (rows, read): (Vec<(RowKey, Option<Row>)>, TimerMessage) = decode(&stored).unwrap();
+    let mut loaded = PartitionMachine::new(PartitionId(0), Limits::default());
+    for (key, row) in rows {
+        loaded.load_row(key, row);
+    }
+    loaded.finish_load().unwrap();
+    assert_eq!((loaded.digest(), read), (machine.digest(), message));
+}
