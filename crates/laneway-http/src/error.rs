@@ -414,12 +414,7 @@ mod tests {
             assert!(message.starts_with("not found"), "{message}");
             assert_eq!(message.contains("not served by Laneway yet"), unserved, "{path}");
         };
-        for path in [
-            "/api/v1/raft/members",
-            "/api/v1/system/kv-timers",
-            "/api/v1/kv/a",
-            "/streams/v1/queries",
-        ] {
+        for path in ["/api/v1/raft/members", "/api/v1/system/kv-timers"] {
             check(path, true);
         }
         for path in ["/api/v1/tracesque", "/api/v1/pushed", "/nowhere", "/api/v2/kv"] {

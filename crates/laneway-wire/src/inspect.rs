@@ -22,7 +22,8 @@ pub struct Caller {
     pub project: String,
     /// False if the node requires no credentials.
     pub authenticated: bool,
-    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions, manageSubscriptions and monitor.
+    /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions, manageSubscriptions, monitor, delete,
+    /// readState and writeState.
     pub permissions: Vec<String>,
 }
 

@@ -155,7 +155,7 @@ mod tests {
         let options = &document["components"]["schemas"]["QueueOptionsPatch"];
         assert_eq!(options.get("required"), None, "{options}");
         let riders = &document["components"]["schemas"]["TransactionRequest"]["properties"]["kv"];
-        assert_eq!(riders["items"], json!({}), "{riders}");
+        assert_eq!(riders["items"]["$ref"], "#/components/schemas/KvOperation");
         assert!(
             !document.to_string().contains("[`"),
             "a link that only rustdoc follows"

@@ -21,7 +21,7 @@ const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
 
-const PERMISSIONS: [(&str, Permission); 10] = [
+const PERMISSIONS: [(&str, Permission); 13] = [
     ("send", Permission::Send),
     ("peek", Permission::Peek),
     ("update", Permission::QueuesUpdate),
@@ -32,6 +32,9 @@ const PERMISSIONS: [(&str, Permission); 10] = [
     ("listSubscriptions", Permission::SubscriptionsList),
     ("manageSubscriptions", Permission::SubscriptionsManage),
     ("monitor", Permission::Monitor),
+    ("delete", Permission::QueuesDelete),
+    ("readState", Permission::StateRead),
+    ("writeState", Permission::StateWrite),
 ];
 
 pub(crate) async fn me(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -4,14 +4,13 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::state::*;
 
-const PAGE: &[Parameter] = &[
-    ("after", Text, "The nextAfter of the previous page."),
-    (
-        "limit",
-        Number,
-        "Maximum number of rows, up to 1,000. Default: 100.",
-    ),
-];
+const AFTER: Parameter = ("after", Text, "The nextAfter of the previous page.");
+const LIMIT: Parameter = (
+    "limit",
+    Number,
+    "Maximum number of rows, up to 1,000. Default: 100.",
+);
+const PAGE: &[Parameter] = &[AFTER, LIMIT];
 
 #[doc(hidden)]
 #[macro_export]
@@ -42,6 +41,9 @@ macro_rules! state_routes { ($expand:ident) => { $expand! {
         doc("Read a query's state on one lane").body::<StreamStateRequest<'_>>().json::<StreamState>();
     post "/streams/v1/state/partitions" => queen::state::streams::lanes, StateRead, "streams",
         doc("List the lanes on which a query has state").body::<StreamLanesRequest<'_>>().json::<StreamLanes>();
+    get "/streams/v1/state/partitions" => queen::state::streams::lanes, StateRead, "streams",
+        doc("List the lanes on which a query has state, for display")
+            .query(&[("query_id", Text, "The query."), ("after", Text, "The next of the previous page."), LIMIT]).json::<StreamLanes>();
     post "/streams/v1/cycle" => queen::state::cycle::cycle, StateWrite, "streams",
         doc("Change state, push and acknowledge atomically").body::<StreamCycle<'_>>().json::<StreamCycleResult>();
     post "/streams/v1/claim" => queen::state::streams::claim, StateWrite, "streams",
@@ -53,6 +55,9 @@ macro_rules! state_routes { ($expand:ident) => { $expand! {
         doc("List the KV namespaces").query(PAGE).json::<Page<StateScope>>();
     post "/api/v1/resources/kv/list" => queen::state::resources::keys, StateRead, "state",
         doc("List the keys of a namespace, like getPrefix but with any prefix").body::<KvOperation>().json::<Page<KvRow>>();
+    get "/api/v1/resources/kv/list" => queen::state::resources::keys, StateRead, "state",
+        doc("List the keys of a namespace, for display")
+            .query(&[("ns", Text, "The namespace."), ("prefix", Text, "What the keys start with."), AFTER, LIMIT]).json::<Page<KvRow>>();
     get "/api/v1/resources/timers" => queen::state::resources::timer_queues, QueuesList, "state",
         doc("List the queues that have pending timers").query(PAGE).json::<Page<StateScope>>();
     get "/api/v1/resources/streams" => queen::state::resources::queries, StateRead, "state",

@@ -1,12 +1,12 @@
 //! The operator's listings of the state store.
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_core::ids::UuidText;
 use laneway_core::internal::state::Kind;
 use laneway_node::internal::state::{Listing, Query, StateSummary};
-use laneway_wire::state::{StateScope, StateTotals, StreamDeleted, StreamQuery};
+use laneway_wire::state::{KvOperation, StateScope, StateTotals, StreamDeleted, StreamQuery};
 
 use super::kv::{KV, Prefix, row};
 use super::{page, page_query};
@@ -55,7 +55,19 @@ async fn scopes(
 
 pub(crate) async fn keys(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
-    let given = json::parse(&received.bytes).map_err(|error| KV.malformed(error))?;
+    let given = if parts.method == Method::POST {
+        json::parse(&received.bytes).map_err(|error| KV.malformed(error))?
+    } else {
+        let query = crate::query::Query::parse(parts.uri.query().unwrap_or_default())?;
+        let (after, limit) = page_query(&parts.uri)?;
+        KvOperation {
+            ns: query.text("ns").map(str::to_owned),
+            prefix: query.text("prefix").map(str::to_owned),
+            after,
+            limit: limit.try_into().ok(),
+            ..KvOperation::default()
+        }
+    };
     let Prefix {
         prefix,
         after,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use laneway_core::ids::{LaneId, UuidText, parse_uuid};
 use laneway_core::internal::state::{Action, ClaimStatus, StreamScope};
@@ -13,7 +13,7 @@ use laneway_node::{ErrorClass, RequestError};
 use laneway_wire::state::*;
 use serde::Deserialize;
 
-use super::{aborted, op, page_limit, run, value_of};
+use super::{aborted, op, page_limit, page_query, run, value_of};
 use crate::access::caller;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -223,7 +223,18 @@ fn window_end(value: &Json) -> Option<i64> {
 
 pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, received) = gateway.receive(request).await?;
-    let given: StreamLanesRequest<'_> = read_body(&received.bytes)?;
+    let given = if parts.method == Method::POST {
+        read_body(&received.bytes)?
+    } else {
+        let query = crate::query::Query::parse(parts.uri.query().unwrap_or_default())?;
+        let (after, limit) = page_query(&parts.uri)?;
+        StreamLanesRequest {
+            query_id: query.text("query_id").unwrap_or_default().to_owned(),
+            untouched_for_ms: None,
+            after: after.map(|after| laneway_wire::Text(after.into())),
+            limit: limit.try_into().ok(),
+        }
+    };
     let query = find_query(&gateway, caller(&parts.extensions), &given.query_id).await?;
     let after = given
         .after
