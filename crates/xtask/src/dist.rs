@@ -1,5 +1,7 @@
 //! The release archive and the Debian package.
 
+mod pgo;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,9 @@ pub(crate) struct DistArgs {
     /// Also unpack both and run their binaries, and package the published crates.
     #[arg(long)]
     check: bool,
+    /// Build with profile-guided and link-time optimization. It needs `llvm-profdata` of rustc's LLVM version.
+    #[arg(long)]
+    pgo: bool,
 }
 
 pub(crate) fn run(args: &DistArgs) -> Result<()> {
@@ -35,7 +40,12 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
     fs::create_dir_all(&out)?;
     let name = format!("laneway-{VERSION}-linux-{}", std::env::consts::ARCH);
     let prefix = work.join(&name);
-    install(&repo::release_binary()?, &prefix)?;
+    let binary = if args.pgo {
+        pgo::build()?
+    } else {
+        repo::release_binary()?
+    };
+    install(&binary, &prefix)?;
     let archive = format!("{name}.tar.gz");
     let mut tar = command("tar");
     tar.current_dir(&work)
