@@ -23,6 +23,7 @@ mod libraries;
 mod licenses;
 mod lint_scripts;
 mod mutants;
+mod queen_suites;
 mod release;
 mod repo;
 mod sim;
@@ -68,6 +69,10 @@ enum Task {
     ///
     /// Needs `python3` with `venv` and, the first time, the package index. The virtual environment stays under `target/`.
     Clients(clients::ClientsArgs),
+    /// Runs the live tests of Queen's Rust and Python clients on three nodes. They are fetched into `target/`.
+    ///
+    /// Needs `python3` with `venv`. It takes about ten minutes, so it is not part of CI.
+    QueenSuites(queen_suites::QueenSuitesArgs),
     /// Tests Laneway's own Rust, Python and TypeScript libraries: one list of scenarios on three nodes, then each package's
     /// linters and tests, and an example after installing it from its archive and from the last commit.
     ///
@@ -116,6 +121,7 @@ fn main() -> ExitCode {
         Task::DeployCheck => deploy::check(),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
+        Task::QueenSuites(args) => queen_suites::run_all(args),
         Task::Libraries(args) => libraries::run_all(&args),
         Task::Console => console::run_all(),
         Task::Chaos(args) => chaos::run_all(&args),
