@@ -22,6 +22,7 @@ mod ready;
 mod reclaim;
 mod seek;
 mod split;
+mod state;
 mod trim;
 
 use laneway_core::command::Command;
@@ -29,6 +30,7 @@ use laneway_core::controls::{Controls, Failures};
 use laneway_core::dump::{GroupDump, LaneDump, LeaseDump, QueueDump, StateDump};
 use laneway_core::ids::{CatalogVersion, DeadLetterId, LaneId, LeaseId, Offset, PartitionId, QueueId, Slot};
 use laneway_core::internal::Parking;
+use laneway_core::internal::state::StateCommand;
 use laneway_core::reply::{Acked, DeadLetter, Effect, Outcome, Refusal, Reply, StoreChange};
 use laneway_core::settings::{GroupRow, QueueRow};
 use laneway_core::slots::SlotTable;
@@ -83,6 +85,7 @@ pub struct Model {
     settled: Kept<(LeaseId, LaneId, u128), Acked>,
     /// Transactions over several partitions, in the order in which they came here.
     open: Vec<Open>,
+    state: state::Store,
     changes: Vec<StoreChange>,
     effects: Vec<Effect>,
 }
@@ -191,6 +194,7 @@ impl Model {
             requests: Kept::default(),
             settled: Kept::default(),
             open: Vec::new(),
+            state: state::Store::default(),
             changes: Vec::new(),
             effects: Vec::new(),
         }
@@ -270,7 +274,11 @@ impl Model {
             }
             Command::Recovery(_) => unreachable!("runs with a recovery are judged without journals"),
             Command::Controls(command) => self.control(command).unwrap_or_else(Reply::Refused),
-            Command::Messages(_) | Command::State(_) => unreachable!("this model covers lane queues only"),
+            Command::Messages(_) => unreachable!("message queues have a model of their own"),
+            Command::State(StateCommand::Transact(transaction)) => {
+                self.transact(*transaction).unwrap_or_else(Reply::Refused)
+            }
+            Command::State(_) => unreachable!("streams are not modelled"),
             Command::Split(split) => Reply::Split(self.split(split)),
             Command::Sweep(sweep) => self.sweep(sweep.rows_max as usize),
             Command::Trim(trim) => self.trim(trim, true),

@@ -43,12 +43,22 @@ struct Held {
 impl Model {
     pub(super) fn bundle(&mut self, bundle: Bundle, contexts: &[NackContext]) -> Answer {
         self.take_riders(&bundle);
-        self.check_bundle(&bundle)?;
+        self.check_bundle(&bundle, false)?;
         Ok(Reply::Bundled(self.do_bundle(bundle, contexts, 0, &[])))
     }
 
     pub(super) fn prepare_bundle(&mut self, prepare: PrepareBundle, contexts: Vec<NackContext>) -> Answer {
         self.take_riders(&prepare.bundle);
+        self.check_prepare(&prepare, false)?;
+        self.hold_part(prepare, contexts);
+        Ok(Reply::BundlePrepared)
+    }
+
+    pub(super) fn check_prepare(
+        &self,
+        prepare: &PrepareBundle,
+        drops_duplicates: bool,
+    ) -> Result<(), Refusal> {
         let parts = self.open.iter().filter_map(|open| open.part.as_ref());
         let taken: u64 = parts.map(|part| part.payload_bytes as u64 + PART_BYTES).sum();
         let wanted = taken + prepare.payload.len() as u64 + PART_BYTES;
@@ -58,7 +68,10 @@ impl Model {
         if self.open.iter().any(|open| open.id == prepare.id) {
             return Err(Refusal::PlanOutdated);
         }
-        self.check_bundle(&prepare.bundle)?;
+        self.check_bundle(&prepare.bundle, drops_duplicates)
+    }
+
+    pub(super) fn hold_part(&mut self, prepare: PrepareBundle, contexts: Vec<NackContext>) {
         let mut wanted = self.under(&prepare.bundle.leases);
         let acked = prepare.bundle.acks.iter();
         wanted.extend(acked.map(|ack| (ack.lane, ack.group.clone())));
@@ -77,7 +90,6 @@ impl Model {
                 held,
             }),
         });
-        Ok(Reply::BundlePrepared)
     }
 
     pub(super) fn finish_bundle(&mut self, finish: &FinishBundle) -> Answer {
@@ -115,6 +127,7 @@ impl Model {
         } else {
             BundleEnd::Aborted
         };
+        self.finish_state(finish);
         let reply = Reply::BundleFinished(end);
         self.keep_answer(Some(key), &reply);
         Ok(reply)
@@ -136,7 +149,7 @@ impl Model {
             .any(|push| push.queue == queue && push.lane == lane)
     }
 
-    fn take_riders(&mut self, bundle: &Bundle) {
+    pub(super) fn take_riders(&mut self, bundle: &Bundle) {
         for push in &bundle.pushes {
             if let Some(row) = push.rider.clone() {
                 self.take_row(row);
@@ -164,7 +177,7 @@ impl Model {
         group.is_some_and(|group| group.lease.is_some_and(|lease| lease.deadline == HELD))
     }
 
-    fn check_bundle(&self, bundle: &Bundle) -> Result<(), Refusal> {
+    pub(super) fn check_bundle(&self, bundle: &Bundle, drops_duplicates: bool) -> Result<(), Refusal> {
         for (at, lease) in (0..).zip(&bundle.leases) {
             let under = self.under(&[*lease]);
             if under.is_empty() {
@@ -191,7 +204,7 @@ impl Model {
                 return Err(refused(item, why));
             }
         }
-        self.check_pushes(&bundle.pushes)
+        self.check_pushes(&bundle.pushes, drops_duplicates)
     }
 
     /// What an ack would be answered, by a machine that knows no more than its lane.
@@ -206,7 +219,7 @@ impl Model {
         alone.ack(ack.clone(), None)
     }
 
-    fn check_pushes(&self, pushes: &[Push]) -> Result<(), Refusal> {
+    fn check_pushes(&self, pushes: &[Push], drops_duplicates: bool) -> Result<(), Refusal> {
         let mut born = 0;
         for (at, push) in (0..).zip(pushes) {
             if !self.is_live(push.queue) {
@@ -217,7 +230,7 @@ impl Model {
             if push.items.is_empty() || !plan_holds(&push.items, tail) {
                 return Err(Refusal::PlanOutdated);
             }
-            let stored = |item: &PushItem| matches!(item, PushItem::DuplicateOf { .. });
+            let stored = |item: &PushItem| !drops_duplicates && matches!(item, PushItem::DuplicateOf { .. });
             if let Some((item, _)) = (0..).zip(&push.items).find(|(_, item)| stored(item)) {
                 return Err(Refusal::BundleDuplicate { push: at, item });
             }
@@ -229,7 +242,7 @@ impl Model {
         Ok(())
     }
 
-    fn do_bundle(
+    pub(super) fn do_bundle(
         &mut self,
         bundle: Bundle,
         contexts: &[NackContext],

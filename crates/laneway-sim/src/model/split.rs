@@ -3,6 +3,7 @@
 use laneway_core::command::{Bundle, Command, Push};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
+use laneway_core::internal::state::StateCommand;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::StoreChange;
 use laneway_core::slots::{SlotTable, Split, SplitReply};
@@ -38,7 +39,7 @@ impl Model {
     }
 
     /// The partition that the split creates. It starts from the state before the split's entry.
-    pub(crate) fn child(&self, split: Split) -> Self {
+    pub fn child(&self, split: Split) -> Self {
         let mut child = Self {
             partition: split.child,
             open: Vec::new(),
@@ -53,6 +54,9 @@ impl Model {
         let (slots, partition) = (self.slots.insert(split.table()), self.partition);
         let stays = |lane: LaneId| slots.owner(lane.slot()) == partition;
         self.dead_letters.retain(|row| stays(row.lane));
+        self.state
+            .records
+            .retain(|key, _| slots.owner(key.slot()) == partition);
         self.lanes
             .extract_if(.., |lane| !stays(lane.id))
             .map(|lane| lane.id)
@@ -81,7 +85,7 @@ impl Model {
 /// The slots that a command must find here. Other commands act on whichever rows there are.
 fn named_slots(command: &Command) -> Vec<Slot> {
     let of_push = |push: &Push| Slot::of(push.queue, &push.lane);
-    let of_bundle = |bundle: &Bundle| {
+    let of_bundle = |bundle: &Bundle| -> Vec<Slot> {
         let acks = bundle.acks.iter().map(|ack| ack.lane.slot());
         bundle.pushes.iter().map(of_push).chain(acks).collect()
     };
@@ -95,6 +99,10 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::BundleV2(bundle) => of_bundle(&bundle.command),
         Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
         Command::PrepareBundleV2(prepare) => of_bundle(&prepare.command.bundle),
+        Command::State(StateCommand::Transact(transaction)) => {
+            let keys = transaction.state.operations.iter().map(|it| it.key.slot());
+            keys.chain(of_bundle(transaction.lanes.bundle())).collect()
+        }
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
             Operation::Send(send) => send.lanes.iter().map(|lane| lane.slot).collect(),
             Operation::Import(import) | Operation::ImportUnexpired(import) => {

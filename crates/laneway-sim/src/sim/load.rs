@@ -9,12 +9,14 @@ mod messages;
 pub(super) mod overlap;
 mod plan;
 mod quiet;
+mod state;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::{OptionFuture, join};
 use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -62,6 +64,7 @@ pub(super) struct Shared {
     pub(super) steps: super::steps::Steps,
     pub(super) splits: Option<growth::SplitFaults>,
     pub(super) overlap: Option<overlap::Overlap>,
+    pub(super) uses_state_store: bool,
     pub(super) data_loss: DataLoss,
     /// A client is causing the faults. The load goes on until it is done, without random ones.
     pub(super) scripted: std::cell::Cell<bool>,
@@ -139,13 +142,14 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
         overlap::prepare(&mut first).await?;
     }
     let mut clients = spawn_clients(&shared, &client, queues);
-    let message_queues = tokio::task::spawn_local({
+    let scenarios = tokio::task::spawn_local({
         let (shared, client) = (Rc::clone(&shared), client.clone());
         async move {
-            shared
-                .data_loss
-                .restart_after(async || messages::run(&client).await)
-                .await
+            let both = async || {
+                let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
+                join(messages::run(&client), OptionFuture::from(state)).await;
+            };
+            shared.data_loss.restart_after(both).await
         }
     });
     loaded.set(true);
@@ -174,7 +178,7 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     while let Some(drained) = drains.join_next().await {
         drained.map_err(|error| error.to_string())??;
     }
-    message_queues.await.map_err(|error| error.to_string())?;
+    scenarios.await.map_err(|error| error.to_string())?;
     let mut last = client();
     for plan in queues {
         workload::check_drained(&mut last, plan, FAILURES_MAX).await?;

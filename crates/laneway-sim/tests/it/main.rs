@@ -7,4 +7,5 @@ mod faithful;
 mod machine;
 mod messages;
 mod shrink;
+mod state;
 mod world;

@@ -210,7 +210,7 @@ async fn members_serve(broker: &mut SimBroker, except: Option<u16>) -> Result<us
 }
 
 /// Repeats `attempt` until it succeeds.
-async fn until<T>(
+pub(super) async fn until<T>(
     what: &str,
     limit: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, String>,
