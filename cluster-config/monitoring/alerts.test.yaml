@@ -112,3 +112,23 @@ tests:
             exp_annotations:
               summary: "/metrics/detailed is not scraped, so no alert on a queue can fire."
               runbook_url: docs/operations.md#lanewayqueuemetricsdown
+
+  - name: failing and overdue timers fire, also through an outage, but brief failures and a small lag do not
+    interval: 1m
+    input_series:
+      - series: laneway_timers_failing{instance="failing"}
+        values: 2x7 stale
+      - series: laneway_timers_failing{instance="failing", partial="true"}
+        values: _x8 1x5
+      - series: laneway_timer_lag_seconds{instance="overdue"}
+        values: 0+60x12
+      - series: laneway_timers_failing{instance="healthy"}
+        values: 0x7 3x4
+      - series: laneway_timer_lag_seconds{instance="healthy"}
+        values: 2x12
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LanewayTimersLate", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="failing"}', value: 1 }
+          - { labels: '{instance="overdue"}', value: 1 }

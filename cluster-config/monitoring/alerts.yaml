@@ -147,6 +147,14 @@ groups:
         annotations:
           summary: "Webhook deliveries fail. laneway ctl overview names the queue."
           runbook_url: docs/operations.md#lanewaywebhookfailing
+      - alert: LanewayTimersLate
+        # A failing timer adds no lag while it waits for its next attempt, so both conditions are needed.
+        expr: max without (partial) (laneway_timers_failing > 0 or laneway_timer_lag_seconds > 60)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Timers fail to fire, or are over a minute late."
+          runbook_url: docs/operations.md#lanewaytimerslate
       - alert: LanewayDeadLettersGrowing
         expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
         for: 5m

@@ -81,6 +81,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());
+    series::timer_totals(&mut page, &gateway.node);
     if scrape.totals_known {
         series::message_totals(&mut page, &scrape.metrics);
     }
@@ -90,7 +91,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     Ok(page.into_response())
 }
 
-/// Metrics per queue, consumer group, webhook and project.
+/// Metrics per queue, consumer group, webhook and project, and the totals of the state store.
 pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let (node, mut page) = (&gateway.node, Page::default());
     series::lane_queues(&mut page, &node.queue_gauges().await?);
@@ -101,6 +102,7 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
         series::message_queue(&mut page, &report);
     }
     series::quotas(&mut page, &node.quota_usage().await?);
+    series::state(&mut page, &node.state().partition_summaries().await?);
     // With a label of its own, a lower bound never continues the series of a whole figure.
     if counts_are_partial() {
         page.label_all("partial", "true");

@@ -1,7 +1,9 @@
 //! The Prometheus series. Labels are bounded: queues, groups, partitions, peers and verbs, but never lanes.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use laneway_node::internal::state::StateSummary;
 use laneway_node::internal::{MessageQueueReport, QuotaUsage, Unsettled, is_missing};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
@@ -194,6 +196,32 @@ pub(super) fn quotas(page: &mut Page, all: &[QuotaUsage]) {
             page.add_all(&labels, &[("quota_limit", limit, "The limit of a quota that has one.")]);
         }
     }
+}
+
+#[rustfmt::skip]
+pub(super) fn state(page: &mut Page, partitions: &[StateSummary]) {
+    let StateSummary { counts, timer_lag_us } = StateSummary::total(partitions);
+    let fullest = partitions.iter().map(|partition| partition.counts.bytes).max().unwrap_or(0);
+    page.add_all(&[], &[
+        ("kv_keys", counts.keys, "Keys in all KV namespaces, without lock permits."),
+        ("lock_permits", counts.permits, "Permits of locks and semaphores that are held."),
+        ("timers_pending", counts.timers, "Timers that have not fired, including failing ones."),
+        ("timers_failing", counts.failing_timers, "Timers whose last attempt to fire failed."),
+        ("stream_rows", counts.stream_rows, "Rows of stream state."),
+        ("state_memory_bytes", counts.bytes, "Estimated memory of one replica of all keys, permits, timers and stream rows."),
+        ("state_fullest_partition_bytes", fullest, "The largest part of laneway_state_memory_bytes in one partition; the limit is 1 GiB, and half of that for one namespace or queue."),
+    ]);
+    let help = "How long the most overdue timer has waited for its next attempt; 0 if none.";
+    page.add("timer_lag_seconds", help, &[], Value::Float(Duration::from_micros(timer_lag_us).as_secs_f64()));
+}
+
+#[rustfmt::skip]
+pub(super) fn timer_totals(page: &mut Page, node: &Node) {
+    let (fired, postponed) = node.state().timer_totals();
+    page.add_all(&[], &[
+        ("timers_fired_total", fired, "Timers that this node fired."),
+        ("timers_postponed_total", postponed, "Attempts of this node to fire a timer that failed and will be repeated."),
+    ]);
 }
 
 #[rustfmt::skip]

@@ -95,6 +95,18 @@ pub struct StateSummary {
     pub timer_lag_us: u64,
 }
 
+impl StateSummary {
+    /// The sums of the counts, and the largest lag.
+    pub fn total(parts: &[Self]) -> Self {
+        let mut total = Self::default();
+        for part in parts {
+            total.counts += part.counts;
+            total.timer_lag_us = total.timer_lag_us.max(part.timer_lag_us);
+        }
+        total
+    }
+}
+
 impl<'a> StateStore<'a> {
     /// The live records whose keys start with `prefix`, by name. `limit` is at least 1.
     pub fn list(
@@ -182,18 +194,18 @@ impl<'a> StateStore<'a> {
         })
     }
 
-    /// The sums over the cluster, and its largest lag. Below feature level 3 there is no state.
+    /// The summary of the whole cluster.
     pub fn summary(self) -> Response<'a, StateSummary> {
+        Box::pin(async move { Ok(StateSummary::total(&self.partition_summaries().await?)) })
+    }
+
+    /// Empty below feature level 3, where there is no state.
+    pub fn partition_summaries(self) -> Response<'a, Vec<StateSummary>> {
         Box::pin(async move {
-            let mut sum = StateSummary::default();
             if self.0.router.feature_level() < laneway_raft::FeatureLevel::RELEASE_0_3 {
-                return Ok(sum);
+                return Ok(Vec::new());
             }
-            for StateSummary { counts, timer_lag_us } in self.0.router.ask_all(CountState).await? {
-                sum.counts += counts;
-                sum.timer_lag_us = sum.timer_lag_us.max(timer_lag_us);
-            }
-            Ok(sum)
+            self.0.router.ask_all(CountState).await
         })
     }
 
