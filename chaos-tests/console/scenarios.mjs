@@ -6,6 +6,7 @@ import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { outages } from './outages.mjs';
+import { stateStore } from './state.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
 
 const cluster = await new Cluster().start(process.argv[2]);
@@ -140,6 +141,7 @@ await stuckLanes(cluster, tab);
 await blockedGroups(cluster, tab);
 await parkedLanes(cluster, tab);
 await webhooks(cluster, tab);
+await stateStore(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

@@ -46,6 +46,7 @@ function showSelection() {
 function search({ name, value }) {
   const url = new URL(location.href);
   url.searchParams.delete('offset');
+  url.searchParams.delete('cursor');
   if (value.trim()) url.searchParams.set(name, value.trim());
   else url.searchParams.delete(name);
   history.replaceState(null, '', url);

@@ -82,9 +82,10 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         response.ok_or_else(|| failure(503, "the request did not complete"))?;
     if status >= 400 {
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = body["error"]
-            .as_str()
-            .or_else(|| body["error"]["message"].as_str());
+        // The state store's routes put a code in `error`, and explain it in `detail`.
+        let message = [&body["detail"], &body["error"], &body["error"]["message"]]
+            .into_iter()
+            .find_map(serde_json::Value::as_str);
         return Err(failure(status, message.unwrap_or("the request failed")));
     }
     serde_json::from_slice(&body)
@@ -92,7 +93,7 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         .map_err(|error| failure(500, &error.to_string()))
 }
 
-/// Payloads stay JSON text, because parsing would round their numbers and reject deep nesting.
+/// Payloads and KV values stay JSON text, because parsing would round their numbers and reject deep nesting.
 fn convert(raw: &RawValue) -> serde_json::Result<Value> {
     let text = raw.get();
     match text.as_bytes().first() {
@@ -102,8 +103,10 @@ fn convert(raw: &RawValue) -> serde_json::Result<Value> {
             .collect(),
         Some(b'{') => {
             let mut fields = Vec::new();
-            for (name, raw) in serde_json::from_str::<BTreeMap<String, &RawValue>>(text)? {
-                let is_payload = name == "payload" || name == "data";
+            let object: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
+            let is_kv_row = object.contains_key("key") && object.contains_key("version");
+            for (name, raw) in object {
+                let is_payload = name == "payload" || name == "data" || (is_kv_row && name == "value");
                 fields.push((
                     name,
                     if is_payload {

@@ -47,6 +47,13 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/queues.html",
     "templates/rebalancing.html",
     "templates/sign-in.html",
+    "templates/state.html",
+    "templates/state/keys.html",
+    "templates/state/locks.html",
+    "templates/state/queries.html",
+    "templates/state/scopes.html",
+    "templates/state/streams.html",
+    "templates/state/timers.html",
     "templates/tasks.html",
     "templates/ui.html",
 ];

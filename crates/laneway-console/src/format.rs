@@ -10,6 +10,9 @@ pub(crate) fn register(environment: &mut Environment<'_>) {
     environment.add_filter("duration", duration);
     environment.add_filter("relative", relative);
     environment.add_filter("pretty", pretty);
+    environment.add_filter("fromjson", |text: &str| {
+        serde_json::from_str::<Value>(text).unwrap_or_default()
+    });
     environment.add_filter("bytes", |bytes: u64| bytesize::ByteSize(bytes).to_string());
     environment.add_filter("segment", |text: &str| {
         utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()

@@ -3,6 +3,7 @@
 //! - `view`, `query` and `me`: its name, the URL's parameters and the response of `/v1/me`.
 //! - `api(target)`: the response of a GET. A failure replaces the view with an error page.
 //! - `try_api(target)`: the same, but a failure gives `none`.
+//! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
 
 use std::error::Error as _;
@@ -13,12 +14,13 @@ use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context
 use crate::api::{Api, ApiResponse, Failure};
 use crate::{chart, files, format};
 
-const VIEWS: [&str; 7] = [
+const VIEWS: [&str; 8] = [
     "overview",
     "queues",
     "queue",
     "dead-letters",
     "letters",
+    "state",
     "cluster",
     "projects",
 ];
@@ -53,13 +55,17 @@ impl View {
         } else {
             api.get("/v1/me")
         };
-        let (required, optional) = (Arc::clone(&api), Arc::clone(&api));
+        let [required, optional, allowed] = [(); 3].map(|()| Arc::clone(&api));
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
             me => me.clone().ok(),
-            api => Value::from_function(move |target: &str| required.get(target).map_err(|failure| Error::from(ErrorKind::InvalidOperation).with_source(failure))),
+            api => Value::from_function(move |target: &str| required.get(target).map_err(abort)),
             try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
+            api_if_allowed => Value::from_function(move |target: &str| match allowed.get(target) {
+                Err(Failure { status: 403, .. }) => Ok(None),
+                response => response.map(Some).map_err(abort),
+            }),
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
@@ -91,6 +97,11 @@ impl RenderError {
 
 fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(error.source(), |cause| (*cause).source())
+}
+
+/// Ends the render, so that [`failure_in`] finds the failure.
+fn abort(failure: Failure) -> Error {
+    Error::from(ErrorKind::InvalidOperation).with_source(failure)
 }
 
 fn failure_in(error: &Error) -> Option<Failure> {
