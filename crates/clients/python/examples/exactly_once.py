@@ -4,7 +4,7 @@ DAY = 24 * 3600
 
 
 def bill(order: laneway.Message) -> None:
-    order_id, customer = order.data["id"], order.data["customer"]
+    order_id, customer = str(order.data["id"]), order.data["customer"]
     try:
         with client.transaction() as transaction:
             transaction.ack(order)
