@@ -3,7 +3,8 @@
 //! The commands of the binary `chaos`: [`kill9`] kills a broker in mid-work and judges the history of its clients with the
 //! oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`] watches leases over changes of
 //! leadership; [`clock`] gives one node a wrong time of day; [`backlog`] weighs the disk, memory and restart time of large backlogs;
-//! [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed.
+//! [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed, and
+//! [`state`] does the same for KV, locks and timers.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the directory it was
 //! given, and ends only processes that it started. Requests and answers are written from the wire contract and share no
@@ -34,6 +35,7 @@ pub mod sched;
 pub mod server;
 pub mod soak;
 pub mod split_pause;
+pub mod state;
 pub mod stats;
 pub mod workload;
 

@@ -11,7 +11,7 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backlog, backup, clock, cluster, crowd, kill9, leases, matrix, messages, scale, soak, split_pause,
+    backlog, backup, clock, cluster, crowd, kill9, leases, matrix, messages, scale, soak, split_pause, state,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -37,6 +37,13 @@ enum Command {
     Matrix(MatrixCommand),
     /// Checks dead-letter queues, redrives and FIFO order of message queues while leaders are killed.
     Messages(MessagesArgs),
+    /// Checks KV, locks, transactions and timers while leaders are killed and the partitions are split.
+    State {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        run: RunArgs,
+    },
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs libfaketime.
@@ -309,6 +316,7 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Cluster(args) => run_cluster(&args),
         Command::Matrix(args) => run_matrix(&args),
         Command::Messages(args) => run_messages(&args.common, &args.options, args.run),
+        Command::State { common, run } => run_state(&common, run),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
@@ -404,6 +412,7 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
     if args.matrix.is_smoke() {
         let storage = StorageArgs { tight_storage: true };
         run_messages(&args.common, &messages::Options::SMOKE, RunArgs { seed, storage })?;
+        run_state(&args.common, RunArgs { seed, storage })?;
     }
     Ok(passed && all_there)
 }
@@ -413,6 +422,17 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
     in_folder(common, |dir, binary| {
         let work = messages::run(options, &binary, run.storage.settings(), run.seed, dir);
         until_stopped(THREADS, work).map(|()| true)
+    })
+}
+
+fn run_state(common: &Common, run: RunArgs) -> anyhow::Result<bool> {
+    say(format_args!("state {run}"));
+    in_folder(common, |dir, binary| {
+        until_stopped(
+            THREADS,
+            state::run(&binary, run.storage.settings(), run.seed, dir),
+        )
+        .map(|()| true)
     })
 }
 

@@ -62,7 +62,7 @@ pub struct MatrixArgs {
     /// Run the nodes with default storage settings, instead of tiny WAL segments and frequent checkpoints.
     #[arg(long)]
     roomy_storage: bool,
-    /// A few faults and a small run of `messages`; without root or what else hosts need, those that loopback can.
+    /// A few faults, a small run of `messages`, and `state`; without root or what else hosts need, those that loopback can.
     #[arg(long, conflicts_with_all = ["faults", "workloads", "every_pair", "minutes", "hosts"])]
     smoke: bool,
     /// Say what there is and what it needs, and run nothing.

@@ -9,6 +9,7 @@ mod messages;
 mod nodes;
 mod resources;
 mod sizing;
+mod state;
 mod table;
 mod tls;
 mod workload;
@@ -58,6 +59,12 @@ enum Benchmark {
     },
     /// Memory and disk writes per lane and per stored message.
     Sizing,
+    /// Memory, idle CPU and lateness with many pending timers, and the cost of KV operations as the keys grow tenfold.
+    State {
+        /// Pending timers. KV is measured with a twentieth and with half as many keys.
+        #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
+        timers: u32,
+    },
     /// Time to drain a backlog and a tenth of it, and the WAL's size after the queue is deleted.
     Backlog {
         #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
@@ -94,6 +101,7 @@ async fn main() -> Result<()> {
             Benchmark::Partitions => resources::partitions(&args).await,
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,
+            Benchmark::State { timers } => state::run(&args, *timers).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Overload => resources::overload(&args).await,
             Benchmark::Floor => resources::floor(&args).await,

@@ -39,9 +39,7 @@ pub(crate) async fn partitions(args: &Args) -> Result<String> {
 
 pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
     let (cluster, _) = Cluster::dev(&args.binary, 3, Some(partitions)).await?;
-    let before = cluster.cpu_seconds()?;
-    sleep(args.window()).await;
-    let percent = (cluster.cpu_seconds()? - before) / args.window().as_secs_f64() * 100.0 / 3.0;
+    let percent = idle_percent(&cluster, args.window()).await?;
     let (memory, disk) = (
         cluster.resident_mib()? / 3.0,
         disk_mib(&cluster.path("data/node-1")),
@@ -49,6 +47,13 @@ pub(crate) async fn idle(args: &Args, partitions: u16) -> Result<String> {
     Ok(format!(
         "{HEADER}| empty node, {partitions} partitions | {memory:.0} MiB resident, {disk:.0} MiB disk, {percent:.1} % of a core |\n"
     ))
+}
+
+/// The share of a core that each of three nodes uses.
+pub(crate) async fn idle_percent(cluster: &Cluster, window: Duration) -> Result<f64> {
+    let before = cluster.cpu_seconds()?;
+    sleep(window).await;
+    Ok((cluster.cpu_seconds()? - before) / window.as_secs_f64() * 100.0 / 3.0)
 }
 
 pub(crate) async fn backlog(args: &Args, messages: u64) -> Result<String> {

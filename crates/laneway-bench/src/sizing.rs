@@ -18,7 +18,7 @@ const PER_REQUEST: u32 = 100;
 const WARM_UP_MESSAGES: u32 = 200_000;
 
 /// Longer than the time between two checkpoints.
-const SETTLE: Duration = Duration::from_secs(7);
+pub(crate) const SETTLE: Duration = Duration::from_secs(7);
 
 /// The lane of each message, by its number.
 type LaneOf = fn(u32) -> u32;
@@ -39,12 +39,11 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
     );
     for (name, count, lane_of) in CASES {
         let (cluster, client) = Cluster::dev(&args.binary, 3, None).await?;
-        client.create("sizing").await?;
         let usage = || {
             let usage = cluster.usage()?;
             anyhow::Ok([usage.rss_bytes as f64, usage.written_bytes as f64])
         };
-        fill(&client, WARM_UP_MESSAGES, BATCHED).await?;
+        warm_up(&client).await?;
         let before = usage()?;
         fill(&client, count, lane_of).await?;
         let after = usage()?;
@@ -52,6 +51,11 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
         table += &format!("| {name} | {count} | {memory:.0} | {written:.0} |\n");
     }
     Ok(table)
+}
+
+pub(crate) async fn warm_up(client: &Laneway) -> Result<()> {
+    client.create("sizing").await?;
+    fill(client, WARM_UP_MESSAGES, BATCHED).await
 }
 
 async fn fill(client: &Laneway, count: u32, lane_of: LaneOf) -> Result<()> {

@@ -1,0 +1,76 @@
+//! A client that sends each request to a random node.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use laneway_sim::workload::is_definite_code;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::{POLL, WAIT_MAX};
+use crate::http::{Call, CallError, Connection};
+
+const DEADLINE: Duration = Duration::from_secs(10);
+
+pub(super) enum Outcome {
+    Ok(Value),
+    /// The request had no effect.
+    Rejected(String),
+    /// The request may take effect at any later time.
+    Unknown(String),
+}
+
+pub(super) struct Client(Vec<Connection>);
+
+impl Client {
+    pub(super) fn new(nodes: &[Arc<str>]) -> Self {
+        Self(nodes.iter().cloned().map(Connection::new).collect())
+    }
+
+    /// Sends the request once.
+    pub(super) async fn try_post(&mut self, path: &str, body: &Value) -> Result<Outcome> {
+        self.send(Call::post(path, body.to_string(), DEADLINE)).await
+    }
+
+    /// Resends the request until it gets a result.
+    pub(super) async fn post(&mut self, path: &str, body: &Value) -> Result<Value> {
+        self.retry(Call::post(path, body.to_string(), DEADLINE)).await
+    }
+
+    pub(super) async fn get(&mut self, path: &str) -> Result<Value> {
+        self.retry(Call::get(path, DEADLINE)).await
+    }
+
+    async fn retry(&mut self, call: Call<'_>) -> Result<Value> {
+        let started = Instant::now();
+        loop {
+            match self.send(call.clone()).await? {
+                Outcome::Ok(body) => return Ok(body),
+                Outcome::Rejected(why) | Outcome::Unknown(why) => {
+                    ensure!(started.elapsed() < WAIT_MAX, "{} keeps failing: {why}", call.path);
+                }
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// A status that no fault explains is an error.
+    async fn send(&mut self, call: Call<'_>) -> Result<Outcome> {
+        let (path, node) = (call.path, rand::random_range(0..self.0.len()));
+        let response = match self.0[node].call(call).await {
+            Ok(response) => response,
+            Err(CallError::NotSent(why)) => return Ok(Outcome::Rejected(why)),
+            Err(error) => return Ok(Outcome::Unknown(error.to_string())),
+        };
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        Ok(match response.status {
+            200..300 => Outcome::Ok(body),
+            429 | 503 if body["code"].as_str().is_some_and(is_definite_code) => {
+                Outcome::Rejected(response.brief())
+            }
+            503 => Outcome::Unknown(response.brief()),
+            _ => bail!("{path}: {}", response.brief()),
+        })
+    }
+}
