@@ -10,7 +10,7 @@ use crate::broker::{Broker, messages};
 const SECRET: &str = "the moon is made of cheese";
 
 /// Whether any file below the folder holds the bytes.
-fn holds(folder: &Path, bytes: &[u8]) -> bool {
+pub(crate) fn holds(folder: &Path, bytes: &[u8]) -> bool {
     std::fs::read_dir(folder).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         if path.is_dir() {

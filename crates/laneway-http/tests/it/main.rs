@@ -29,6 +29,8 @@ mod resources;
 mod routing;
 mod seek;
 mod sqs;
+mod state;
+mod state_console;
 mod traces;
 mod transaction;
 mod waiting;

@@ -27,6 +27,34 @@ async fn start_at(level: FeatureLevel, settings: HttpSettings) -> (Broker, Node)
     )
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_store_and_headers_wait_for_feature_level_3() {
+    let (broker, _node) = start_at(FeatureLevel::SCALE_OUT, HttpSettings::default()).await;
+    for (path, body) in [
+        ("/api/v1/kv", r#"[{"op":"get","ns":"n","key":"k"}]"#),
+        (
+            "/api/v1/timers",
+            r#"[{"op":"cancel","queue":"q","timerKey":"k"}]"#,
+        ),
+        ("/api/v1/resources/kv/list", r#"{"ns":"n"}"#),
+        (
+            "/api/v1/push",
+            r#"{"items":[{"queue":"q","payload":1,"headers":{"a":"b"}}]}"#,
+        ),
+        (
+            "/api/v1/transaction",
+            r#"{"positions":[{"queue":"q","consumerGroup":"g","offset":0}]}"#,
+        ),
+        (
+            "/streams/v1/queries",
+            r#"{"name":"s","source_queue":"q","config_hash":"1"}"#,
+        ),
+    ] {
+        let refused = broker.request("POST", path, body).await.expect(409);
+        assert!(refused.body.contains("finalize"), "{refused:?}");
+    }
+}
+
 async fn start() -> (Broker, Node) {
     start_at(FeatureLevel::RELEASE_0_3, HttpSettings::default()).await
 }

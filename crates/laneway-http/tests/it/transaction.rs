@@ -240,12 +240,11 @@ async fn bad_bodies_and_empty_ones() {
         .expect(400);
     let riders = post(json!({"operations": null, "kv": [{"op": "put"}]}))
         .await
-        .expect(200)
+        .expect(400)
         .json();
-    assert_eq!(riders["reason"], "bad_request", "{riders}");
-    assert!(
-        riders["error"].as_str().unwrap().contains("not supported"),
-        "{riders}"
+    assert_eq!(
+        (&riders["success"], &riders["reason"]),
+        (&json!(false), &json!("kv_bad_namespace"))
     );
     let misspelt = post(json!({"operation": [push("q", "p", 1, "t")]})).await;
     assert_eq!(misspelt.expect(200).json()["reason"], "bad_request");

@@ -4,23 +4,13 @@ use serde_json::{Value, json};
 
 use crate::broker::{Broker, payloads};
 
-fn transactions(value: &Value) -> [(&str, Value); 5] {
+fn transactions(value: &Value) -> [(&str, Value); 2] {
     let push = json!({"type": "push", "queue": "q", "payload": 1});
-    let item = json!({"queue": "q", "payload": 1, "headers": value});
     [
-        ("positions", json!({"operations": [push], "positions": value})),
         ("link", json!({"operations": [push], "link": value})),
         (
             "link",
             json!({"operations": [{"type": "push", "queue": "q", "payload": 1, "link": value}]}),
-        ),
-        (
-            "headers",
-            json!({"operations": [{"type": "push", "items": [item]}]}),
-        ),
-        (
-            "headers",
-            json!({"operations": [{"type": "push", "queue": "q", "payload": 1, "headers": value}]}),
         ),
     ]
 }
@@ -30,7 +20,7 @@ fn others(value: &Value) -> [(&str, &str, Value); 3] {
         (
             "headers",
             "/api/v1/push",
-            json!({"items": [{"queue": "q", "payload": 1, "headers": value}]}),
+            json!({"items": [{"queue": "q", "payload": 1}], "headers": value}),
         ),
         (
             "from",

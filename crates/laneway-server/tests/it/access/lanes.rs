@@ -17,6 +17,21 @@ const REQUESTS: &[&str] = &[
     r#"POST /api/v1/partitions/changed {"entries":[{"queue":"$Q"}]}"#,
     r#"POST /api/v1/traces {"partitionId":"$LANE","transactionId":"live","data":{}}"#,
     "GET /api/v1/traces/$LANE/live",
+    r#"POST /api/v1/kv [{"op":"getPrefix","ns":"$Q","prefix":"k"}]"#,
+    r#"POST /api/v1/kv [{"op":"getMany","ns":"$Q","keys":["k"]}]"#,
+    r#"POST /api/v1/kv [{"op":"delete","ns":"queen-locks","key":"$Q#0"}]"#,
+    r#"PUT /api/v1/kv/$Q/x {"value":1,"forever":true}"#,
+    r#"POST /api/v1/resources/kv/list {"ns":"$Q"}"#,
+    r#"POST /api/v1/locks [{"op":"get","name":"$Q"}]"#,
+    r#"POST /api/v1/timers [{"op":"cancel","queue":"$Q","timerKey":"k"}]"#,
+    r#"POST /api/v1/transaction {"kv":[{"op":"get","ns":"$Q","key":"k"}]}"#,
+    r#"POST /api/v1/transaction {"timers":[{"op":"cancel","queue":"$Q","timerKey":"k"}]}"#,
+    r#"POST /api/v1/transaction {"positions":[{"queue":"$Q","consumerGroup":"p","offset":0}]}"#,
+    r#"POST /streams/v1/queries {"name":"$Q","source_queue":"mine.a","config_hash":"1"}"#,
+    r#"POST /streams/v1/state/get {"query_id":"$STREAM","partition_id":"$LANE"}"#,
+    r#"POST /streams/v1/state/partitions {"query_id":"$STREAM"}"#,
+    r#"POST /streams/v1/cycle {"query_id":"$STREAM","partition_id":"$LANE"}"#,
+    r#"POST /streams/v1/claim {"query_id":"$STREAM","partition_ids":[]}"#,
     "POST /api/v1/lease/$LEASE/extend {}",
     r#"POST /api/v1/transaction {"operations":[{"type":"ack",$ACK}]}"#,
     "POST /api/v1/ack {$ACK}",
@@ -88,8 +103,13 @@ async fn prepare(admin: &Http, queue: &str) -> impl Fn(&str) -> String {
         }
     }
     let letters = admin.expect(200, &format!("GET /api/v1/dlq?queue={queue}")).await;
+    let stream = json!({"name": queue, "source_queue": queue, "config_hash": "1"});
+    let stream = admin
+        .expect(200, &format!("POST /streams/v1/queries {stream}"))
+        .await;
     move |line| {
         line.replace("$ACK", ACK)
+            .replace("$STREAM", stream["query_id"].as_str().unwrap())
             .replace("$Q", queue)
             .replace("$LANE", message["partitionId"].as_str().unwrap())
             .replace("$LEASE", message["leaseId"].as_str().unwrap())
@@ -152,7 +172,7 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
             .any(|request| request.starts_with(&format!("{line}?")));
         let names_queue_in_body = REQUESTS
             .iter()
-            .any(|request| request.starts_with(&format!("{line} ")));
+            .any(|request| request.replace("$Q", "x").starts_with(&format!("{line} ")));
         if !is_filtered_list && !names_queue_in_body && !names_queue_in_query && line != "GET /v1/me" {
             key.expect(403, &line).await;
         }
