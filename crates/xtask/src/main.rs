@@ -84,7 +84,7 @@ enum Task {
     ///
     /// Every fault runs with a workload, on hosts that are made for the nodes on this machine; that needs root. Without root, or
     /// without a program that a fault needs, it says what is missing and runs the rest. `--list` names faults and workloads,
-    /// `--smoke` is a run of less than five minutes that needs no rights. See docs/testing.md.
+    /// `--smoke` is a run of a few minutes that needs no rights. See docs/testing.md.
     #[command(disable_help_flag = true)]
     Chaos(chaos::ChaosArgs),
     /// Benchmarks a release build, alone or beside NATS JetStream. See docs/benchmarks.md.
