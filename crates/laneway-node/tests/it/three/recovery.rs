@@ -198,6 +198,13 @@ async fn survivor_that_missed_a_split_repeats_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn catalog_and_parent_that_are_behind_the_other_partitions_catch_up() {
     let mut cluster = Cluster::start_with(without_checkpoints).await;
+    // A late checkpoint of this start would pass for that of the next.
+    until(async || {
+        let groups = cluster.node(0).status().await.groups;
+        let are_written = groups.iter().all(|group| group.checkpoint_index > 0);
+        are_written.then_some(()).ok_or(groups)
+    })
+    .await;
     cluster.node(0).growth().grow(4, true).await.unwrap();
     push_lanes(cluster.node(0), "old", 0..32).await;
     cluster.caught_up().await;

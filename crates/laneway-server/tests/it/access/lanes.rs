@@ -68,7 +68,9 @@ const FILTERED: [&str; 8] = [
 ];
 
 /// These need a queue in the query.
-const BY_QUERY: [&str; 18] = [
+const BY_QUERY: [&str; 20] = [
+    "GET /api/v1/resources/kv/list?ns=$Q",
+    "GET /streams/v1/state/partitions?query_id=$STREAM",
     "GET /v1/lanes/head?queue=$Q&lane=Default",
     "POST /v1/lanes/retry?queue=$Q&lane=Default",
     "POST /v1/lanes/release?queue=$Q&lane=Default",
