@@ -277,9 +277,15 @@ impl Index {
         let Some(run) = run.clipped(head, run.end()) else {
             return;
         };
-        // A run of the WAL may overlap one of a backlog file only where it was deleted before that was written.
-        if !self.covered(lane, run.first()) && !self.covered(lane, run.last()) {
-            self.add(lane, run);
+        // Runs can overlap in part: the log stores a message again if its first copy is in the row store.
+        let mut at = run.first();
+        while at < run.end() {
+            let known = self.lanes.get(&lane).and_then(|runs| runs.from(at).next());
+            let (gap_end, next) = known.map_or((run.end(), run.end()), |known| (known.first(), known.end()));
+            if let Some(part) = run.clipped(at, gap_end) {
+                self.add(lane, part);
+            }
+            at = next;
         }
     }
 
@@ -366,5 +372,40 @@ impl Index {
 
     pub(crate) fn pin(&self, lane: LaneId, offset: Offset) -> Option<Option<&Pin>> {
         self.pins.get(&(lane, offset)).map(Option::as_ref)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adopting_overlapping_runs_keeps_each_message_once() {
+        let (mut index, lane) = (Index::default(), LaneId(1));
+        for (file, (first, count)) in (1..).zip([(2, 5), (6, 6), (14, 2), (0, 20), (3, 2)]) {
+            let stored = Stored {
+                place: index.slot_of(PlaceKind::File(file), 100),
+                at: 0,
+                bytes: 10,
+            };
+            index.adopt(
+                lane,
+                Run::new(Offset(first), 0, count, WallTime(1), stored),
+                Offset(1),
+            );
+        }
+        let runs = index.lane(lane).unwrap().from(Offset(0));
+        let spans: Vec<_> = runs.map(|run| (run.first().0, run.end().0, run.skip())).collect();
+        assert_eq!(
+            spans,
+            [
+                (1, 2, 1),
+                (2, 7, 0),
+                (7, 12, 1),
+                (12, 14, 12),
+                (14, 16, 0),
+                (16, 20, 16)
+            ]
+        );
     }
 }

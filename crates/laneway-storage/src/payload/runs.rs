@@ -78,11 +78,6 @@ impl Run {
         self.first().plus(u64::from(self.count))
     }
 
-    /// The last visible offset.
-    pub(crate) fn last(&self) -> Offset {
-        Offset(self.end().0 - 1)
-    }
-
     pub(crate) fn stored(&self) -> Stored {
         Stored {
             place: self.place,

@@ -48,23 +48,29 @@ fn whole(actions: Vec<(Key, Action)>, moves: Vec<CursorMove>) -> Command {
     )
 }
 
-fn entry() -> Entry {
-    let (kv, timer) = (
-        |name| Key::new(Kind::Kv, "ns", name),
-        |name| Key::new(Kind::Timer, "q", name),
-    );
-    let (number, owner) = (Decimal::parse("-1.5").unwrap(), Some("me".to_owned()));
-    let put = |value| Action::Put {
+fn kv(name: &str) -> Key {
+    Key::new(Kind::Kv, "ns", name)
+}
+
+fn timer(name: &str) -> Key {
+    Key::new(Kind::Timer, "q", name)
+}
+
+fn put(value: NewValue) -> Action {
+    Action::Put {
         value,
         ttl_seconds: Some(3),
         expect: Some(0),
-    };
+    }
+}
+
+fn writes() -> Vec<(Key, Action)> {
+    let (number, owner) = (Decimal::parse("-1.5").unwrap(), Some("me".to_owned()));
     let schedule = Action::Schedule {
         frame: FRAME,
         delay_ms: 4,
     };
-    let version = 2 * 1024 + u64::from(timer("late").slot().0);
-    let writes = vec![
+    vec![
         (kv("a"), put(NewValue::Frame(FRAME))),
         (kv("b"), put(NewValue::Number(number))),
         (
@@ -97,12 +103,10 @@ fn entry() -> Entry {
             },
         ),
         (Key::permit("l", None), Action::Holders),
-    ];
-    let postpone = Action::Postpone {
-        version,
-        delay_ms: 8,
-        error: "full".to_owned(),
-    };
+    ]
+}
+
+fn moves() -> Vec<CursorMove> {
     let (lane, group, lease) = (LaneId(9), "g".to_owned(), LeaseId(10));
     let extents = [
         Extent::Batch,
@@ -121,9 +125,18 @@ fn entry() -> Entry {
     moves.push(CursorMove::Seek {
         queue: QueueId(12),
         lane: "x".to_owned(),
-        group: group.clone(),
+        group,
         offset: Offset(13),
     });
+    moves
+}
+
+fn entry() -> Entry {
+    let postpone = Action::Postpone {
+        version: 2 * 1024 + u64::from(timer("late").slot().0),
+        delay_ms: 8,
+        error: "full".to_owned(),
+    };
     let command = PrepareBundle {
         id: BundleId(14),
         decider: PartitionId(0),
@@ -140,9 +153,9 @@ fn entry() -> Entry {
         })
         .into();
     let commands = vec![
-        whole(writes, Vec::new()),
+        whole(writes(), Vec::new()),
         whole(vec![(timer("late"), postpone)], Vec::new()),
-        whole(Vec::new(), moves),
+        whole(Vec::new(), moves()),
         transact(
             LaneWork::Prepare(WithNacks {
                 command,
@@ -154,10 +167,10 @@ fn entry() -> Entry {
             },
         ),
         Command::State(StateCommand::Claim(IdleClaim {
-            lease_id: lease,
+            lease_id: LeaseId(10),
             queue: QueueId(12),
-            group,
-            lanes: vec![lane],
+            group: "g".to_owned(),
+            lanes: vec![LaneId(9)],
             lease_ms: 15,
         })),
         Command::State(StateCommand::DropStreamState {

@@ -164,8 +164,10 @@ impl PayloadStore {
                     continue;
                 };
                 let lowest = runs.first().first();
-                let run = runs.from(entry.first).next().copied();
-                if let Some(run) = run.filter(|run| run.place == slot && run.at == entry.at) {
+                // Where files overlap, only parts of the block are in use.
+                let within = runs.from(entry.first).take_while(|run| run.first() < entry.end());
+                let own = within.filter(|run| run.place == slot && run.at == entry.at);
+                for run in own.copied().collect::<Vec<_>>() {
                     found.push((entry.lane, run));
                     let end = run.end();
                     let new = SpilledLane {
