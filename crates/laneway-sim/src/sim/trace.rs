@@ -190,7 +190,10 @@ impl Subscriber for Trace {
         written.expect("writing to a string does not fail");
         event.record(&mut Fields(&mut line));
         let show = self.shown.is_some_and(|shown| *metadata.level() <= shown);
-        state.add(&line, !openraft, show);
+        // The log's writer limits this warning by the machine's own time, so a slow run repeats it more often.
+        let is_timed = metadata.target() == "laneway_storage::wal::writer"
+            && metadata.fields().field("left_out").is_some();
+        state.add(&line, !openraft && !is_timed, show);
         state.line = line;
     }
 
