@@ -281,7 +281,10 @@ impl Index {
         let mut at = run.first();
         while at < run.end() {
             let known = self.lanes.get(&lane).and_then(|runs| runs.from(at).next());
-            let (gap_end, next) = known.map_or((run.end(), run.end()), |known| (known.first(), known.end()));
+            let (gap_end, next) = match known {
+                Some(known) => (known.first(), known.end()),
+                None => (run.end(), run.end()),
+            };
             if let Some(part) = run.clipped(at, gap_end) {
                 self.add(lane, part);
             }
