@@ -8,6 +8,13 @@ pub use crate::parking::{
     MessageAction, Parked, ParkedLane, Parking, ParkingRow,
 };
 
+/// Due times, priorities, unique keys, expiry and limits of message queues.
+pub mod jobs {
+    pub use crate::messages::jobs::*;
+    pub use crate::messages::limits::*;
+    pub use crate::messages::queue::standard_slot;
+}
+
 /// KV entries, lock permits, timers and stream state.
 pub mod state {
     pub use crate::partition::state::{ScopeSize, StateCounts};

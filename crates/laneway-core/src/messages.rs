@@ -5,8 +5,10 @@
 
 mod catalog;
 mod command;
+pub(crate) mod jobs;
+pub(crate) mod limits;
 pub(crate) mod on_expired;
-mod queue;
+pub(crate) mod queue;
 mod redrive;
 mod reply;
 mod rows;

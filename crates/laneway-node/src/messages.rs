@@ -3,13 +3,17 @@
 //! [`Messages`] validates requests and routes them to the partitions' leaders. Protocol adapters only parse, authorize
 //! and format. A `key` argument is the client's idempotency key: a repeat within ten minutes gets the first result.
 
+mod adapter;
 mod attempt;
 pub(crate) mod counts;
 mod dead_letter;
+pub(crate) mod dispatch;
 mod error;
-mod find;
+pub(crate) mod find;
 pub(crate) mod head;
 mod idempotency;
+pub(crate) mod job;
+pub(crate) mod job_status;
 pub(crate) mod leader;
 pub(crate) mod lease;
 mod payloads;
@@ -23,6 +27,9 @@ pub(crate) mod redrive_coordinator;
 pub(crate) mod redrive_dry_run;
 pub(crate) mod redrive_step;
 mod reject;
+mod routed;
+pub(crate) mod scheduled;
+mod sealing;
 mod send;
 mod send_order;
 mod settle;
@@ -48,6 +55,7 @@ pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
 pub(crate) use payloads::{MOVE_BYTES_MAX, Stored};
 pub use realm_format::RealmFormat;
 pub(crate) use redrive_dry_run::is_idle;
+pub(crate) use sealing::is_sealed_body;
 pub use transfer::Replacement;
 pub use types::*;
 pub(crate) use validate::message_bytes;
@@ -58,6 +66,7 @@ use laneway_core::catalog::MessageCatalog;
 use laneway_replica::Replicas;
 use tokio::task::JoinHandle;
 
+use crate::encryption::Keyring;
 use crate::quotas::Quotas;
 use crate::routing::Router;
 use crate::waiting::Waiters;
@@ -69,6 +78,9 @@ pub struct Messages {
     replicas: Arc<Replicas>,
     waiters: Arc<Waiters>,
     quotas: Arc<Quotas>,
+    keyring: Arc<Keyring>,
+    dispatchers: Arc<dispatch::Dispatchers>,
+    throttling: Arc<job_status::Throttling>,
     peeks: Arc<peek::RateLimiter>,
     redrive_waits: Arc<redrive_coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
@@ -77,12 +89,20 @@ pub struct Messages {
 }
 
 impl Messages {
-    pub(crate) fn new(router: Arc<Router>, waiters: Arc<Waiters>, quotas: Arc<Quotas>) -> Self {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        waiters: Arc<Waiters>,
+        quotas: Arc<Quotas>,
+        keyring: Arc<Keyring>,
+    ) -> Self {
         Self {
             replicas: Arc::clone(&router.replicas),
             router,
             waiters,
             quotas,
+            keyring,
+            dispatchers: Arc::default(),
+            throttling: Arc::default(),
             peeks: Arc::default(),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
@@ -92,11 +112,14 @@ impl Messages {
     }
 
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
-        let replicas = Arc::clone(&self.replicas);
-        let upkeep = move |partition| upkeep::run(Arc::clone(&replicas), partition);
-        let mut tasks = vec![self.replicas.spawn_per_partition(upkeep)];
-        tasks.push(tokio::spawn(self.clone().coordinate_redrives()));
-        tasks
+        let (owner, replicas) = (self.clone(), Arc::clone(&self.replicas));
+        vec![
+            self.replicas
+                .spawn_per_partition(move |partition| upkeep::run(owner.clone(), partition)),
+            self.replicas
+                .spawn_per_partition(move |partition| scheduled::run(Arc::clone(&replicas), partition)),
+            tokio::spawn(self.clone().coordinate_redrives()),
+        ]
     }
 
     /// Begins the names of the attributes that a dead letter gains.

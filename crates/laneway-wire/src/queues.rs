@@ -43,6 +43,9 @@ macro_rules! words {
     };
 }
 
+mod details;
+mod extract;
+mod jobs;
 mod message;
 mod on_exhausted;
 mod queue;
@@ -50,11 +53,18 @@ mod redrive;
 mod settle;
 mod subscription;
 
+pub use details::{
+    JobCounts, KeyLimits, PriorityCounts, QueueDetails, QueueDetailsPage, QueueLimits, QueueSpec,
+};
+pub use jobs::{
+    JobBatch, JobMessage, OnDuplicate, PeekedJob, PeekedJobPage, Rate, RescheduleRequest, Rescheduled,
+    WaitingFor,
+};
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
     ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult,
 };
-pub use on_exhausted::{OnExhausted, QueueDetailsPage, WithOnExhausted};
+pub use on_exhausted::{OnExhausted, WithOnExhausted};
 pub use queue::{
     Backoff, DedupScope, PurgeResponse, Queue, QueueCounts, QueuePage, QueueRequest, QueueType,
     RedrivePolicy, RetryPolicy,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::jobs::JobOperation;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
     Sent,
@@ -44,17 +45,26 @@ impl MessageCommand {
             return Vec::new();
         };
         match operation {
-            Operation::Send(send) => send.lanes.iter_mut().map(|lane| &mut lane.block).collect(),
+            Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+                send.lanes.iter_mut().map(|lane| &mut lane.block).collect()
+            }
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
-            Operation::Import(import) | Operation::ImportUnexpired(import) => {
+            Operation::Import(import)
+            | Operation::ImportUnexpired(import)
+            | Operation::Job(JobOperation::Import(import, ..)) => {
                 import.messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
-            Operation::Transfer(transfers) => transfers
-                .iter_mut()
-                .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
-                .collect(),
+            Operation::Job(JobOperation::Requeue(copies)) => {
+                copies.iter_mut().map(|copy| &mut copy.block).collect()
+            }
+            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+                transfers
+                    .iter_mut()
+                    .filter_map(|moved| Some(&mut moved.to.as_mut()?.1))
+                    .collect()
+            }
             Operation::Intervene(actions) => actions
                 .iter_mut()
                 .filter_map(|(_, action)| {
@@ -71,7 +81,15 @@ impl MessageCommand {
             | Operation::Hold { .. }
             | Operation::HoldV2 { .. }
             | Operation::HoldDeadLetters { .. }
-            | Operation::FinishBatch(_) => Vec::new(),
+            | Operation::FinishBatch(_)
+            | Operation::Job(
+                JobOperation::Receive(..)
+                | JobOperation::Fence(_)
+                | JobOperation::Cancel(_)
+                | JobOperation::Expire
+                | JobOperation::Retention(_)
+                | JobOperation::ForgetSource(_),
+            ) => Vec::new(),
         }
     }
 }
@@ -117,6 +135,9 @@ pub enum Operation {
     /// An operator's actions on single messages. Needs feature level 3.
     #[doc(hidden)]
     Intervene(Vec<(Position, MessageAction)>),
+    /// Needs feature level 3.
+    #[doc(hidden)]
+    Job(JobOperation),
 }
 
 /// Deletes a message, unless it was received again since the receipt was issued.

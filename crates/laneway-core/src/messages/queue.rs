@@ -147,7 +147,7 @@ pub struct Settings {
     pub retry: Option<RetryPolicy>,
     /// Retention in the dead-letter queue counts from the move instead of the send.
     pub dead_letter_resets_age: bool,
-    /// Tags and policies that protocol adapters store. The engine reads only the entry that switches parking on.
+    /// Tags and policies that protocol adapters store. The engine reads only the entries that begin with `laneway.`.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -274,12 +274,14 @@ impl Queue {
 
     /// The slot of the standard lane that `hash` selects.
     pub fn hashed_slot(&self, hash: u64) -> Slot {
-        let lane = if self.single_slot {
-            0
-        } else {
-            hash % STANDARD_LANES
-        };
-        let slot = (u64::from(self.home_slot().0) + lane * STANDARD_SLOT_STRIDE) % u64::from(SLOTS);
-        Slot(u16::try_from(slot).expect("below SLOTS"))
+        standard_slot(self.queue_id(), if self.single_slot { 0 } else { hash })
     }
+}
+
+/// [`Queue::hashed_slot`] of a queue that is spread over all partitions.
+#[doc(hidden)]
+pub fn standard_slot(queue: QueueId, hash: u64) -> Slot {
+    let home = u64::from(Slot::of(queue, "").0);
+    let slot = (home + hash % STANDARD_LANES * STANDARD_SLOT_STRIDE) % u64::from(SLOTS);
+    Slot(u16::try_from(slot).expect("below SLOTS"))
 }

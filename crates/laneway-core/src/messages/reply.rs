@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::jobs::{JOBS_MAX, Unchanged};
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError};
 use crate::parking::Intervened;
@@ -26,6 +27,9 @@ pub enum MessageReply {
     /// One per action.
     #[doc(hidden)]
     Intervened(Vec<Intervened>),
+    /// For each message that was to be moved or cancelled, its due time.
+    #[doc(hidden)]
+    Changed(Vec<Result<WallTime, Unchanged>>),
 }
 
 /// Why a command changed nothing.
@@ -49,6 +53,9 @@ pub enum Rejection {
     IdempotencyMismatch,
     #[error("too many idempotency keys are remembered; retry later or without a key")]
     IdempotencyFull,
+    #[doc(hidden)]
+    #[error("the queue has {JOBS_MAX} scheduled, unique, expiring or retried messages in one partition")]
+    JobsFull,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

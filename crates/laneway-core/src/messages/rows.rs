@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::jobs::{Job, JobQueue, KeyRate, SlotKey};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
 use crate::parking::Parking;
@@ -75,6 +76,15 @@ pub enum MessageKey {
     Reply(u128),
     #[doc(hidden)]
     Parking(LaneId),
+    #[doc(hidden)]
+    Job(Position),
+    #[doc(hidden)]
+    JobQueue(QueueId),
+    #[doc(hidden)]
+    KeyRate(SlotKey),
+    /// The last sequence number of a source of messages, such as a schedule.
+    #[doc(hidden)]
+    Source(SlotKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,6 +99,14 @@ pub enum MessageRow {
     Reply(LeaseTime, MessageReply),
     #[doc(hidden)]
     Parking(Box<Parking>),
+    #[doc(hidden)]
+    Job(Box<Job>),
+    #[doc(hidden)]
+    JobQueue(JobQueue),
+    #[doc(hidden)]
+    KeyRate(KeyRate),
+    #[doc(hidden)]
+    Source(u64),
 }
 
 /// A queue in one partition.

@@ -12,6 +12,7 @@ mod edit;
 mod expiring;
 mod index;
 mod intervene;
+mod jobs;
 mod parking;
 mod query;
 mod queues;
@@ -34,6 +35,7 @@ use std::collections::BTreeMap;
 
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
+use crate::messages::jobs::{Job, JobQueue, KeyRate, SlotKey};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
     Position, QueueState, Rejection,
@@ -57,6 +59,10 @@ pub struct MessageTables {
     acks: Expiring<u128>,
     replies: Expiring<MessageReply>,
     parking: BTreeMap<LaneId, Parking>,
+    jobs: BTreeMap<Position, Job>,
+    job_queues: BTreeMap<QueueId, JobQueue>,
+    key_rates: BTreeMap<SlotKey, KeyRate>,
+    sources: BTreeMap<SlotKey, u64>,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -72,6 +78,8 @@ struct Engine<'a> {
     effects: Vec<Effect>,
     /// Changed lanes that [`Self::update_parking`] has yet to look at.
     may_park: Vec<LaneId>,
+    /// Unique keys that [`Self::release_successors`] has yet to look at.
+    freed_keys: Vec<(QueueId, u128)>,
 }
 
 impl PartitionMachine {
@@ -88,6 +96,7 @@ impl PartitionMachine {
         }
         let mut engine = self.message_engine();
         let mut reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        engine.release_successors();
         engine.update_parking();
         let Engine { changes, effects, .. } = engine;
         // A reply that was recorded before a split names the messages of both halves.
@@ -107,6 +116,7 @@ impl PartitionMachine {
     pub(super) fn pass_message_deadlines(&mut self, effects: &mut Vec<Effect>) {
         let mut engine = self.message_engine();
         engine.pass_deadlines();
+        engine.pass_key_deadlines();
         engine.update_parking();
         engine.forget_old_replies();
         debug_assert!(engine.changes.is_empty(), "a deadline deletes no message");
@@ -126,6 +136,7 @@ impl PartitionMachine {
             changes: Vec::new(),
             effects: Vec::new(),
             may_park: Vec::new(),
+            freed_keys: Vec::new(),
         }
     }
 }
@@ -153,16 +164,19 @@ impl Engine<'_> {
     fn run(&mut self, queue: QueueId, operation: Operation) -> Result<MessageReply, Rejection> {
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
-            Operation::Receive(receive) => return self.receive(queue, receive).map(MessageReply::Received),
+            Operation::Receive(receive) => {
+                return self.receive(queue, receive, None).map(MessageReply::Received);
+            }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue))),
             Operation::Import(import) => {
-                return self.import(queue, import, false).map(MessageReply::Imported);
+                return self.import(queue, import, false, &[]).map(MessageReply::Imported);
             }
             Operation::ImportUnexpired(import) => {
-                return self.import(queue, import, true).map(MessageReply::Imported);
+                return self.import(queue, import, true, &[]).map(MessageReply::Imported);
             }
-            Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
+            Operation::Transfer(transfers) => return self.transfer(queue, &transfers, &[]),
+            Operation::Job(operation) => return self.run_job(queue, operation),
             Operation::Intervene(actions) => {
                 return self.intervene(queue, actions).map(MessageReply::Intervened);
             }

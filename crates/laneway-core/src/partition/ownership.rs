@@ -4,6 +4,7 @@ use super::PartitionMachine;
 use crate::command::{Bundle, Command, Nack, Push, WithNacks};
 use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
+use crate::messages::jobs::JobOperation;
 use crate::messages::{MessageCommand, Operation};
 use crate::state::{CursorMove, StateCommand, StatePart};
 
@@ -77,15 +78,23 @@ impl PartitionMachine {
 
 fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
     match operation {
-        Operation::Send(send) => send.lanes.iter().all(|lane| owns(lane.slot)),
-        Operation::Import(import) | Operation::ImportUnexpired(import) => {
+        Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+            send.lanes.iter().all(|lane| owns(lane.slot))
+        }
+        Operation::Import(import)
+        | Operation::ImportUnexpired(import)
+        | Operation::Job(JobOperation::Import(import, ..)) => {
             import.messages.iter().all(|copy| owns(copy.slot))
         }
         Operation::Settle(settle) => settle
             .receipts
             .iter()
             .all(|(receipt, _)| owns(receipt.position.lane.slot())),
-        Operation::Transfer(transfers) => transfers
+        Operation::Job(JobOperation::Requeue(copies)) => {
+            copies.iter().all(|copy| owns(copy.from.lane.slot()))
+        }
+        Operation::Job(JobOperation::Cancel(position)) => owns(position.lane.slot()),
+        Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => transfers
             .iter()
             .all(|moved| owns(moved.receipt.position.lane.slot())),
         Operation::Intervene(actions) => actions.iter().all(|(position, _)| owns(position.lane.slot())),
@@ -96,6 +105,13 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Hold { .. }
         | Operation::HoldV2 { .. }
         | Operation::HoldDeadLetters { .. }
-        | Operation::FinishBatch(_) => true,
+        | Operation::FinishBatch(_)
+        | Operation::Job(
+            JobOperation::Receive(..)
+            | JobOperation::Fence(_)
+            | JobOperation::Expire
+            | JobOperation::Retention(_)
+            | JobOperation::ForgetSource(_),
+        ) => true,
     }
 }

@@ -122,7 +122,8 @@ impl PartitionMachine {
             | RowKey::Addressee(lane, _)
             | RowKey::Controls(ControlKey::Failures(lane) | ControlKey::Parking(lane))
             | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),
-            RowKey::Messages(MessageKey::Page(page)) => Some(page.lane.slot()),
+            RowKey::Messages(MessageKey::Page(at) | MessageKey::Job(at)) => Some(at.lane.slot()),
+            RowKey::Messages(MessageKey::KeyRate(key) | MessageKey::Source(key)) => Some(key.slot),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
             RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
             RowKey::Meta
@@ -136,7 +137,11 @@ impl PartitionMachine {
             | RowKey::NackContexts(_)
             | RowKey::State(StateKey::Prepared(_))
             | RowKey::Messages(
-                MessageKey::LaneCounter | MessageKey::Queue(_) | MessageKey::Acks(_) | MessageKey::Reply(_),
+                MessageKey::LaneCounter
+                | MessageKey::Queue(_)
+                | MessageKey::Acks(_)
+                | MessageKey::Reply(_)
+                | MessageKey::JobQueue(_),
             ) => None,
         }
     }

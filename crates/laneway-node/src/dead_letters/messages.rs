@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
+use laneway_core::internal::jobs::{JobOperation, MovedKey};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection, Transfer};
 use laneway_storage::codec::Envelope;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,9 @@ use super::step::Stepped;
 use super::{DeadLetters, Found, Holder, Kind, Page};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
-use crate::messages::{Error, MOVE_BYTES_MAX, Queue, RealmFormat, Stored, is_idle, message_bytes};
+use crate::messages::{
+    Error, MOVE_BYTES_MAX, Queue, RealmFormat, Stored, is_idle, is_sealed_body, message_bytes,
+};
 use crate::routing::{AtLeader, unexpected, unreadable};
 use crate::triage::{Action, Letter, LetterId, preview};
 
@@ -26,6 +29,7 @@ const PAGE_ROWS_MAX: usize = 1_024;
 const MESSAGE_OVERHEAD_BYTES: usize = 512;
 
 const BUSY: &str = "a consumer or a redrive holds the dead letter";
+const KEY_TAKEN: &str = "another message in the source queue has the dead letter's uniqueKey";
 const SOURCE_GONE: &str = "the queue or subscription that the dead letter came from was deleted";
 
 /// A [`Holder`] that is not a lane queue, as peers send it.
@@ -154,7 +158,7 @@ impl DeadLetters {
             ..Stepped::default()
         };
         let receipts: Vec<_> = present.into_iter().flatten().collect();
-        let (mut transfers, mut blob, mut _reserved) = (Vec::new(), Vec::new(), None);
+        let (mut transfers, mut keys, mut blob, mut _reserved) = (Vec::new(), Vec::new(), Vec::new(), None);
         if action == Action::Discard {
             transfers.extend(receipts.into_iter().map(|receipt| Transfer { receipt, to: None }));
         } else {
@@ -185,14 +189,14 @@ impl DeadLetters {
                         .admit_send(&source, [(lane, growth)].into_iter())
                         .await?;
                 }
+                keys.extend(stored.moved_key(receipt.position));
                 let block = self.renewed(kind, stored)?.copy_to(&mut blob);
                 let to = Some((source.queue_id(), block));
                 transfers.push(Transfer { receipt, to });
             }
         }
         if !transfers.is_empty() {
-            let command = MessageCommand::on(queue, Operation::Transfer(transfers));
-            stepped.processed = transferred(leader.propose(command, blob.into()).await?)?;
+            transfer(&leader, queue, (transfers, keys), blob, &mut stepped).await?;
         }
         Ok(stepped)
     }
@@ -246,7 +250,9 @@ impl DeadLetters {
             ));
         }
         let growth = body.len().saturating_sub(stored.body.len());
-        stored.body = body;
+        let encrypts = source.is_encrypted() || is_sealed_body(&stored.body);
+        let sealed = self.lanes.keyring.seal_body(&source.name, &body, encrypts)?;
+        stored.body = sealed.map_or(body, Bytes::from);
         Ok(growth)
     }
 
@@ -275,6 +281,30 @@ impl DeadLetters {
     }
 }
 
+async fn transfer(
+    leader: &Leader<'_>,
+    queue: QueueId,
+    (transfers, keys): (Vec<Transfer>, Vec<MovedKey>),
+    blob: Vec<u8>,
+    stepped: &mut Stepped,
+) -> Result<(), RequestError> {
+    let (count, has_keys) = (transfers.len() as u64, !keys.is_empty());
+    let operation = if has_keys {
+        Operation::Job(JobOperation::Transfer(transfers, keys))
+    } else {
+        Operation::Transfer(transfers)
+    };
+    stepped.processed = transferred(
+        leader
+            .propose(MessageCommand::on(queue, operation), blob.into())
+            .await?,
+    )?;
+    if has_keys && stepped.processed < count {
+        stepped.skipped = Some(KEY_TAKEN.to_owned());
+    }
+    Ok(())
+}
+
 fn transferred(reply: MessageReply) -> Result<u64, RequestError> {
     let (class, code, why) = match reply {
         MessageReply::Settled { results, .. } => return Ok(results.iter().flatten().count() as u64),
@@ -300,7 +330,8 @@ impl AtLeader<DeadLetters> for ReadLetter {
         let leader = Leader::new(&owner.lanes.replicas, owner.lanes.replicas.own_partition(group)?)?;
         let stored = leader.read(vec![position(id)], u64::MAX).await?.pop().flatten();
         Ok(stored.and_then(|stored| {
-            let message = stored.into_message(0);
+            let mut message = stored.into_message(0);
+            owner.lanes.keyring.show_body(&mut message.body);
             let info = message.dead_letter?;
             let (message_id, payload) = match format {
                 Some(format) => format.open(&message.body)?,

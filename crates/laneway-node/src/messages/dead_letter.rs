@@ -1,6 +1,7 @@
 //! Copying exhausted messages to their dead-letter queue.
 
 use laneway_core::ids::QueueId;
+use laneway_core::internal::jobs::{Flag, REASON_EXPIRED};
 use laneway_core::messages::{DeadLetterCopy, MessageCommand, MessageReply, Operation};
 use laneway_replica::spans::Stage;
 
@@ -40,11 +41,14 @@ impl Leader<'_> {
                 });
             Some((
                 tables.dead_letter_target(queue)?,
-                source.settings.dead_letter_resets_age,
+                (
+                    source.settings.dead_letter_resets_age,
+                    source.has(Flag::DeadLetterOnExpiry),
+                ),
                 due.collect::<Vec<_>>(),
             ))
         });
-        let Some((target, resets_age, due)) = due.await? else {
+        let Some((target, (resets_age, keeps_expired), due)) = due.await? else {
             return Ok(false);
         };
         let positions = due.iter().map(|(position, ..)| *position).collect();
@@ -53,7 +57,8 @@ impl Leader<'_> {
         for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
             let Some(mut stored) = stored else { continue };
             let mut age = Some(stored.keep_times(age));
-            if resets_age {
+            // An expired message would be too old for the dead-letter queue too.
+            if resets_age || keeps_expired && info.reason == REASON_EXPIRED {
                 (age, stored.envelope.retained_since) = (None, None);
             }
             let earlier = stored

@@ -3,15 +3,18 @@
 use std::ops::Range;
 
 use futures_util::future::try_join_all;
-use laneway_core::ids::{Offset, QueueId};
+use laneway_core::ids::{Offset, PartitionId, QueueId};
+use laneway_core::internal::jobs::id_tag;
 use laneway_core::messages::{Age, Position};
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
 
 use super::payloads::MOVE_BYTES_MAX;
 use super::peek_scan::Scan;
 use super::send_order::{DELAY_US_MAX, SKEW_US_MAX};
 use super::{MessageId, Messages, WallTime};
 use crate::api::RequestError;
-use crate::routing::{Route, RouteError, RouteTable};
+use crate::routing::{AtLeader, Route, RouteError, RouteTable};
 
 const PAGE_MESSAGES: usize = 100;
 
@@ -27,6 +30,27 @@ impl Messages {
         queue: QueueId,
         id: MessageId,
     ) -> Result<Option<Position>, RequestError> {
+        self.locate(queue, id, true).await
+    }
+
+    /// Without `has_moved`, it does not look for a message whose retention restarted when it came from another queue.
+    pub(super) async fn locate(
+        &self,
+        queue: QueueId,
+        id: MessageId,
+        has_moved: bool,
+    ) -> Result<Option<Position>, RequestError> {
+        if self.has_jobs()
+            && let Some(position) = self
+                .router
+                .ask_all(FindTag(queue, id_tag(id)))
+                .await?
+                .into_iter()
+                .flatten()
+                .next()
+        {
+            return Ok(Some(position));
+        }
         let sent = u64::try_from(id.0 >> 80).expect("48 bits") * 1000;
         let (usual, latest) = (sent.saturating_sub(USUAL_DELAY_US), sent + 1000 + SKEW_US_MAX);
         // The last range has the messages whose retention restarted when they moved here.
@@ -34,7 +58,10 @@ impl Messages {
             usual..latest,
             sent.saturating_sub(DELAY_US_MAX)..usual,
             latest..u64::MAX,
-        ] {
+        ]
+        .into_iter()
+        .take(2 + usize::from(has_moved))
+        {
             let search = |table: RouteTable| {
                 try_join_all(
                     table
@@ -79,5 +106,21 @@ impl Messages {
             }
         }
         Ok(None)
+    }
+}
+
+/// Looks an id up among the messages that are scheduled, unique or expiring, or that were scheduled.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FindTag(QueueId, u64);
+
+impl AtLeader for FindTag {
+    const WRITES: bool = false;
+    type Answer = Option<Position>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition
+            .look_linear(move |running| running.machine.messages().find_tag(self.0, self.1))
+            .await
     }
 }

@@ -43,13 +43,22 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
         DeliveryState::InFlight(deadline) => (HeadState::Leased, None, wall(deadline)),
         DeliveryState::Held => (HeadState::Leased, None, None),
         DeliveryState::Exhausted => (HeadState::Exhausted, None, None),
+        _ if message.due().is_some() => (
+            HeadState::Delayed,
+            tables
+                .job(message.position)
+                .map(|job| job.due)
+                .or_else(|| message.due()),
+            None,
+        ),
         DeliveryState::Delayed(until) if is_stuck(message) => (HeadState::Backoff, wall(until), None),
         DeliveryState::Delayed(until) => (HeadState::Delayed, wall(until), None),
         _ if queue.settings.paused => (HeadState::Paused, None, None),
         _ => (HeadState::Ready, None, None),
     };
     let (mut first, mut backlog) = (offset, 1);
-    if queue.is_fifo() {
+    let is_in_group = queue.is_fifo() && !row.name.is_scheduled();
+    if is_in_group {
         let start = Position::start_of(lane);
         let tracked = tables.tracked_from(start).filter(|message| message.matches(None));
         first = tables.messages_from(start).next()?.position.offset;
@@ -61,7 +70,7 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
     Some(Head {
         queue: row.queue,
         lane,
-        name: queue.is_fifo().then(|| row.name.group.clone()),
+        name: is_in_group.then(|| row.name.group.clone()),
         group: None,
         state,
         offset,
@@ -87,12 +96,6 @@ fn position(head: &Head) -> Position {
         lane: head.lane,
         offset: head.offset,
     }
-}
-
-fn message_at(tables: &MessageTables, queue: QueueId, position: Position) -> Option<MessageView<'_>> {
-    tables.lane(queue, position.lane)?;
-    let message = tables.messages_from(position).next()?;
-    (message.position == position).then_some(message)
 }
 
 impl Messages {
@@ -130,11 +133,24 @@ impl Messages {
             with_payload,
         };
         head.message = self.router.at_slot(head.lane.slot(), read).await?;
+        if let Some(body) = head.message.as_mut().and_then(|message| message.payload.as_mut()) {
+            self.keyring.show_body(body);
+        }
         Ok(())
     }
 
     /// Returns whether anything changed. `Skip` deletes the message.
-    pub(crate) async fn act_on_head(&self, head: &Head, action: HeadAction) -> Result<bool, RequestError> {
+    pub(crate) async fn act_on_head(
+        &self,
+        head: &Head,
+        mut action: HeadAction,
+    ) -> Result<bool, RequestError> {
+        if let HeadAction::Resume(Some(body)) = &mut action
+            && let Some(queue) = self.catalog(|catalog| catalog.queue(head.queue).cloned())
+            && let Some(sealed) = self.keyring.seal_body(&queue.name, body, queue.is_encrypted())?
+        {
+            *body = sealed.into();
+        }
         let act = ActOnHead {
             queue: head.queue,
             position: position(head),
@@ -163,11 +179,11 @@ impl AtLeader for FindHead {
         leader.sync().await?;
         let found = leader.query(move |tables, now| {
             let message = match place {
-                Place::Position(position) => message_at(tables, queue, position),
+                Place::Position(position) => tables.message_at(queue, position),
                 Place::Group(name, offset) => {
                     let lane = tables.lane_named(queue, &name)?;
                     match offset {
-                        Some(offset) => message_at(tables, queue, Position { lane, offset }),
+                        Some(offset) => tables.message_at(queue, Position { lane, offset }),
                         None => tables.messages_from(Position::start_of(lane)).next(),
                     }
                 }
@@ -241,7 +257,8 @@ impl ActOnHead {
     async fn release(&self, leader: &Leader<'_>) -> Result<Intervened, RequestError> {
         let (queue, position, lease) = (self.queue, self.position, self.lease);
         let receipts = leader.query(move |tables, _| {
-            message_at(tables, queue, position)
+            tables
+                .message_at(queue, position)
                 .filter(|message| lease == Some(message.receipt().nonce.into()))?;
             let batch = if tables.queue(queue)?.is_fifo() {
                 BATCH_MESSAGES_MAX as usize
@@ -278,7 +295,7 @@ impl ActOnHead {
         leader.replicas.check_disk()?;
         let (queue, position) = (self.queue, self.position);
         let found = leader.query(move |tables, now| {
-            let (source, message) = (tables.queue(queue)?, message_at(tables, queue, position)?);
+            let (source, message) = (tables.queue(queue)?, tables.message_at(queue, position)?);
             let error = describe(tables, now, message)?.error;
             let info = DeadLetterInfo {
                 source: source.id,

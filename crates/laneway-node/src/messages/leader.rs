@@ -150,13 +150,13 @@ impl Apply {
 
     /// Whether applying it twice gives the same result as applying it once.
     fn is_idempotent(&self) -> bool {
-        match &self.operation {
-            Operation::Send(send) => send
+        match self.operation.as_send() {
+            Some(send) => send
                 .lanes
                 .iter()
                 .flat_map(|lane| &lane.items)
                 .all(|item| item.retry_key.is_some()),
-            _ => self.replay_key.is_some() || self.only_acks(),
+            None => self.replay_key.is_some() || self.only_acks(),
         }
     }
 }

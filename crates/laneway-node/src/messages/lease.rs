@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::internal::jobs::{Grant, JobOperation};
 use laneway_core::messages::{MessageCommand, MessageReply, Operation, Receive, Received, Settle};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
@@ -31,25 +32,66 @@ impl AtLeader for Lease {
     type Answer = Result<Option<Vec<ReceivedMessage>>, Error>;
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let leader = Leader::at_version(replicas, group, self.version).await?;
-        if let Some(key) = self.replay_key.filter(|_| self.renews)
-            && !Box::pin(self.renew(&leader, key)).await?
-        {
-            return Ok(Ok(None));
-        }
-        let command = MessageCommand::Queue {
-            queue: self.queue,
-            replay_key: self.replay_key,
-            operation: Operation::Receive(self.receive),
-        };
-        Ok(match leader.propose(command, Bytes::new()).await? {
-            MessageReply::Received(received) => self.complete(&leader, &received).await.map_err(Error::from),
-            other => Err(Error::of_reply(&other)),
-        })
+        Ok(self
+            .lease(replicas, group, Operation::Receive(self.receive))
+            .await?
+            .1)
+    }
+}
+
+/// A [`Lease`] that the queue's dispatcher has allowed.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct GrantedLease(pub(super) Lease, pub(super) Grant);
+
+/// How many messages were put in flight, and those of them that were read.
+type Counted = (u32, <Lease as AtLeader>::Answer);
+
+impl AtLeader for GrantedLease {
+    const WRITES: bool = true;
+    type Answer = Counted;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Counted, RequestError> {
+        let Self(lease, grant) = self;
+        lease
+            .lease(
+                replicas,
+                group,
+                Operation::Job(JobOperation::Receive(lease.receive, grant)),
+            )
+            .await
     }
 }
 
 impl Lease {
+    async fn lease(
+        self,
+        replicas: &Replicas,
+        group: PartitionId,
+        operation: Operation,
+    ) -> Result<Counted, RequestError> {
+        let leader = Leader::at_version(replicas, group, self.version).await?;
+        if let Some(key) = self.replay_key.filter(|_| self.renews)
+            && !Box::pin(self.renew(&leader, key)).await?
+        {
+            return Ok((0, Ok(None)));
+        }
+        let command = MessageCommand::Queue {
+            queue: self.queue,
+            replay_key: self.replay_key,
+            operation,
+        };
+        Ok(match leader.propose(command, Bytes::new()).await? {
+            MessageReply::Received(received) => {
+                let leased = u32::try_from(received.messages.len()).expect("at most one batch");
+                (
+                    leased,
+                    self.complete(&leader, &received).await.map_err(Error::from),
+                )
+            }
+            other => (0, Err(Error::of_reply(&other))),
+        })
+    }
+
     async fn complete(
         &self,
         leader: &Leader<'_>,

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
+use laneway_core::internal::jobs::MovedKey;
 use laneway_core::messages::{Age, Position, uuid_v7};
 use laneway_raft::run_blocking;
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
 
+use super::job::Header;
 use super::leader::Leader;
 use super::send_order::sort_age;
 use super::{Message, MessageId, WallTime};
@@ -31,7 +33,21 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    fn sent(&self) -> WallTime {
+    pub(super) fn header(&self) -> Header {
+        Header::read(&self.envelope.attributes)
+    }
+
+    pub(super) fn id(&self) -> MessageId {
+        MessageId(uuid_v7(self.sent(), self.envelope.id_seed))
+    }
+
+    /// The unique key that a copy of the message must take in its queue, if it has one.
+    pub(crate) fn moved_key(&self, from: Position) -> Option<MovedKey> {
+        let (key, sent) = (self.envelope.id_seed, self.envelope.sent);
+        self.header().unique_key.map(|_| MovedKey { from, key, sent })
+    }
+
+    pub(super) fn sent(&self) -> WallTime {
         self.envelope.sent.unwrap_or(self.appended)
     }
 
@@ -55,12 +71,7 @@ impl Stored {
     /// `None` unless the message is part of a trace.
     pub(super) fn span(&self, stage: Stage, queue: &str) -> Option<Span> {
         let parent = super::spans::find(&self.envelope.attributes)?;
-        Some(Span::new(
-            stage,
-            parent,
-            queue,
-            MessageId(uuid_v7(self.sent(), self.envelope.id_seed)),
-        ))
+        Some(Span::new(stage, parent, queue, self.id()))
     }
 
     pub(crate) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {
@@ -118,6 +129,7 @@ impl Leader<'_> {
         let found = match read_runs(&positions, bytes_max, cache) {
             Ok(found) => found,
             Err(()) => {
+                let positions = positions.clone();
                 self.on_disk(move |store| {
                     read_runs(&positions, bytes_max, |lane, from, to, bytes| {
                         store.read(lane, from, to, bytes)
@@ -136,10 +148,24 @@ impl Leader<'_> {
                 body,
             })
         };
-        found
-            .into_iter()
-            .map(|stored| stored.map(decode).transpose())
-            .collect()
+        let decoded = found.into_iter().map(|stored| stored.map(decode).transpose());
+        let mut messages = decoded.collect::<Result<Vec<_>, RequestError>>()?;
+        let is_replacement = |stored: &Stored| stored.envelope.sent.is_none() && stored.header().replaces;
+        if messages.iter().flatten().any(is_replacement) {
+            // Only the machine knows whether it replaced a message, whose id it keeps.
+            let times = self.query(move |tables, _| {
+                positions
+                    .into_iter()
+                    .map(|at| tables.job(at).map(|job| job.sent))
+                    .collect::<Vec<_>>()
+            });
+            for (stored, sent) in messages.iter_mut().zip(Box::pin(times).await?) {
+                if let Some(stored) = stored {
+                    stored.envelope.sent = stored.envelope.sent.or(sent);
+                }
+            }
+        }
+        Ok(messages)
     }
 
     pub(super) async fn on_disk<T: Send + 'static>(

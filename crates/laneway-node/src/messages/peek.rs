@@ -1,7 +1,7 @@
 //! Listing messages in sent order without receiving them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
@@ -9,11 +9,12 @@ use laneway_core::messages::{Age, Position};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::job::Header;
 use super::peek_scan::{Scan, SortKey};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
-    BATCH_MESSAGES_MAX, Error, ErrorCode, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue,
-    QueueRef, Receipt, WallTime,
+    BATCH_MESSAGES_MAX, Error, ErrorCode, Message, MessageState, Messages, Page, PageRequest, PeekedMessage,
+    Queue, QueueRef, Receipt, WallTime,
 };
 use crate::api::RequestError;
 use crate::routing::AtLeader;
@@ -30,6 +31,32 @@ impl Messages {
         state: Option<MessageState>,
         page: &PageRequest,
     ) -> Result<Page<PeekedMessage>, Error> {
+        let Page { items, next_cursor } = self.show_page(self.peek_stored(queue, state, page).await?.1);
+        Ok(Page {
+            items: items.into_iter().map(|(_, message)| message).collect(),
+            next_cursor,
+        })
+    }
+
+    /// Makes a stored message fit for a listing, and returns its header.
+    pub(super) fn show(&self, message: &mut Message) -> Header {
+        self.keyring.show_body(&mut message.body);
+        Header::take(&mut message.attributes)
+    }
+
+    fn show_page(&self, mut page: Page<(Receipt, PeekedMessage)>) -> Page<(Receipt, PeekedMessage)> {
+        for (_, peeked) in &mut page.items {
+            self.show(&mut peeked.message);
+        }
+        page
+    }
+
+    pub(super) async fn peek_stored(
+        &self,
+        queue: &QueueRef,
+        state: Option<MessageState>,
+        page: &PageRequest,
+    ) -> Result<(Arc<Queue>, Page<(Receipt, PeekedMessage)>), Error> {
         let after = page_start(page)?;
         let (queue, router) = (self.queue(queue).await?, &self.router);
         let home = router.partition_of_slot(queue.home_slot());
@@ -40,11 +67,8 @@ impl Messages {
             let text = format!("a queue can be peeked {PEEKS_PER_SECOND_MAX} times per second");
             return Err(Error::new(ErrorCode::RateLimited, text));
         }
-        let Page { items, next_cursor } = self.scan(&queue, state, after, page.limit as usize).await?;
-        Ok(Page {
-            items: items.into_iter().map(|(_, message)| message).collect(),
-            next_cursor,
-        })
+        let page = self.scan(&queue, state, after, page.limit as usize).await?;
+        Ok((queue, page))
     }
 
     /// Like [`Self::peek`], with each message's latest receipt and no rate limit. For an adapter's own queues.
@@ -54,8 +78,8 @@ impl Messages {
         state: Option<MessageState>,
         page: &PageRequest,
     ) -> Result<Page<(Receipt, PeekedMessage)>, Error> {
-        self.scan(queue, state, page_start(page)?, page.limit as usize)
-            .await
+        let page = self.scan(queue, state, page_start(page)?, page.limit as usize);
+        Ok(self.show_page(page.await?))
     }
 
     async fn scan(

@@ -63,6 +63,7 @@ struct Candidate {
     state: MessageState,
     receive_count: u32,
     last_error: Option<String>,
+    is_scheduled: bool,
 }
 
 impl Candidate {
@@ -75,6 +76,7 @@ impl Candidate {
                 .expect("a peek finds only unsettled messages"),
             receive_count: message.receive_count(),
             last_error: message.last_error().map(str::to_owned),
+            is_scheduled: message.due().is_some(),
         }
     }
 }
@@ -90,14 +92,19 @@ impl AtLeader for Scan {
             let queue = tables.queue(self.queue)?;
             // Parked messages outlive the retention period.
             let cutoff = (!queue.parks()).then(|| queue.settings.retention_cutoff(now.wall));
-            Some((cutoff.unwrap_or_default(), now.wall))
+            Some((
+                cutoff.unwrap_or_default(),
+                now.wall,
+                tables.scheduled(self.queue) > 0,
+            ))
         });
-        let Some((cutoff, now)) = times.await? else {
+        let Some((cutoff, now, has_scheduled)) = times.await? else {
             return Ok(Scanned::default());
         };
         self.after = self.after.max((
             Age {
-                since: cutoff,
+                // The retention of scheduled messages has not begun.
+                since: if has_scheduled { WallTime(0) } else { cutoff },
                 rank: Offset(0),
             },
             Position::MIN,
@@ -120,7 +127,7 @@ impl AtLeader for Scan {
             .zip(stored)
             .filter_map(|((key, found), stored)| {
                 let message = stored
-                    .filter(|stored| !stored.is_expired(cutoff, now))?
+                    .filter(|stored| found.is_scheduled || !stored.is_expired(cutoff, now))?
                     .into_message(found.receive_count);
                 Some((
                     key,
@@ -181,6 +188,8 @@ impl Scan {
             }
             last = Some((lane.oldest, id));
             if lane.newest >= self.appended_from()
+                && (!lane.name.is_scheduled()
+                    || self.state.is_none_or(|state| state == MessageState::Delayed))
                 && let Some(first) = tables.messages_from(Position::start_of(id)).next()
             {
                 let first = first.position.offset;

@@ -13,7 +13,9 @@ use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
+use super::dispatch::{self, Outcome};
 use super::idempotency::{hash64, hash128, idempotency};
+use super::job::Header;
 use super::lease::{Found, Lease, Probe};
 use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
@@ -101,8 +103,10 @@ impl Messages {
         };
         let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
         let results = results?;
-        // At a remote leader the receive can overtake the acks that free its FIFO group.
-        if matches!(&receiver, Ok(receiver) if !receiver.has_result() && receiver.queue.is_fifo()) {
+        // At a remote leader the receive can overtake the acks that free its FIFO group or make room under a limit.
+        let needs_acks =
+            |queue: &Queue| queue.is_fifo() || queue.limit().is_set() || queue.key_limit().is_set();
+        if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
             receiver = receive().await;
         }
         Ok((results, receiver.map(Receiver::into_messages).unwrap_or_default()))
@@ -124,16 +128,17 @@ impl Messages {
             .wait_seconds
             .unwrap_or(receiver.queue.settings.wait_seconds);
         if !receiver.has_result() && wait_seconds > 0 {
+            let deadline = started + Duration::from_secs(wait_seconds.into());
             let end = async {
                 tokio::select! {
                     biased;
                     () = stop => {}
-                    () = sleep_until(started + Duration::from_secs(wait_seconds.into())) => {}
+                    () = sleep_until(deadline) => {}
                 }
             };
-            Box::pin(receiver.long_poll(end)).await?;
+            Box::pin(receiver.long_poll(deadline, end)).await?;
         }
-        if !receiver.has_result() {
+        if !receiver.has_result() && !receiver.is_throttled() {
             Box::pin(receiver.confirm_empty()).await?;
         }
         Ok(receiver.into_messages())
@@ -154,6 +159,16 @@ struct Receiver<'a> {
     /// What is still wanted.
     lease: Lease,
     batches: Vec<Batch>,
+    /// What the queue's dispatcher said last, if it has one.
+    outcome: Option<Outcome>,
+}
+
+/// Who leases a batch.
+#[derive(Clone, Copy)]
+enum Source {
+    Partition(Target),
+    /// With how long it may wait for a limit.
+    Dispatcher(Duration),
 }
 
 impl<'a> Receiver<'a> {
@@ -205,6 +220,7 @@ impl<'a> Receiver<'a> {
             queue,
             lease,
             batches: Vec::new(),
+            outcome: None,
         };
 
         while lease.replay_key.is_some() {
@@ -240,6 +256,10 @@ impl<'a> Receiver<'a> {
         !self.batches.is_empty()
     }
 
+    fn is_throttled(&self) -> bool {
+        self.outcome == Some(Outcome::Throttled)
+    }
+
     /// A receive with a key takes from one partition only, so that one recorded reply is its whole response.
     fn is_full(&self) -> bool {
         self.lease.receive.messages_max == 0
@@ -260,7 +280,7 @@ impl<'a> Receiver<'a> {
                 let origin = *origin.get_or_insert(partition);
                 if self.lease.receive.messages_max > 0 && table.lineage(partition).any(|id| id == origin) {
                     self.lease.renews = renews;
-                    self.take(Target::Route(route)).await?;
+                    self.take_from(Source::Partition(Target::Route(route))).await?;
                 }
             }
         }
@@ -332,13 +352,14 @@ impl<'a> Receiver<'a> {
         }
         let mut errors = Vec::new();
         for partition in partitions.into_iter().take(SWEEP_PARTITIONS_MAX) {
-            if self.is_full() {
+            if self.is_full() || self.outcome.is_some_and(|outcome| outcome != Outcome::More) {
                 break;
             }
             if self.owner.router.why_unavailable(partition).is_some() {
                 continue;
             }
-            match self.take_from_group(partition).await {
+            match self.take_from_group(partition, Duration::ZERO).await {
+                Err(error) if error.code == ErrorCode::NoLeader && self.queue.needs_grants() => break,
                 Err(error) if error.code == ErrorCode::NoLeader => {}
                 Err(error) if self.lease.replay_key.is_some() => return Err(error),
                 result => errors.extend(result.err()),
@@ -349,7 +370,7 @@ impl<'a> Receiver<'a> {
             .map_or(Ok(()), Err)
     }
 
-    async fn long_poll(&mut self, end: impl Future<Output = ()>) -> Result<(), Error> {
+    async fn long_poll(&mut self, deadline: Instant, end: impl Future<Output = ()>) -> Result<(), Error> {
         let waiters = &self.owner.waiters;
         let _slot = waiters.parking_slot()?;
         let waiter = waiters.wait_for(Interest::new([self.lease.queue], Consumer::Messages));
@@ -358,10 +379,23 @@ impl<'a> Receiver<'a> {
         while !self.has_result() && end.as_mut().now_or_never().is_none() {
             self.owner.find(&by_id)?;
             if let Some(ticket) = waiter.take(|_, _| true, waiters.preference()) {
-                let result = self.take_from_group(ticket.partition).await;
-                match result {
-                    Ok(()) => ticket.finish(self.has_result()),
-                    Err(_) => ticket.fail(),
+                let dispatcher = self
+                    .is_throttled()
+                    .then(|| self.owner.dispatcher(self.lease.queue));
+                let (_permit, wait) = match &dispatcher {
+                    None => (None, Duration::ZERO),
+                    Some(dispatcher) => tokio::select! {
+                        biased;
+                        () = &mut end => break,
+                        permit = dispatcher.waiting.acquire() => (permit.ok(), dispatch::WAIT_MAX.min(deadline - Instant::now())),
+                    },
+                };
+                let result = self.take_from_group(ticket.partition, wait).await;
+                match (&result, self.outcome) {
+                    (Ok(()), None | Some(Outcome::Empty)) => ticket.finish(self.has_result()),
+                    // The dispatcher chose the partition, so the ticket's still has its work.
+                    (Ok(()), Some(_)) => drop(ticket),
+                    (Err(_), _) => ticket.fail(),
                 }
                 ignore_no_leader(result)?;
                 continue;
@@ -399,9 +433,9 @@ impl<'a> Receiver<'a> {
                 continue;
             }
             // If the route is outdated, the next probe of this partition reports it.
-            let taken = self.take(Target::Route(route)).await;
+            let taken = self.take(Target::Route(route), Duration::ZERO).await;
             ignore_no_leader(taken.map_err(RouteError::into_error))?;
-            if self.has_result() {
+            if self.has_result() || self.is_throttled() {
                 break;
             }
             if !backoff.wait().await {
@@ -426,13 +460,33 @@ impl<'a> Receiver<'a> {
     }
 
     /// Leases from whichever slots the partition has. [`Self::confirm_empty`] finds what a split has moved elsewhere.
-    async fn take_from_group(&mut self, partition: PartitionId) -> Result<(), Error> {
-        self.take(Target::Group(partition))
+    async fn take_from_group(&mut self, partition: PartitionId, wait: Duration) -> Result<(), Error> {
+        self.take(Target::Group(partition), wait)
             .await
             .map_err(RouteError::into_error)
     }
 
-    async fn take(&mut self, target: Target) -> Result<(), RouteError<Error>> {
+    /// Leases in a partition, or wherever the queue's dispatcher allows.
+    async fn take(&mut self, target: Target, wait: Duration) -> Result<(), RouteError<Error>> {
+        // The queue may have got or lost its limits during a long poll.
+        let newer = |row: &&Arc<Queue>| row.version > self.queue.version;
+        if let Some(row) = self
+            .owner
+            .catalog(|catalog| catalog.queue(self.lease.queue).filter(newer).cloned())
+        {
+            (self.lease.version, self.queue) = (row.version, row);
+        }
+        let needs_grant = self.queue.needs_grants();
+        self.take_from(if needs_grant {
+            Source::Dispatcher(wait)
+        } else {
+            Source::Partition(target)
+        })
+        .await
+    }
+
+    async fn take_from(&mut self, source: Source) -> Result<(), RouteError<Error>> {
+        self.outcome = None;
         self.lease.receive.nonce = rand::random();
         let grant = self.reserve_memory().await?;
         let batch = Batch {
@@ -445,12 +499,10 @@ impl<'a> Receiver<'a> {
             messages: Vec::new(),
         };
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
-        let Some(batch) = tokio::spawn(batch.fill(target))
-            .await
-            .map_err(|error| Error::from(unexpected(&error)))??
-        else {
-            return Ok(());
-        };
+        let filled = tokio::spawn(batch.fill(source)).await;
+        let batch;
+        (batch, self.outcome) = filled.map_err(|error| Error::from(unexpected(&error)))??;
+        let Some(batch) = batch else { return Ok(()) };
         grant.keep(
             batch
                 .messages
@@ -490,15 +542,42 @@ struct Batch {
 }
 
 impl Batch {
-    async fn fill(mut self, target: Target) -> Result<Option<Self>, RouteError<Error>> {
+    async fn fill(mut self, source: Source) -> Result<(Option<Self>, Option<Outcome>), RouteError<Error>> {
         let Messages { router, replicas, .. } = &self.owner;
-        let leased = router
-            .at_target(&**replicas, Instant::now(), target, self.lease)
-            .await
-            .map_err(|error| error.map(Error::from))??;
-        let Some(messages) = leased else { return Ok(None) };
+        let (leased, outcome) = match source {
+            Source::Partition(target) => {
+                let leased = router.at_target(&**replicas, Instant::now(), target, self.lease);
+                (leased.await.map_err(|error| error.map(Error::from))??, None)
+            }
+            Source::Dispatcher(wait) => {
+                let (leased, outcome) = Box::pin(self.owner.dispatch(&self.queue, self.lease, wait)).await?;
+                (leased, Some(outcome))
+            }
+        };
+        let Some(messages) = leased else {
+            return Ok((None, outcome));
+        };
         self.messages = messages;
-        Ok(Some(self))
+        self.open()?;
+        Ok((Some(self), outcome))
+    }
+
+    /// Decrypts the messages. From one that this node cannot decrypt on, they are released, which costs them no attempt.
+    fn open(&mut self) -> Result<(), Error> {
+        for at in 0..self.messages.len() {
+            let message = &mut self.messages[at].message;
+            Header::take(&mut message.attributes);
+            if let Err(error) = self.owner.keyring.open_body(&mut message.body) {
+                drop(Self {
+                    owner: self.owner.clone(),
+                    queue: Arc::clone(&self.queue),
+                    lease: self.lease,
+                    messages: self.messages.split_off(at),
+                });
+                return if at == 0 { Err(error.into()) } else { Ok(()) };
+            }
+        }
+        Ok(())
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn is_idle(message: MessageView<'_>) -> bool {
     matches!(
         message.state(),
         DeliveryState::Visible | DeliveryState::Delayed(_)
-    )
+    ) && message.due().is_none()
 }
 
 impl Messages {

@@ -7,6 +7,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::OnExpired;
+use laneway_core::internal::jobs::{JobOperation, standard_slot};
 use laneway_core::messages::{
     ActiveRedrive, Age, DeliveryState, FinishBatch, Import, Imported, MessageReply, Operation, Position,
     RedriveCopy, Rejection,
@@ -16,6 +17,8 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use serde::{Deserialize, Serialize};
 
+use super::idempotency::hash64;
+use super::job::tenant_hash;
 use super::leader::{Apply, Leader};
 use super::payloads::{MOVE_BYTES_MAX, Stored};
 use super::redrive::Task;
@@ -189,12 +192,15 @@ impl Step {
         let spans = batch.spans(owner, &stored);
         // One table for the whole batch: a partition imports it once, so it must get its whole share.
         let table = owner.router.slots();
-        let mut parts: BTreeMap<Route, (Vec<_>, Vec<u8>)> = BTreeMap::new();
+        let mut parts: BTreeMap<Route, (Vec<_>, Vec<_>, Vec<u8>)> = BTreeMap::new();
         for (held, stored) in batch.messages.iter().zip(stored) {
             let position = held.position;
-            if let Some(stored) = stored {
-                let (copies, blob) = parts.entry(table.route(batch.slot_of(held))).or_default();
-                copies.push(batch.copy(held, stored, on_expired, blob));
+            if let Some(mut stored) = stored {
+                let (copies, keys, blob) = parts
+                    .entry(table.route(batch.slot_of(held, &stored)))
+                    .or_default();
+                copies.push(batch.copy(held, &mut stored, on_expired, blob));
+                keys.extend(stored.moved_key(position));
             } else if leader
                 .query(move |tables, _| tables.state_at(queue, position))
                 .await?
@@ -203,7 +209,7 @@ impl Step {
                 return Err(unreadable(&format!("the payload at {position:?} is missing")).into());
             }
         }
-        let imports = parts.into_iter().map(|(route, (messages, blob))| {
+        let imports = parts.into_iter().map(|(route, (messages, keys, blob))| {
             let positions = messages.iter().map(|copy| copy.from).collect();
             let import = Import {
                 redrive,
@@ -213,6 +219,9 @@ impl Step {
             };
             // The destination decides what has expired and records it, so a repeated batch gets the same result.
             let import = match on_expired {
+                _ if !keys.is_empty() => {
+                    Operation::Job(JobOperation::Import(import, on_expired != OnExpired::Drop, keys))
+                }
                 OnExpired::Drop => Operation::Import(import),
                 OnExpired::Skip | OnExpired::Renew => Operation::ImportUnexpired(import),
             };
@@ -288,10 +297,20 @@ impl HeldBatch {
     }
 
     /// Must give the same slot on every attempt.
-    fn slot_of(&self, held: &Held) -> Slot {
+    fn slot_of(&self, held: &Held, stored: &Stored) -> Slot {
+        let (header, envelope) = (stored.header(), &stored.envelope);
+        let tenant = envelope
+            .group_id
+            .as_deref()
+            .filter(|_| header.is_keyed)
+            .map(tenant_hash);
+        let hash = tenant.or_else(|| header.unique_key.map(|_| hash64(&envelope.id_seed)));
         match (self.redrive.destination_slot, self.redrive.destination) {
             (Some(slot), _) => slot,
             (None, Some(destination)) if self.queue.is_fifo() => Slot::of(destination, &held.group),
+            (None, Some(destination)) if hash.is_some() => {
+                standard_slot(destination, hash.unwrap_or_default())
+            }
             (None, _) => held.position.lane.slot(),
         }
     }
@@ -299,13 +318,16 @@ impl HeldBatch {
     fn copy(
         &self,
         held: &Held,
-        mut stored: Stored,
+        stored: &mut Stored,
         on_expired: OnExpired,
         blob: &mut Vec<u8>,
     ) -> RedriveCopy {
         stored.envelope.dead_letter = None;
         let age = if self.redrive.as_new_messages {
-            stored.envelope.id_seed = rand::random();
+            // The seed of a unique message is its key.
+            if stored.header().unique_key.is_none() {
+                stored.envelope.id_seed = rand::random();
+            }
             stored.envelope.sent = None;
             stored.envelope.retained_since = None;
             None
@@ -322,7 +344,7 @@ impl HeldBatch {
         RedriveCopy {
             from: held.position,
             queue: held.destination,
-            slot: self.slot_of(held),
+            slot: self.slot_of(held, stored),
             group: held.group.clone(),
             age,
             block: stored.copy_to(blob),

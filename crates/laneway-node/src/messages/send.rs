@@ -4,46 +4,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use laneway_core::ids::Slot;
-use laneway_core::messages::{
-    Idempotency, MessageReply, Operation, Rejection, SendBatch, SendItem, SendLane, Sent, uuid_v7,
-};
-use laneway_raft::FeatureLevel;
-use laneway_replica::clock::Clock;
+use laneway_core::internal::jobs::{Due, Flag};
+use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent, uuid_v7};
 use laneway_replica::spans::{Span, Stage};
-use laneway_storage::codec::Envelope;
-use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
-use super::idempotency::{hash64, hash128, idempotency, slot_of_key};
-use super::leader::Apply;
-use super::payloads::write_block;
+use super::idempotency::{hash64, idempotency, slot_of_key};
+use super::job::Job;
+use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
-    DedupScope, Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime,
-    send_order, spans,
+    Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, WallTime, spans,
 };
 use crate::routing::{Route, RouteTable};
-
-/// Lanes of a standard queue that each tenant has to itself. Receives take turns among lanes.
-const TENANT_LANES: u64 = 4;
 
 /// How often a send is validated again because the queue changed under it.
 const REVALIDATIONS_MAX: u32 = 8;
 
 type SendResult = Result<SentMessage, Error>;
 
-/// A valid message and where it goes.
-struct Routed<'a> {
-    /// Its index in the request.
-    index: usize,
-    /// Later messages of the request with the same dedup id.
-    duplicates: Vec<usize>,
-    lane: (Slot, &'a str),
-    item: SendItem,
-    envelope: Envelope,
-    body: &'a [u8],
-}
+/// Messages, and either no jobs or one for each.
+type Batch<'a> = (&'a [NewMessage], &'a [Job]);
 
 impl Messages {
     /// Stores messages, and returns one result for each once they are durable on a quorum.
@@ -53,6 +34,40 @@ impl Messages {
         &self,
         queue: &QueueRef,
         messages: Vec<NewMessage>,
+        key: Option<&str>,
+    ) -> Result<Vec<SendResult>, Error> {
+        self.send_batch(queue, (&messages, &[]), key).await
+    }
+
+    /// Like [`Self::send`]. An invalid job control fails the whole request, and nothing is stored.
+    #[doc(hidden)]
+    pub async fn send_jobs(
+        &self,
+        queue: &QueueRef,
+        messages: Vec<(NewMessage, Job)>,
+        key: Option<&str>,
+    ) -> Result<Vec<SendResult>, Error> {
+        let (mut messages, mut jobs): (Vec<_>, Vec<_>) = messages.into_iter().unzip();
+        if !self.has_jobs() {
+            // Until an upgrade is finalized, a delay works as it did in 0.2.
+            for (message, job) in messages.iter_mut().zip(&mut jobs) {
+                if let Some(Due::AfterSeconds(seconds)) = job.due {
+                    (message.delay_seconds, job.due) = (Some(seconds), None);
+                }
+            }
+        }
+        if jobs.iter().all(|job| *job == Job::default()) {
+            jobs.clear();
+        } else {
+            self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
+        }
+        self.send_batch(queue, (&messages, &jobs), key).await
+    }
+
+    async fn send_batch(
+        &self,
+        queue: &QueueRef,
+        batch @ (messages, _): Batch<'_>,
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
         validate::batch("messages", messages.len())?;
@@ -68,7 +83,7 @@ impl Messages {
         self.router.check_gateway_disk()?;
         let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
         let results = self
-            .on_queue(queue, |queue| self.send_to(queue, &messages, key))
+            .on_queue(queue, |queue| self.send_to(queue, batch, key))
             .await?;
         if let Some(started) = started
             && let Ok(queue) = self.find(queue)
@@ -83,24 +98,44 @@ impl Messages {
         Ok(results)
     }
 
+    /// Checks the job controls, and returns the queue's row to send by.
+    async fn prepare(&self, queue: Arc<Queue>, (messages, jobs): Batch<'_>) -> Result<Arc<Queue>, Error> {
+        for (index, (message, job)) in messages.iter().zip(jobs).enumerate() {
+            self.check_controls(&queue, message, job)
+                .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
+        }
+        let enables_priorities = jobs.iter().any(|job| job.priority > 0) && !queue.has(Flag::Priorities);
+        if enables_priorities {
+            self.enable_priorities(queue.queue_id()).await;
+        }
+        // No partition sees a rejected message, so nothing else would notice that the settings are stale.
+        let is_invalid = |message| validate::message(&queue, message, self.attribute_prefix()).is_err();
+        if messages.iter().any(is_invalid) {
+            return self.queue(&QueueRef::from(&*queue)).await;
+        }
+        Ok(if enables_priorities {
+            self.find(&QueueRef::from(&*queue))?
+        } else {
+            queue
+        })
+    }
+
     async fn send_to(
         &self,
-        mut queue: Arc<Queue>,
-        messages: &[NewMessage],
+        queue: Arc<Queue>,
+        batch @ (messages, jobs): Batch<'_>,
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
-        let idempotency = idempotency(key, ("send", queue.id), &messages)?;
-        // No partition sees a rejected message, so nothing else would notice that the settings are stale.
-        if messages
-            .iter()
-            .any(|message| validate::message(&queue, message, self.attribute_prefix()).is_err())
-        {
-            queue = self.queue(&QueueRef::from(&*queue)).await?;
-        }
+        // A send without job controls hashes as it did in 0.2, so its retry can span an upgrade.
+        let idempotency = match jobs {
+            [] => idempotency(key, ("send", queue.id), &messages)?,
+            _ => idempotency(key, ("send", queue.id), &batch)?,
+        };
+        let mut queue = self.prepare(queue, batch).await?;
         let mut results = vec![None; messages.len()];
         let mut failures = Vec::new();
         let mut table = self.router.slots();
-        let mut parts = self.route(&table, &queue, messages, idempotency, &mut results);
+        let mut parts = self.route(&table, &queue, batch, idempotency, &mut results);
         let _reserved = self.quotas.admit_send(&queue, sizes(&parts)).await?;
         // The usual send goes to the key's own partition alone, and binds the key in the same command.
         let bind_inline =
@@ -140,7 +175,7 @@ impl Messages {
                 }
             }
             table = self.router.slots();
-            parts = self.route(&table, &queue, messages, idempotency, &mut results);
+            parts = self.route(&table, &queue, batch, idempotency, &mut results);
         }
         let results: Vec<_> = results.into_iter().flatten().collect();
         match Error::worst(failures) {
@@ -149,12 +184,11 @@ impl Messages {
         }
     }
 
-    /// The time for the labels of [`send_order`]. A send to one lane needs none.
+    /// The time for the labels of [`super::send_order`]. A send to one lane needs none.
     fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
-        let mut lanes = parts.values().flatten().map(|routed| routed.lane);
+        let mut lanes = parts.values().flatten().map(|routed| &routed.lane);
         let first = lanes.next()?;
-        (lanes.any(|lane| lane != first) && self.router.feature_level() >= FeatureLevel::RELEASE_0_3)
-            .then(|| WallTime(self.replicas.clock.wall_us()))
+        (lanes.any(|lane| lane != first) && self.has_jobs()).then(|| self.now())
     }
 
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
@@ -162,22 +196,27 @@ impl Messages {
         &self,
         table: &RouteTable,
         queue: &Queue,
-        messages: &'a [NewMessage],
+        (messages, jobs): Batch<'a>,
         idempotency: Option<Idempotency>,
         results: &mut [Option<SendResult>],
     ) -> BTreeMap<Route, Vec<Routed<'a>>> {
         let batch_hash = idempotency.map_or_else(rand::random, |given| hash64(&given.key));
+        let no_job = Job::default();
         let mut parts: BTreeMap<_, Vec<Routed<'_>>> = BTreeMap::new();
         for (index, (message, result)) in messages.iter().zip(results).enumerate() {
-            if result.is_none() {
-                *result = validate::message(queue, message, self.attribute_prefix())
-                    .err()
-                    .map(Err);
-            }
             if result.is_some() {
                 continue;
             }
-            let routed = Routed::new(queue, index, message, idempotency, batch_hash);
+            let job = jobs.get(index).unwrap_or(&no_job);
+            let routed = validate::message(queue, message, self.attribute_prefix())
+                .and_then(|()| Routed::new(self, queue, (index, message, job), idempotency, batch_hash));
+            let routed = match routed {
+                Ok(routed) => routed,
+                Err(error) => {
+                    *result = Some(Err(error));
+                    continue;
+                }
+            };
             let part = parts.entry(table.route(routed.lane.0)).or_default();
             match routed.item.dedup_key.and_then(|key| {
                 part.iter_mut()
@@ -187,121 +226,17 @@ impl Messages {
                 None => part.push(routed),
             }
         }
-        for part in parts.values_mut() {
+        // Messages with one unique key must stay in order, whatever their lanes.
+        for part in parts
+            .values_mut()
+            .filter(|part| !part.iter().any(Routed::is_conditional))
+        {
             // Lanes keep the order of their first messages, which is the order in which they become ready.
-            let lanes: Vec<_> = part.iter().map(|routed| routed.lane).collect();
+            let lanes: Vec<_> = part.iter().map(|routed| routed.lane.clone()).collect();
             part.sort_by_cached_key(|routed| lanes.iter().position(|lane| *lane == routed.lane));
         }
         parts
     }
-}
-
-impl<'a> Routed<'a> {
-    fn new(
-        queue: &Queue,
-        index: usize,
-        message: &'a NewMessage,
-        idempotency: Option<Idempotency>,
-        batch_hash: u64,
-    ) -> Self {
-        let settings = &queue.settings;
-        let group = message.group_id.as_deref().unwrap_or_default();
-        let dedup_id = message
-            .dedup_id
-            .clone()
-            .or_else(|| settings.content_based_dedup.then(|| sha256_hex(&message.body)));
-        let scope = if settings.dedup_scope == DedupScope::Group {
-            group
-        } else {
-            ""
-        };
-        let dedup_key = dedup_id
-            .as_ref()
-            .map(|id| hash128(&("dedup", queue.id, scope, id)));
-        let retry_key = idempotency.map(|given| hash128(&(given, index as u64)));
-        let slot = match (dedup_key, &message.tenant) {
-            _ if queue.is_fifo() => queue.group_slot(group),
-            (Some(key), _) => queue.hashed_slot(hash64(&key)),
-            (None, Some(tenant)) => queue.hashed_slot(hash64(&(tenant, batch_hash % TENANT_LANES))),
-            (None, None) => queue.hashed_slot(batch_hash),
-        };
-        let envelope = Envelope {
-            // A dedup row has no room for an id, so a repeat must be able to derive it.
-            id_seed: dedup_key.or(retry_key).unwrap_or_else(rand::random),
-            ttl_ms: message.ttl_ms,
-            group_id: message.group_id.clone().or_else(|| message.tenant.clone()),
-            dedup_id,
-            sender: message.sender.clone(),
-            trace_header: message.trace_header.clone(),
-            attributes: message.stored_attributes(),
-            ..Envelope::default()
-        };
-        let delay_seconds = message.delay_seconds.filter(|_| !queue.is_fifo());
-        let item = SendItem {
-            delay_seconds,
-            dedup_key,
-            retry_key,
-            known: None,
-        };
-        Self {
-            index,
-            duplicates: Vec::new(),
-            lane: (
-                slot,
-                message
-                    .tenant
-                    .as_deref()
-                    .filter(|_| !queue.is_fifo())
-                    .unwrap_or(group),
-            ),
-            item,
-            envelope,
-            body: &message.body,
-        }
-    }
-}
-
-/// The lane and size of each message.
-fn sizes<'a>(
-    parts: &'a BTreeMap<Route, Vec<Routed<'a>>>,
-) -> impl Iterator<Item = ((Slot, &'a str), usize)> + Send {
-    parts.values().flatten().map(|routed| {
-        (
-            routed.lane,
-            validate::message_bytes(routed.body, &routed.envelope.attributes),
-        )
-    })
-}
-
-fn command(
-    queue: &Queue,
-    part: &[Routed<'_>],
-    idempotency: Option<Idempotency>,
-    label_time: Option<WallTime>,
-) -> Apply {
-    const FRAME_OVERHEAD_GUESS: usize = 64;
-    let mut blob = Vec::with_capacity(
-        part.iter()
-            .map(|routed| routed.body.len() + FRAME_OVERHEAD_GUESS)
-            .sum(),
-    );
-    let lanes = part.chunk_by(|a, b| a.lane == b.lane).map(|messages| SendLane {
-        slot: messages[0].lane.0,
-        group: messages[0].lane.1.to_owned(),
-        items: messages.iter().map(|routed| routed.item).collect(),
-        block: write_block(&mut blob, |blob| {
-            for routed in messages {
-                let label = label_time.map_or_else(String::new, |time| send_order::label(time, routed.index));
-                routed.envelope.push_frame_with_id(blob, &label, routed.body);
-            }
-        }),
-    });
-    let send = SendBatch {
-        version: queue.version,
-        idempotency,
-        lanes: lanes.collect(),
-    };
-    Apply::new(queue, None, Operation::Send(send)).with_blob(blob)
 }
 
 fn record(part: &[Routed<'_>], reply: &Result<Vec<Sent>, Error>, results: &mut [Option<SendResult>]) {
@@ -319,12 +254,4 @@ fn record(part: &[Routed<'_>], reply: &Result<Vec<Sent>, Error>, results: &mut [
         }
         results[routed.index] = Some(result);
     }
-}
-
-fn sha256_hex(body: &[u8]) -> String {
-    let hash = digest(&SHA256, body);
-    let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    nibbles
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
 }

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::{Offset, QueueId};
+use laneway_core::internal::jobs::{Flag, JobOperation};
 use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
-use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
 
+use super::Messages;
+use super::job_status::Wait;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
@@ -32,6 +34,9 @@ struct Work {
     dead_letters: Vec<QueueId>,
     /// With the retention cutoff.
     expiries: Vec<(QueueId, WallTime)>,
+    /// Queues that have messages with a priority, such as dead letters, and do not know yet.
+    priorities: Vec<QueueId>,
+    throttled: Vec<(QueueId, Wait)>,
     trim: bool,
 }
 
@@ -48,32 +53,48 @@ impl Work {
                 .extend(tables.has_dead_letters_due(id).then_some(id));
             work.expiries
                 .extend(tables.needs_expiry(id, cutoff).then_some((id, cutoff)));
+            if !queue.has(Flag::Priorities) && !tables.priority_counts(id).is_empty() {
+                work.priorities.push(id);
+            }
+            work.throttled
+                .extend(Wait::of_keys(tables, id, None).map(|limit| (id, limit)));
         }
         work
     }
 }
 
 /// Runs until the task is aborted.
-pub(super) async fn run(replicas: Arc<Replicas>, partition: Arc<PartitionHandle>) {
+pub(super) async fn run(owner: Messages, partition: Arc<PartitionHandle>) {
     let mut leadership = partition.leadership.subscribe();
     let mut catalog_version = partition.catalog_version.subscribe();
     while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
         catalog_version.mark_unchanged();
-        match pass(&replicas, &partition).await {
+        match pass(&owner, &partition).await {
             Ok(work) if work.queues == 0 && !work.trim => drop(catalog_version.changed().await),
             work => tokio::time::sleep(PAUSE + PAUSE_PER_QUEUE * work.map_or(0, |work| work.queues)).await,
         }
     }
 }
 
-async fn pass(replicas: &Replicas, partition: &PartitionHandle) -> Result<Work, RequestError> {
+async fn pass(owner: &Messages, partition: &PartitionHandle) -> Result<Work, RequestError> {
     partition.until_serving().await?;
-    let leader = Leader::new(replicas, partition)?;
+    let leader = Leader::new(&owner.replicas, partition)?;
     let work = leader.query(Work::find).await?;
     // One queue's failure must not hold up the others. The next pass retries it.
     let log = |error: &RequestError| tracing::debug!(partition = %partition.id, %error, "message queue upkeep failed");
+    for &(queue, limit) in &work.throttled {
+        owner.throttling.observe(queue, limit);
+    }
+    for &queue in work.priorities.iter().filter(|_| owner.has_jobs()) {
+        owner.enable_priorities(queue).await;
+    }
     for &(queue, cutoff) in &work.expiries {
-        drop(leader.expire(queue, cutoff).await.inspect_err(log));
+        drop(
+            leader
+                .expire(queue, cutoff, owner.has_jobs())
+                .await
+                .inspect_err(log),
+        );
     }
     for &queue in &work.dead_letters {
         for _ in 0..MOVES_PER_PASS_MAX {
@@ -89,7 +110,7 @@ async fn pass(replicas: &Replicas, partition: &PartitionHandle) -> Result<Work, 
 }
 
 impl Leader<'_> {
-    async fn expire(&self, queue: QueueId, cutoff: WallTime) -> Result<(), RequestError> {
+    async fn expire(&self, queue: QueueId, cutoff: WallTime, counts: bool) -> Result<(), RequestError> {
         let lanes = self.query(move |tables, _| {
             let old = tables
                 .expiring_lanes(queue)
@@ -126,8 +147,12 @@ impl Leader<'_> {
             });
             prefixes.collect()
         });
-        self.run(queue, Operation::Expire(prefixes.await?))
-            .await
-            .map(drop)
+        let prefixes = prefixes.await?;
+        let operation = if counts {
+            Operation::Job(JobOperation::Retention(prefixes))
+        } else {
+            Operation::Expire(prefixes)
+        };
+        self.run(queue, operation).await.map(drop)
     }
 }

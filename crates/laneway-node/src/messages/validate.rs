@@ -2,8 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use laneway_core::internal::jobs::{Flag, GROUP_MARK};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
+use super::job::HEADER_NAME;
 use super::{
     Attribute, BATCH_MESSAGES_MAX, Error, ErrorCode, NewMessage, PageRequest, Queue, QueueKey, QueuePatch,
     ReceiveRequest, SettleAction,
@@ -16,7 +18,7 @@ const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
 const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
-const ID_CHARS_MAX: usize = 128;
+pub(super) const ID_CHARS_MAX: usize = 128;
 pub(super) const ATTRIBUTES_MAX: usize = 10;
 
 pub(super) fn range(
@@ -144,7 +146,11 @@ pub(super) fn message(queue: &Queue, message: &NewMessage, reserved_prefix: &str
     }
     match (queue.is_fifo(), &message.group_id) {
         (true, None) => return Err(Error::invalid("groupId is required in a fifo queue")),
-        (false, Some(_)) => return Err(Error::invalid("groupId applies only to fifo queues")),
+        (false, Some(_)) if !queue.has(Flag::Keys) => {
+            return Err(Error::invalid(
+                "groupId applies only to fifo queues, and to standard queues with limits.perKey",
+            ));
+        }
         (true, _) if message.delay_seconds.is_some_and(|seconds| seconds > 0) => {
             return Err(Error::invalid(
                 "a message in a fifo queue cannot have its own delay",
@@ -154,6 +160,13 @@ pub(super) fn message(queue: &Queue, message: &NewMessage, reserved_prefix: &str
     }
     range("delay", message.delay_seconds, DELAY_SECONDS)?;
     text("groupId", message.group_id.as_deref(), ID_CHARS_MAX)?;
+    if [&message.group_id, &message.tenant]
+        .into_iter()
+        .flatten()
+        .any(|key| key.starts_with(GROUP_MARK))
+    {
+        return Err(Error::invalid("groupId cannot begin with a NUL character"));
+    }
     text("dedupId", message.dedup_id.as_deref(), ID_CHARS_MAX)?;
     text("tenant", message.tenant.as_deref(), ID_CHARS_MAX)?;
     text("sender", message.sender.as_deref(), 1_024)?;
@@ -170,8 +183,10 @@ fn attributes(attributes: &[Attribute], reserved_prefix: &str) -> Result<(), Err
     for (at, attribute) in attributes.iter().enumerate() {
         // Typed attributes come from protocols with their own rules for names.
         match attribute.data_type {
-            Some(_) => text("an attribute name", Some(&attribute.name), 256)?,
-            None => name("an attribute name", &attribute.name, ID_CHARS_MAX)?,
+            Some(_) if attribute.name != HEADER_NAME => {
+                text("an attribute name", Some(&attribute.name), 256)?
+            }
+            _ => name("an attribute name", &attribute.name, ID_CHARS_MAX)?,
         }
         if attribute
             .name

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, OFFSET_MAX, Offset, PartitionId, QueueId};
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::Reply;
 use laneway_core::settings::QueueRow;
@@ -52,7 +53,7 @@ impl Ask {
             Self::Push(_)
                 | Self::Command(
                     Command::Messages(MessageCommand::Queue {
-                        operation: Operation::Send(_),
+                        operation: Operation::Send(_) | Operation::Job(JobOperation::Send(..)),
                         ..
                     }),
                     _
@@ -141,6 +142,9 @@ pub struct PartitionHandle {
     /// When the first timer is due, while this replica serves.
     #[doc(hidden)]
     pub next_timer: watch::Sender<Option<WallTime>>,
+    /// When the first message of a message queue is due or may expire, while this replica serves.
+    #[doc(hidden)]
+    pub next_message_due: watch::Sender<Option<WallTime>>,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -170,6 +174,7 @@ impl PartitionHandle {
             open_bundles: watch::Sender::new(0),
             stored: watch::Sender::new(0),
             next_timer: watch::Sender::new(None),
+            next_message_due: watch::Sender::new(None),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),

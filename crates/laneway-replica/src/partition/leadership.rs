@@ -22,6 +22,7 @@ impl Running {
             }
             Event::StoppedServing => {
                 self.handle.next_timer.send_replace(None);
+                self.handle.next_message_due.send_replace(None);
                 tracing::info!(partition = %self.id, "partition no longer leads here");
             }
             Event::Following => self.republish_ready(),

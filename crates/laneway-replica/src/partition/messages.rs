@@ -4,6 +4,7 @@ use bytes::Bytes;
 use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::MessageAction;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
     Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
@@ -32,7 +33,7 @@ impl Running {
         let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
         match &mut command {
             MessageCommand::Queue {
-                operation: Operation::Send(send),
+                operation: Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)),
                 ..
             } => match self.deduplicate(send, draft.stamps.wall) {
                 Ok(None) => send

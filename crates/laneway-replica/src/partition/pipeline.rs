@@ -4,6 +4,7 @@
 //! whose plan would depend on one waits at the head of the queue until the pipeline is empty.
 
 use laneway_core::command::Command;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
 
@@ -25,7 +26,7 @@ impl Running {
             Ask::Claim(_) => true,
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Send(send),
+                    operation: Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)),
                     ..
                 }),
                 _,
@@ -60,7 +61,7 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,
-            Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_)
+            Operation::Send(_) | Operation::Receive(_) | Operation::Settle(_) | Operation::Job(_)
         ),
         Command::State(StateCommand::Transact(transaction)) => {
             matches!(&transaction.lanes, LaneWork::Whole(whole) if whole.command.pushes.is_empty())

@@ -138,11 +138,15 @@ impl Running {
 
     pub(super) fn publish_next_timer(&self) {
         let first = self.machine.records_by_deadline(Clock::Due).next();
-        let due = first
-            .filter(|_| self.driver.is_serving())
-            .map(|timer| WallTime(timer.id.deadline));
-        self.handle
-            .next_timer
-            .send_if_modified(|known| std::mem::replace(known, due) != due);
+        for (watch, due) in [
+            (
+                &self.handle.next_timer,
+                first.map(|timer| WallTime(timer.id.deadline)),
+            ),
+            (&self.handle.next_message_due, self.machine.messages().next_due()),
+        ] {
+            let due = due.filter(|_| self.driver.is_serving());
+            watch.send_if_modified(|known| std::mem::replace(known, due) != due);
+        }
     }
 }

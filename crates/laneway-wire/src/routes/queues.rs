@@ -4,10 +4,10 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
-    DeadLetterRequest, NackRequest, PeekPage, PurgeResponse, Queue, QueueDetailsPage, QueueRequest,
-    ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, SendRequest, SendResponse,
-    SettleResponse, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
-    VisibilityRequest, WithOnExhausted,
+    DeadLetterRequest, JobBatch, NackRequest, PeekedJobPage, PurgeResponse, QueueDetails, QueueDetailsPage,
+    QueueSpec, ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, RescheduleRequest,
+    Rescheduled, SendResponse, SettleResponse, SubscriptionDetails, SubscriptionDetailsPage,
+    SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -19,22 +19,26 @@ const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or 
 macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues" => queues::queue::create, QueuesCreate, "message_queues",
         doc("Create a message queue; 200 if it exists with the same settings")
-            .body::<WithOnExhausted<QueueRequest>>().created_or_existing::<WithOnExhausted<Queue>>();
+            .body::<QueueSpec>().created_or_existing::<QueueDetails>();
     get "/v1/queues" => queues::queue::list, QueuesList, "message_queues",
         doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueueDetailsPage>();
     get "/v1/queues/{id}" => queues::queue::get, QueuesList, "message_queues",
-        doc("Get a queue by id or by name:<name>").json::<WithOnExhausted<Queue>>();
+        doc("Get a queue by id or by name:<name>").json::<QueueDetails>();
     patch "/v1/queues/{id}" => queues::queue::update, QueuesUpdate, "message_queues",
-        doc("Update the given settings of a queue").body::<WithOnExhausted<QueueRequest>>().json::<WithOnExhausted<Queue>>();
+        doc("Update the given settings of a queue").body::<QueueSpec>().json::<QueueDetails>();
     delete "/v1/queues/{id}" => queues::queue::delete, QueuesDelete, "message_queues",
         doc("Delete a queue and its messages");
     post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",
         doc("Delete all messages of a queue").json::<PurgeResponse>();
 
     post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
-        doc("Send messages").body::<SendRequest>().created::<SendResponse>();
+        doc("Send messages").body::<JobBatch>().created::<SendResponse>();
     get "/v1/queues/{id}/messages" => queues::message::peek, Peek, "peek",
-        doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekPage>();
+        doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekedJobPage>();
+    delete "/v1/queues/{id}/messages/{message}" => queues::message::cancel, Send, "send",
+        doc("Delete a message that is not in flight");
+    patch "/v1/queues/{id}/messages/{message}" => queues::message::reschedule, Send, "send",
+        doc("Move a message that is not in flight to another time").body::<RescheduleRequest>().json::<Rescheduled>();
     post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
         doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<ReceiveResults>();
 

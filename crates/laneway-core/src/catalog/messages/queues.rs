@@ -14,7 +14,10 @@ impl CatalogMachine {
     pub(super) fn create_message_queue(&mut self, new: NewQueue) -> AdminResult {
         let catalog = self.messages();
         if let Some(queue) = catalog.find(&new.project, &QueueKey::Name(new.name.clone())) {
-            let defaults = Settings::default();
+            let defaults = Settings {
+                metadata: queue.usage_metadata(),
+                ..Settings::default()
+            };
             let base = if new.compare_given_only {
                 &queue.settings
             } else {

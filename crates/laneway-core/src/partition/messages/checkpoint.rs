@@ -19,6 +19,10 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.rows().contains_key(&key),
             MessageKey::Reply(key) => self.replies.rows().contains_key(&key),
             MessageKey::Parking(id) => self.parking.contains_key(&id),
+            MessageKey::Job(key) => self.jobs.contains_key(&key),
+            MessageKey::JobQueue(key) => self.job_queues.contains_key(&key),
+            MessageKey::KeyRate(key) => self.key_rates.contains_key(&key),
+            MessageKey::Source(key) => self.sources.contains_key(&key),
         }
     }
 
@@ -37,6 +41,10 @@ impl MessageTables {
                 MessageRow::Reply(expires, reply)
             }
             MessageKey::Parking(id) => MessageRow::Parking(Box::new(self.parking[&id].clone())),
+            MessageKey::Job(key) => MessageRow::Job(Box::new(self.jobs[&key])),
+            MessageKey::JobQueue(key) => MessageRow::JobQueue(self.job_queues[&key]),
+            MessageKey::KeyRate(key) => MessageRow::KeyRate(self.key_rates[&key]),
+            MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
         })
     }
 
@@ -73,6 +81,14 @@ impl MessageTables {
                 self.replies.insert(key, expires, reply)
             }
             (MessageKey::Parking(id), MessageRow::Parking(parking)) => self.put_parking(id, Some(*parking)),
+            (MessageKey::Job(key), MessageRow::Job(job)) => _ = self.jobs.insert(key, *job),
+            (MessageKey::JobQueue(key), MessageRow::JobQueue(row)) => _ = self.job_queues.insert(key, row),
+            (MessageKey::KeyRate(key), MessageRow::KeyRate(row)) if key.slot.0 < SLOTS => {
+                _ = self.key_rates.insert(key, row)
+            }
+            (MessageKey::Source(key), MessageRow::Source(row)) if key.slot.0 < SLOTS => {
+                _ = self.sources.insert(key, row)
+            }
             (_, _) => return false,
         }
         true
@@ -87,6 +103,10 @@ impl MessageTables {
             MessageKey::Acks(key) => self.acks.remove(key),
             MessageKey::Reply(key) => self.replies.remove(key),
             MessageKey::Parking(id) => self.put_parking(id, None),
+            MessageKey::Job(key) => _ = self.jobs.remove(&key),
+            MessageKey::JobQueue(key) => _ = self.job_queues.remove(&key),
+            MessageKey::KeyRate(key) => _ = self.key_rates.remove(&key),
+            MessageKey::Source(key) => _ = self.sources.remove(&key),
         }
     }
 
@@ -117,13 +137,17 @@ impl MessageTables {
             .chain(keys!(self.acks.rows(), MessageKey::Acks))
             .chain(keys!(self.replies.rows(), MessageKey::Reply))
             .chain(keys!(&self.parking, MessageKey::Parking))
+            .chain(keys!(&self.jobs, MessageKey::Job))
+            .chain(keys!(&self.job_queues, MessageKey::JobQueue))
+            .chain(keys!(&self.key_rates, MessageKey::KeyRate))
+            .chain(keys!(&self.sources, MessageKey::Source))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
         let queues = self
             .queues
-            .keys()
-            .map(|id| (*id, QueueIndex::default()))
+            .iter()
+            .map(|(id, state)| (*id, QueueIndex::new(&state.queue)))
             .collect();
         self.index = Index {
             queues,
@@ -136,6 +160,7 @@ impl MessageTables {
         {
             return Err(LoadError::Lane { lane: orphan.lane });
         }
+        let mut live = Vec::new();
         for id in self.lanes.keys().copied().collect::<Vec<_>>() {
             let lane = &self.lanes[&id];
             if self.live_lane(id).is_none() {
@@ -154,10 +179,15 @@ impl MessageTables {
                 self.index
                     .update_page(lane, *page, PageSummary::default(), PageSummary::of(records));
             }
-            if lane.turn.is_some() != self.classify(id) {
+            live.push(id);
+        }
+        // A lane's readiness depends on the other lanes of its key.
+        for id in live {
+            if self.lanes[&id].turn.is_some() != self.classify(id) {
                 return Err(LoadError::Lane { lane: id });
             }
         }
+        self.index_jobs()?;
         self.index_parking()
     }
 

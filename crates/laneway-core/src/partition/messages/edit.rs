@@ -1,7 +1,7 @@
 //! The primitive changes that keep rows, indexes and the checkpoint tracker consistent.
 
 use super::Engine;
-use super::index::{MessageCounts, PageSummary, rekey};
+use super::index::{MessageCounts, PageSummary, ready_rank, rekey};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::messages::{Delivery, DeliveryState, MessageKey, MessageLane, Position, QueueState};
 use crate::reply::{Effect, StoreChange};
@@ -60,6 +60,22 @@ impl Engine<'_> {
         let records = self.tables.pages.entry(page).or_default();
         let old = PageSummary::of(records);
         edit(records);
+        let (queue, is_scheduled) = (lane.queue, lane.name.is_scheduled());
+        let mut gone = Vec::new();
+        if is_scheduled || !self.tables.jobs.is_empty() {
+            let done = records
+                .iter()
+                .filter(|record| record.state == DeliveryState::Done);
+            gone.extend(done.map(|record| {
+                (
+                    record.nonce,
+                    Position {
+                        offset: record.offset,
+                        ..page
+                    },
+                )
+            }));
+        }
         records.retain(|record| {
             let offset = record.offset;
             if record.state != DeliveryState::Done || offset >= lane.next {
@@ -82,6 +98,17 @@ impl Engine<'_> {
             self.remove_row(MessageKey::Page(page));
         } else if records.len() * 2 < records.capacity() {
             records.shrink_to_fit();
+        }
+        for (tag, position) in gone {
+            if is_scheduled {
+                self.tables
+                    .index
+                    .queue_mut(queue)
+                    .jobs
+                    .ids
+                    .remove(&(tag, position));
+            }
+            self.forget_jobs(position, position.offset.plus(1));
         }
     }
 
@@ -114,15 +141,22 @@ impl Engine<'_> {
     /// Restores a lane's invariants after a change. A lane that stays ready keeps its turn.
     pub(super) fn refresh(&mut self, id: LaneId) {
         self.advance_next(id);
-        let ready = self.tables.classify(id);
-        if ready != self.tables.lanes[&id].turn.is_some() {
-            self.set_ready(id, ready);
-        }
+        self.update_ready(id);
         let queue = self.tables.lanes[&id].queue;
+        if self.tables.index.queues[&queue].keys.is_some() {
+            self.refresh_key(id);
+        }
         if self.tables.queues[&queue].queue.parks() || self.tables.parking.contains_key(&id) {
             self.may_park.push(id);
         }
         self.notify(queue);
+    }
+
+    pub(super) fn update_ready(&mut self, id: LaneId) {
+        let ready = self.tables.classify(id);
+        if ready != self.tables.lanes[&id].turn.is_some() {
+            self.set_ready(id, ready);
+        }
     }
 
     /// Tells long polls to look at the queue again.
@@ -141,9 +175,11 @@ impl Engine<'_> {
             state.turn_next += 1;
             state.turn_next
         });
-        let old = std::mem::replace(&mut self.lane_mut(id).turn, turn);
-        let index = self.tables.index.queue_mut(queue);
-        rekey(&mut index.ready, id, old, turn);
+        let lane = self.lane_mut(id);
+        let old = ready_rank(lane);
+        lane.turn = turn;
+        let new = ready_rank(lane);
+        rekey(&mut self.tables.index.queue_mut(queue).ready, id, old, new);
     }
 
     /// Moves `next` past the offsets that have records.

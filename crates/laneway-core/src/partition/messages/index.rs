@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MessageTables;
+use super::jobs::index::JobIndex;
+use super::jobs::keys::KeyIndex;
 use super::stuck::{StuckIndex, StuckSummary};
 use crate::ids::{LaneId, QueueId};
-use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position};
+use crate::messages::jobs::{NOT_DUE, PRIORITY_MAX, SlotKey};
+use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position, Queue};
 use crate::time::{LeaseTime, WallTime};
 
 #[derive(Debug, Default, PartialEq)]
@@ -15,6 +18,9 @@ pub(super) struct Index {
     pub(super) dead: BTreeMap<(QueueId, u64), BTreeSet<LaneId>>,
     /// The earliest deadline of each queue.
     pub(super) deadlines: BTreeSet<(LeaseTime, QueueId)>,
+    /// When each queue next has a message to release or expire.
+    pub(super) due: BTreeSet<(WallTime, QueueId)>,
+    pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -22,7 +28,7 @@ pub(super) struct QueueIndex {
     pub(super) lanes: BTreeSet<LaneId>,
     pub(super) names: BTreeMap<LaneName, LaneId>,
     pub(super) lanes_by_age: BTreeSet<(WallTime, LaneId)>,
-    /// Lanes with a message to deliver, by turn.
+    /// Lanes with a message to deliver, by [`ready_rank`].
     pub(super) ready: BTreeSet<(u64, LaneId)>,
     /// Lanes with a message to dead-letter. In a queue that parks, the parked lanes.
     pub(super) movable: BTreeSet<LaneId>,
@@ -33,7 +39,7 @@ pub(super) struct QueueIndex {
     pub(super) moved_pages: BTreeSet<(Age, Position)>,
     /// Lanes with a parking row, which retention spares.
     pub(super) kept: BTreeSet<LaneId>,
-    /// `lanes_by_age` without the kept lanes, so that retention never looks at them.
+    /// `lanes_by_age` without the kept and the scheduled lanes, so that retention never looks at them.
     pub(super) expiring_lanes: BTreeSet<(WallTime, LaneId)>,
     /// `moved_pages` without those of kept lanes.
     pub(super) expiring_pages: BTreeSet<(Age, Position)>,
@@ -43,6 +49,9 @@ pub(super) struct QueueIndex {
     /// Counts of dead letters, by the queue they came from.
     pub(super) by_source: BTreeMap<QueueId, MessageCounts>,
     pub(super) stuck: StuckIndex,
+    pub(super) jobs: JobIndex,
+    /// Present while the queue has per-key limits.
+    pub(super) keys: Option<Box<KeyIndex>>,
 }
 
 /// Messages by state.
@@ -69,7 +78,7 @@ impl MessageCounts {
         }
     }
 
-    fn replace(&mut self, old: Self, new: Self) {
+    pub(super) fn replace(&mut self, old: Self, new: Self) {
         self.visible = self.visible + new.visible - old.visible;
         self.in_flight = self.in_flight + new.in_flight - old.in_flight;
         self.delayed = self.delayed + new.delayed - old.delayed;
@@ -81,7 +90,8 @@ impl MessageCounts {
 /// What a page contributes to the indexes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PageSummary {
-    counts: MessageCounts,
+    pub(super) counts: MessageCounts,
+    due: Option<WallTime>,
     exhausted: bool,
     deadline: Option<LeaseTime>,
     age: Option<Age>,
@@ -102,7 +112,14 @@ impl PageSummary {
                 DeliveryState::Done => continue,
             }
             summary.exhausted |= record.state == DeliveryState::Exhausted;
-            if let DeliveryState::InFlight(until) | DeliveryState::Delayed(until) = record.state {
+            if let Some(due) = record.due() {
+                summary.due = summary
+                    .due
+                    .into_iter()
+                    .chain([due])
+                    .filter(|due| *due != NOT_DUE)
+                    .min();
+            } else if let DeliveryState::InFlight(until) | DeliveryState::Delayed(until) = record.state {
                 summary.deadline = Some(summary.deadline.map_or(until, |other| other.min(until)));
             }
             if let Some(age) = record.age {
@@ -123,8 +140,15 @@ impl Index {
         index.lanes.insert(id);
         index.names.insert(lane.name.clone(), id);
         index.lanes_by_age.insert((lane.oldest, id));
-        index.expiring_lanes.insert((lane.oldest, id));
-        rekey(&mut index.ready, id, None, lane.turn);
+        set_member(
+            &mut index.expiring_lanes,
+            (lane.oldest, id),
+            !lane.name.is_scheduled(),
+        );
+        rekey(&mut index.ready, id, None, ready_rank(lane));
+        if let Some(keys) = &mut index.keys {
+            keys.set_lane(id, lane, true);
+        }
         index.recount(lane, MessageCounts::default(), MessageCounts::unread(lane.unread));
     }
 
@@ -148,16 +172,34 @@ impl Index {
         set_member(&mut index.exhausted_pages, page, new.exhausted);
         let new_deadline = index.next_deadline();
         rekey(&mut self.deadlines, lane.queue, old_deadline, new_deadline);
+        self.set_page_due(lane.queue, page, old.due, new.due);
     }
 }
 
+/// A ready lane's place in the order of receives: by priority, and then by turn.
+pub(super) fn ready_rank(lane: &MessageLane) -> Option<u64> {
+    let below_top = u64::from(PRIORITY_MAX - lane.name.priority_and_key().0);
+    lane.turn.map(|turn| below_top << 60 | turn)
+}
+
 impl QueueIndex {
+    pub(super) fn new(queue: &Queue) -> Self {
+        Self {
+            keys: KeyIndex::of(queue),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn next_deadline(&self) -> Option<LeaseTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
     pub(super) fn recount(&mut self, lane: &MessageLane, old: MessageCounts, new: MessageCounts) {
         self.counts.replace(old, new);
+        self.jobs.recount(lane, old, new);
+        if let Some(keys) = &mut self.keys {
+            keys.recount(lane, old.in_flight, new.in_flight);
+        }
         if let Some(source) = lane.name.source {
             let counts = self.by_source.entry(source).or_default();
             counts.replace(old, new);
@@ -206,7 +248,11 @@ impl MessageTables {
         };
         set_member(&mut index.movable, id, movable);
         set_member(&mut index.trimmable, id, trimmable);
-        ready
+        if index.keys.is_some() {
+            self.classify_key(id, ready)
+        } else {
+            ready
+        }
     }
 }
 

@@ -30,10 +30,11 @@ impl Engine<'_> {
 
     fn intervene_at(&mut self, queue: QueueId, position: Position, action: MessageAction) -> Intervened {
         let tables = &*self.tables;
-        let message = tables
-            .lane(queue, position.lane)
-            .and_then(|_| tables.messages_from(position).next())
-            .filter(|message| message.position == position && message.state() != DeliveryState::Held);
+        // A scheduled message is in no group yet, so it can only be deleted.
+        let message = tables.message_at(queue, position).filter(|message| {
+            message.state() != DeliveryState::Held
+                && (message.due().is_none() || action == MessageAction::Delete)
+        });
         let Some(state) = message.map(|message| message.state()) else {
             return Intervened::HeadMoved;
         };

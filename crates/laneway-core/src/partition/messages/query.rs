@@ -144,9 +144,11 @@ impl MessageTables {
         }
     }
 
-    /// The earliest visibility deadline or end of a delay, over all queues.
+    /// The earliest visibility deadline, end of a delay or refill of a key's rate, over all queues.
     pub fn next_deadline(&self) -> Option<LeaseTime> {
-        self.index.deadlines.first().map(|(deadline, _)| *deadline)
+        let of_key = self.index.key_deadlines.first().map(|(deadline, _)| *deadline);
+        let of_message = self.index.deadlines.first().map(|(deadline, _)| *deadline);
+        of_key.into_iter().chain(of_message).min()
     }
 
     /// Whether an entry stamped `now` would change the state of one of the queue's messages.

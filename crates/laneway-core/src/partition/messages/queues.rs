@@ -14,7 +14,14 @@ impl Engine<'_> {
     pub(super) fn put_queue(&mut self, queue: Arc<Queue>) {
         let id = queue.queue_id();
         self.touch(MessageKey::Queue(id));
-        let total = self.tables.index.queues.entry(id).or_default().counts.total();
+        let total = self
+            .tables
+            .index
+            .queues
+            .entry(id)
+            .or_insert_with(|| QueueIndex::new(&queue))
+            .counts
+            .total();
         let state = self.tables.queues.entry(id).or_insert_with(|| QueueState {
             queue: Arc::clone(&queue),
             generation: 0,
@@ -33,6 +40,9 @@ impl Engine<'_> {
                 held: Vec::new(),
                 imports: BTreeMap::new(),
             });
+        }
+        if old.key_limit() != queue.key_limit() {
+            self.switch_key_limit(old.key_limit(), &queue);
         }
         if old.parks() != queue.parks() {
             self.switch_parking(&queue);
@@ -65,7 +75,8 @@ impl Engine<'_> {
     pub(super) fn purge(&mut self, queue: QueueId) -> u64 {
         let purged = self.tables.counts(queue).total();
         self.retire_lanes(queue);
-        self.tables.index.queues.insert(queue, QueueIndex::default());
+        let index = QueueIndex::new(&self.tables.queues[&queue].queue);
+        self.tables.index.queues.insert(queue, index);
         self.queue_mut(queue).generation += 1;
         purged
     }
@@ -73,6 +84,7 @@ impl Engine<'_> {
     pub(super) fn delete_queue(&mut self, queue: QueueId) {
         if self.tables.queues.contains_key(&queue) {
             self.retire_lanes(queue);
+            self.delete_job_rows(queue);
             self.remove_row(MessageKey::Queue(queue));
         }
     }
@@ -83,6 +95,7 @@ impl Engine<'_> {
         let index = &mut self.tables.index;
         let retired = index.queues.remove(&queue).expect("a live queue has an index");
         rekey(&mut index.deadlines, queue, retired.next_deadline(), None);
+        rekey(&mut index.due, queue, retired.jobs.next_due(), None);
         if !retired.lanes.is_empty() {
             index
                 .dead

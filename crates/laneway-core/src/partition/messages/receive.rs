@@ -5,18 +5,25 @@ use std::sync::Arc;
 use super::index::pages_of;
 use super::{Engine, MessageTables, plus_seconds};
 use crate::ids::{LaneId, QueueId};
+use crate::messages::jobs::Grant;
 use crate::messages::{
     BATCH_MESSAGES_MAX, DeliveryState, Leased, NONCE_INDEX_MASK, Position, Queue, Receipt, Receive, Received,
     Rejection, TRACKED_MESSAGES_MAX,
 };
-use crate::time::WallTime;
+use crate::time::{LeaseTime, WallTime};
 
 /// Bounds a receive that keeps meeting exhausted messages.
 const LANE_VISITS_MAX: usize = 256;
 
 impl Engine<'_> {
-    pub(super) fn receive(&mut self, id: QueueId, receive: Receive) -> Result<Received, Rejection> {
+    pub(super) fn receive(
+        &mut self,
+        id: QueueId,
+        receive: Receive,
+        grant: Option<Grant>,
+    ) -> Result<Received, Rejection> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
+        self.tables.check_grant(&queue, grant)?;
         let settings = &queue.settings;
         let seconds = receive.visibility_seconds.unwrap_or(settings.visibility_seconds);
         let room = receive
@@ -27,47 +34,42 @@ impl Engine<'_> {
         }
         let wanted = room.min(u64::from(receive.messages_max.min(BATCH_MESSAGES_MAX)));
         let wanted = usize::try_from(wanted).expect("at most one batch");
-        let now = self.now;
+        let (now, priority_min) = (self.now, grant.map_or(0, |grant| grant.priority_min));
         let mut messages = Vec::new();
-        let mut found_any = false;
+        let (mut visited_any, mut found_any) = (false, false);
         for _ in 0..LANE_VISITS_MAX {
             let first = self.tables.index.queues[&id].ready.first();
             let Some(&(_, lane)) = first.filter(|_| !settings.paused && messages.len() < wanted) else {
                 break;
             };
-            let positions = self.tables.deliverable(&queue, lane, wanted - messages.len());
-            found_any |= !positions.is_empty();
-            self.edit_messages(&positions, |position, record| {
-                if settings.is_exhausted(record.receive_count) {
-                    record.state = DeliveryState::Exhausted;
-                    return;
-                }
-                if record.receive_count == 0 {
-                    record.first_received = now.wall;
-                }
-                record.receive_count = record.receive_count.saturating_add(1);
-                record.last_received = now.lease;
-                record.nonce = receive.nonce & !NONCE_INDEX_MASK | messages.len() as u64;
-                record.state = DeliveryState::InFlight(plus_seconds(now.lease, seconds));
-                messages.push(Leased {
-                    receipt: Receipt {
-                        position,
-                        nonce: record.nonce,
-                    },
-                    receive_count: record.receive_count,
-                    first_received: record.first_received,
-                });
-            });
+            if priority_min > 0 && self.tables.top_priority(id) < Some(priority_min) {
+                break;
+            }
+            let messages_max = (wanted - messages.len()).min(self.tables.key_room(lane, now.lease));
+            let positions = self.tables.deliverable(&queue, lane, messages_max);
+            (visited_any, found_any) = (true, found_any || !positions.is_empty());
+            if self.expire_overdue(id, &positions) {
+                continue;
+            }
+            let before = messages.len();
+            self.lease(&queue, &positions, (receive.nonce, seconds), &mut messages);
+            self.charge_key(lane, messages.len() - before);
             if self.tables.lanes[&lane].turn.is_some() {
                 self.set_ready(lane, true);
             }
         }
-        if !found_any && wanted > 0 && self.tables.is_receivable(id) {
+        if visited_any && !found_any {
             return Err(Rejection::TrackedFull);
         }
-        // The reader must not drop the backlog of a group that was parked.
+        if let Some(grant) = grant.filter(|grant| grant.debt_us > 0 && !messages.is_empty()) {
+            let state = self.job_queue_mut(id);
+            state.busy_until = state
+                .busy_until
+                .max(LeaseTime(now.lease.0.saturating_add(grant.debt_us)));
+        }
+        // The reader must not drop the backlog of a group that was parked, nor what belongs in the dead-letter queue.
         let is_kept = |leased: &Leased| self.tables.parking.contains_key(&leased.receipt.position.lane);
-        let retention_cutoff = if messages.iter().any(is_kept) {
+        let retention_cutoff = if messages.iter().any(is_kept) || self.tables.dead_letters_expired(id) {
             WallTime(0)
         } else {
             settings.retention_cutoff(now.wall)
@@ -79,6 +81,37 @@ impl Engine<'_> {
             retention_cutoff,
             dead_letters_due: self.tables.has_dead_letters_due(id),
         })
+    }
+
+    fn lease(
+        &mut self,
+        queue: &Queue,
+        positions: &[Position],
+        (nonce, seconds): (u64, u32),
+        messages: &mut Vec<Leased>,
+    ) {
+        let now = self.now;
+        self.edit_messages(positions, |position, record| {
+            if queue.settings.is_exhausted(record.receive_count) {
+                record.state = DeliveryState::Exhausted;
+                return;
+            }
+            if record.receive_count == 0 {
+                record.first_received = now.wall;
+            }
+            record.receive_count = record.receive_count.saturating_add(1);
+            record.last_received = now.lease;
+            record.nonce = nonce & !NONCE_INDEX_MASK | messages.len() as u64;
+            record.state = DeliveryState::InFlight(plus_seconds(now.lease, seconds));
+            messages.push(Leased {
+                receipt: Receipt {
+                    position,
+                    nonce: record.nonce,
+                },
+                receive_count: record.receive_count,
+                first_received: record.first_received,
+            });
+        });
     }
 }
 

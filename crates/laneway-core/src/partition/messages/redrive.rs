@@ -10,6 +10,7 @@
 
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
+use crate::messages::jobs::MovedKey;
 use crate::messages::{
     ActiveRedrive, DeliveryState, FinishBatch, Import, Imported, LaneName, MessageCommand, Operation,
     Position, RedriveCounts, RedriveEstimate, RedriveProgress, Rejection, ResourceId,
@@ -131,7 +132,7 @@ impl Engine<'_> {
             let is_idle = matches!(
                 message.state(),
                 DeliveryState::Visible | DeliveryState::Delayed(_)
-            );
+            ) && message.due().is_none();
             if is_idle && destination.is_some_and(|destination| tables.queues.contains_key(&destination)) {
                 held.push(message.position);
             } else {
@@ -163,6 +164,7 @@ impl Engine<'_> {
         queue: QueueId,
         import: Import,
         reject_expired: bool,
+        keys: &[MovedKey],
     ) -> Result<Imported, Rejection> {
         let (_, progress) = self
             .tables
@@ -188,12 +190,17 @@ impl Engine<'_> {
                 }
                 continue;
             }
+            let Ok(key) = self.moved_key(copy.queue, keys, copy.from) else {
+                result.rejected.push(copy.from);
+                continue;
+            };
             let name = LaneName {
                 slot: copy.slot,
                 source: None,
                 group: copy.group,
             };
-            self.append_moved(copy.queue, name, copy.age, copy.block);
+            let position = self.append_moved(copy.queue, name, copy.age, copy.block);
+            self.hold_key(position, key);
             result.moved += 1;
         }
         self.progress_mut(queue)

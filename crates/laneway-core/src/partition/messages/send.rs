@@ -13,6 +13,15 @@ use crate::time::WallTime;
 impl Engine<'_> {
     pub(super) fn send(&mut self, queue: QueueId, send: SendBatch) -> Result<Vec<Sent>, Rejection> {
         self.check_send(queue, &send)?;
+        self.bind_key(queue, &send);
+        let mut results = Vec::new();
+        for lane in &send.lanes {
+            self.send_lane(queue, lane, &mut results);
+        }
+        Ok(results)
+    }
+
+    pub(super) fn bind_key(&mut self, queue: QueueId, send: &SendBatch) {
         if let Some(idempotency) = send.idempotency {
             self.changes.push(StoreChange::DedupRow {
                 queue,
@@ -22,24 +31,31 @@ impl Engine<'_> {
                 window_seconds: IDEMPOTENCY_WINDOW_SECONDS,
             });
         }
-        let mut results = Vec::new();
-        for lane in &send.lanes {
-            let mut next = self.store(queue, lane);
-            for item in &lane.items {
-                let sent = item.known.unwrap_or(Sent {
-                    offset: next,
-                    wall: self.now.wall,
-                    duplicate: false,
-                });
-                next = next.plus(u64::from(item.known.is_none()));
-                self.remember(queue, item, sent);
-                results.push(sent);
-            }
-        }
-        Ok(results)
     }
 
-    fn check_send(&self, queue: QueueId, send: &SendBatch) -> Result<(), Rejection> {
+    /// Returns the position of the first new item, if there is any.
+    pub(super) fn send_lane(
+        &mut self,
+        queue: QueueId,
+        lane: &SendLane,
+        results: &mut Vec<Sent>,
+    ) -> Option<Position> {
+        let first = self.store(queue, lane);
+        let mut next = first.map_or(Offset(0), |first| first.offset);
+        for item in &lane.items {
+            let sent = item.known.unwrap_or(Sent {
+                offset: next,
+                wall: self.now.wall,
+                duplicate: false,
+            });
+            next = next.plus(u64::from(item.known.is_none()));
+            self.remember(queue, item, sent);
+            results.push(sent);
+        }
+        first
+    }
+
+    pub(super) fn check_send(&self, queue: QueueId, send: &SendBatch) -> Result<(), Rejection> {
         let row = &self.tables.queues[&queue].queue;
         if row.version > send.version && !send.lanes.is_empty() {
             return Err(Rejection::Outdated);
@@ -60,11 +76,11 @@ impl Engine<'_> {
         Ok(())
     }
 
-    /// Appends the lane's new items, if any, and returns the offset of the first.
-    fn store(&mut self, queue: QueueId, lane: &SendLane) -> Offset {
+    /// Appends the lane's new items, if any, and returns the position of the first.
+    pub(super) fn store(&mut self, queue: QueueId, lane: &SendLane) -> Option<Position> {
         let count = u32::try_from(new_items(lane).count()).expect("a batch is small");
         if count == 0 {
-            return Offset(0);
+            return None;
         }
         let first = self.append(queue, name_of(lane), count, lane.block);
         self.lane_mut(first.lane).newest = self.now.wall;
@@ -85,10 +101,10 @@ impl Engine<'_> {
             record.state = DeliveryState::Delayed(deadlines.next().expect("one per position"));
         });
         self.refresh(first.lane);
-        first.offset
+        Some(first)
     }
 
-    fn remember(&mut self, queue: QueueId, item: &SendItem, sent: Sent) {
+    pub(super) fn remember(&mut self, queue: QueueId, item: &SendItem, sent: Sent) {
         let row = |key, window_seconds| StoreChange::DedupRow {
             queue,
             key,
@@ -106,7 +122,13 @@ impl Engine<'_> {
     }
 
     /// Appends a message from another queue. Moves ignore `lanes_max`: they are how the source's lanes get freed.
-    pub(super) fn append_moved(&mut self, queue: QueueId, name: LaneName, age: Option<Age>, block: Block) {
+    pub(super) fn append_moved(
+        &mut self,
+        queue: QueueId,
+        name: LaneName,
+        age: Option<Age>,
+        block: Block,
+    ) -> Position {
         let position = self.append(queue, name, 1, block);
         if age.is_some() {
             self.edit_messages(&[position], |_, record| record.age = age);
@@ -114,6 +136,7 @@ impl Engine<'_> {
             self.lane_mut(position.lane).newest = self.now.wall;
             self.refresh(position.lane);
         }
+        position
     }
 
     fn append(&mut self, queue: QueueId, name: LaneName, count: u32, block: Block) -> Position {

@@ -18,6 +18,11 @@ impl Engine<'_> {
         let queue = Arc::clone(&self.tables.queues[&id].queue);
         let now = self.now.lease;
         let mut results = Vec::with_capacity(settle.receipts.len());
+        // Extending a delivery that has ended would put its message in flight past the limits.
+        let is_limited = settle.lenient && (queue.limit().is_set() || queue.key_limit().is_set());
+        let is_lenient = |action: &SettleAction| {
+            settle.lenient && !(is_limited && matches!(action, SettleAction::Visibility { seconds: 1.. }))
+        };
         for receipts in settle
             .receipts
             .chunk_by(|a, b| a.0.position.page() == b.0.position.page())
@@ -29,7 +34,7 @@ impl Engine<'_> {
             }
             self.edit_page(page, |records| {
                 results.extend(receipts.iter().map(|(receipt, action)| {
-                    let record = find_delivery(records, *receipt, settle.lenient, now)?;
+                    let record = find_delivery(records, *receipt, is_lenient(action), now)?;
                     apply_action(record, action, &queue.settings, now)
                 }));
             });

@@ -74,7 +74,10 @@ impl MessageTables {
     ) -> impl Iterator<Item = (WallTime, MessageView<'_>)> {
         self.index.queues.get(&queue).into_iter().flat_map(move |index| {
             let stuck = index.stuck.pages.iter().take(limit).map(|(_, page)| page.lane);
-            let oldest = index.lanes_by_age.iter().take(limit).map(|(_, lane)| *lane);
+            let lanes = index.lanes_by_age.iter().map(|(_, lane)| *lane);
+            let oldest = lanes
+                .filter(|lane| !self.lanes[lane].name.is_scheduled())
+                .take(limit);
             stuck
                 .chain(oldest)
                 .filter_map(move |lane| Some((self.lanes[&lane].oldest, self.head_of(lane)?)))

@@ -1,4 +1,5 @@
 mod delivery;
+mod jobs;
 mod moves;
 mod parking;
 mod random;

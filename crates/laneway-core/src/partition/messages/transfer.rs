@@ -2,6 +2,7 @@
 
 use super::Engine;
 use crate::ids::QueueId;
+use crate::messages::jobs::MovedKey;
 use crate::messages::{
     DeliveryState, LaneName, MessageReply, ReceiptError, Rejection, TRACKED_MESSAGES_MAX, Transfer,
 };
@@ -11,6 +12,7 @@ impl Engine<'_> {
         &mut self,
         queue: QueueId,
         transfers: &[Transfer],
+        keys: &[MovedKey],
     ) -> Result<MessageReply, Rejection> {
         for (target, _) in transfers.iter().filter_map(|transfer| transfer.to) {
             self.tables.queue(target).ok_or(Rejection::QueueGone)?;
@@ -21,13 +23,18 @@ impl Engine<'_> {
         Ok(MessageReply::Settled {
             results: transfers
                 .iter()
-                .map(|transfer| self.transfer_one(queue, transfer))
+                .map(|transfer| self.transfer_one(queue, transfer, keys))
                 .collect(),
             dead_letters_due: false,
         })
     }
 
-    fn transfer_one(&mut self, queue: QueueId, transfer: &Transfer) -> Result<(), ReceiptError> {
+    fn transfer_one(
+        &mut self,
+        queue: QueueId,
+        transfer: &Transfer,
+        keys: &[MovedKey],
+    ) -> Result<(), ReceiptError> {
         let position = transfer.receipt.position;
         let lane = self.tables.lane(queue, position.lane).ok_or(ReceiptError::Gone)?;
         let name = LaneName {
@@ -35,14 +42,20 @@ impl Engine<'_> {
             ..lane.name.clone()
         };
         let message = self.tables.messages_from(position).next();
-        let message =
-            message.filter(|message| message.position == position && message.state() != DeliveryState::Held);
+        let message = message.filter(|message| {
+            message.position == position && message.state() != DeliveryState::Held && message.due().is_none()
+        });
         if message.ok_or(ReceiptError::Gone)?.receipt() != transfer.receipt {
             return Err(ReceiptError::Superseded);
         }
+        let key = transfer
+            .to
+            .map_or(Ok(None), |(target, _)| self.moved_key(target, keys, position));
+        let key = key.map_err(|()| ReceiptError::Superseded)?;
         self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
         if let Some((target, block)) = transfer.to {
-            self.append_moved(target, name, None, block);
+            let moved = self.append_moved(target, name, None, block);
+            self.hold_key(moved, key);
         }
         Ok(())
     }

@@ -91,13 +91,22 @@ impl Engine<'_> {
             return false;
         };
         let lane = *dead.get().first().expect("empty sets are removed");
-        if let Some((&page, _)) = self
+        let positions = Position::start_of(lane)..=Position::end_of(lane);
+        let page = self
             .tables
             .pages
-            .range(Position::start_of(lane)..=Position::end_of(lane))
+            .range(positions.clone())
             .next()
-        {
-            self.remove_row(MessageKey::Page(page));
+            .map(|(page, _)| MessageKey::Page(*page));
+        let job = || {
+            self.tables
+                .jobs
+                .range(positions)
+                .next()
+                .map(|(job, _)| MessageKey::Job(*job))
+        };
+        if let Some(key) = page.or_else(job) {
+            self.remove_row(key);
             return true;
         }
         dead.get_mut().remove(&lane);
@@ -116,6 +125,9 @@ impl Engine<'_> {
         index.lanes_by_age.remove(&(lane.oldest, id));
         index.expiring_lanes.remove(&(lane.oldest, id));
         index.trimmable.remove(&id);
+        if let Some(keys) = &mut index.keys {
+            keys.set_lane(id, lane, false);
+        }
         self.drop_lane(id);
     }
 
@@ -159,15 +171,7 @@ impl Engine<'_> {
             .queue
             .settings
             .retention_cutoff(self.now.wall);
-        let mut steps = STEPS_MAX;
-        for prefix in prefixes {
-            // Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
-            let is_kept = self.tables.parking.contains_key(&prefix.lane);
-            if self.tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff && !is_kept {
-                self.expire_prefix(queue, prefix, &mut steps);
-                self.refresh(prefix.lane);
-            }
-        }
+        let steps = self.expire_prefixes(queue, prefixes, cutoff);
         for _ in 0..steps {
             let oldest = self.tables.index.queues[&queue].expiring_pages.first();
             let Some(&(_, page)) = oldest.filter(|(age, _)| age.since < cutoff) else {
@@ -185,6 +189,26 @@ impl Engine<'_> {
         }
     }
 
+    /// Returns how many steps are left.
+    pub(super) fn expire_prefixes(
+        &mut self,
+        queue: QueueId,
+        prefixes: &[ExpiredPrefix],
+        cutoff: WallTime,
+    ) -> usize {
+        let mut steps = STEPS_MAX;
+        for prefix in prefixes {
+            // Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
+            let is_kept = self.tables.parking.contains_key(&prefix.lane);
+            let lane = self.tables.lane(queue, prefix.lane);
+            if lane.is_some_and(|lane| !lane.name.is_scheduled()) && prefix.cutoff <= cutoff && !is_kept {
+                self.expire_prefix(queue, prefix, &mut steps);
+                self.refresh(prefix.lane);
+            }
+        }
+        steps
+    }
+
     fn expire_prefix(&mut self, queue: QueueId, prefix: &ExpiredPrefix, steps: &mut usize) {
         let id = prefix.lane;
         let end = prefix.end.min(self.tables.lanes[&id].tail);
@@ -198,6 +222,13 @@ impl Engine<'_> {
                 lane.next = stop;
                 lane.garbage += stop.0 - next.0;
                 self.adjust_unread(id, 0, stop.0 - next.0);
+                self.forget_jobs(
+                    Position {
+                        lane: id,
+                        offset: next,
+                    },
+                    stop,
+                );
                 self.advance_next(id);
             } else if stop < end {
                 self.edit_page(

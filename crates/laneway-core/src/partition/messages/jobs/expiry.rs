@@ -1,0 +1,126 @@
+//! Expiring messages by their time to live, and moving expired messages to the dead-letter queue.
+
+use crate::ids::QueueId;
+use crate::messages::jobs::{Job, REASON_EXPIRED};
+use crate::messages::limits::Flag;
+use crate::messages::{DeliveryState, ExpiredPrefix, Position};
+use crate::partition::messages::{Engine, MessageTables};
+use crate::time::WallTime;
+
+/// Messages that one command looks at.
+const MESSAGES_MAX: usize = 4_096;
+
+impl MessageTables {
+    pub(in crate::partition::messages) fn dead_letters_expired(&self, queue: QueueId) -> bool {
+        let row = &self.queues[&queue].queue;
+        let target = row.settings.dead_letter.as_ref();
+        target.is_some_and(|policy| self.queues.contains_key(&policy.queue.queue_id()))
+            && row.has(Flag::DeadLetterOnExpiry)
+            && !row.parks()
+    }
+}
+
+impl Engine<'_> {
+    pub(super) fn expire_jobs(&mut self, queue: QueueId) {
+        let now = self.now.wall;
+        let checks = self.tables.index.queues[&queue].jobs.checks.iter();
+        let due = checks.take_while(|(check, _)| *check <= now).take(MESSAGES_MAX);
+        let mut positions: Vec<_> = due.map(|(_, position)| *position).collect();
+        positions.sort_unstable();
+        self.expire_messages(queue, positions.clone());
+        // A message in flight may finish. It expires if it comes back.
+        for position in positions {
+            if let Some(&job) = self.tables.jobs.get(&position) {
+                let check = Some(now.plus_seconds(1));
+                self.put_job(position, Job { check, ..job });
+            }
+        }
+    }
+
+    /// Expires those of the messages whose time to live has ended, and returns whether there were any.
+    pub(in crate::partition::messages) fn expire_overdue(
+        &mut self,
+        queue: QueueId,
+        positions: &[Position],
+    ) -> bool {
+        let is_overdue = |at: &&Position| {
+            let expires = self.tables.jobs.get(at).and_then(Job::expires);
+            expires.is_some_and(|expires| expires <= self.now.wall)
+        };
+        let overdue: Vec<_> = positions.iter().filter(is_overdue).copied().collect();
+        let any = !overdue.is_empty();
+        self.expire_messages(queue, overdue);
+        any
+    }
+
+    pub(super) fn expire_counted(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
+        if self.tables.dead_letters_expired(queue) {
+            return self.dead_letter_old(queue, prefixes);
+        }
+        let before = self.tables.counts(queue).total();
+        self.expire(queue, prefixes);
+        self.count_expired(queue, before - self.tables.counts(queue).total());
+    }
+
+    /// Marks messages that are past retention for their move. A prefix counts as expired once they have all left it.
+    fn dead_letter_old(&mut self, queue: QueueId, prefixes: &[ExpiredPrefix]) {
+        let tables = &*self.tables;
+        let cutoff: WallTime = tables.queues[&queue]
+            .queue
+            .settings
+            .retention_cutoff(self.now.wall);
+        let messages = |prefix: ExpiredPrefix| {
+            let all = tables.messages_from(Position::start_of(prefix.lane));
+            all.map(|message| message.position)
+                .take_while(move |at| at.offset < prefix.end)
+        };
+        let (empty, old): (Vec<ExpiredPrefix>, Vec<_>) = prefixes
+            .iter()
+            .filter(|prefix| tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff)
+            .partition(|prefix| messages(**prefix).next().is_none());
+        let pages = tables.index.queues[&queue].expiring_pages.iter();
+        let moved = pages
+            .take_while(|(age, _)| age.since < cutoff)
+            .flat_map(|(_, page)| {
+                let records = tables.pages[page].iter();
+                let old = records.filter(|record| record.age.is_some_and(|age| age.since < cutoff));
+                old.map(|record| Position {
+                    offset: record.offset,
+                    ..*page
+                })
+            });
+        let mut positions: Vec<_> = old
+            .into_iter()
+            .flat_map(messages)
+            .chain(moved)
+            .take(MESSAGES_MAX)
+            .collect();
+        positions.sort_unstable();
+        positions.dedup();
+        self.expire_prefixes(queue, &empty, cutoff);
+        self.expire_messages(queue, positions);
+    }
+
+    /// Drops the messages that are not in flight, or marks them for the dead-letter queue.
+    fn expire_messages(&mut self, queue: QueueId, mut positions: Vec<Position>) {
+        positions.retain(|position| self.tables.idle_message(queue, *position).is_ok());
+        if positions.is_empty() {
+            return;
+        }
+        let moves = self.tables.dead_letters_expired(queue);
+        self.edit_messages(&positions, |_, record| {
+            if moves {
+                (record.state, record.last_error) = (DeliveryState::Exhausted, Some(REASON_EXPIRED.into()));
+            } else {
+                record.state = DeliveryState::Done;
+            }
+        });
+        self.count_expired(queue, positions.len() as u64);
+    }
+
+    fn count_expired(&mut self, queue: QueueId, count: u64) {
+        if count > 0 {
+            self.job_queue_mut(queue).expired += count;
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Releasing, rescheduling and cancelling messages. A message changes lanes as a copy, which the leader makes.
+
+use crate::ids::QueueId;
+use crate::messages::jobs::{Job, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged};
+use crate::messages::{DeliveryState, LaneName, Position};
+use crate::partition::messages::Engine;
+use crate::time::WallTime;
+
+impl Engine<'_> {
+    /// Returns when the message is due.
+    pub(super) fn requeue(&mut self, queue: QueueId, copy: Requeue) -> Result<WallTime, Unchanged> {
+        let message = self.tables.idle_message(queue, copy.from)?;
+        let (name, now) = (&self.tables.lanes[&copy.from.lane].name, self.now.wall);
+        let (group, due) = match copy.to {
+            RequeueTo::Ready(group) => (
+                group,
+                message.due().filter(|due| *due <= now).ok_or(Unchanged::Gone)?,
+            ),
+            RequeueTo::Later(_) if name.source.is_some() => return Err(Unchanged::DeadLetter),
+            RequeueTo::Later(due) => (SCHEDULED_GROUP.to_owned(), due.resolve(now)),
+        };
+        let name = LaneName {
+            slot: name.slot,
+            source: None,
+            group,
+        };
+        let job = Job {
+            tag: copy.tag,
+            sent: copy.sent,
+            due,
+            ..self.take_job(copy.from).unwrap_or_default()
+        };
+        self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
+        let position = self.append_moved(queue, name, None, copy.block);
+        self.add_jobs(position, &[job], true);
+        Ok(due)
+    }
+
+    pub(super) fn cancel(&mut self, queue: QueueId, position: Position) -> Result<WallTime, Unchanged> {
+        self.tables.idle_message(queue, position)?;
+        self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
+        Ok(self.now.wall)
+    }
+}

@@ -1,0 +1,302 @@
+//! Job controls. Every command also checks that the indexes follow from the rows.
+
+use super::*;
+use crate::messages::jobs::*;
+use crate::messages::limits::{Flag, Limit, Rate};
+
+const ACK: SettleAction = SettleAction::Ack;
+
+fn unique(on_duplicate: OnDuplicate) -> JobItem {
+    JobItem {
+        seed: 9,
+        unique: Some(on_duplicate),
+        ..JobItem::default()
+    }
+}
+
+fn later(seconds: u32) -> JobItem {
+    JobItem {
+        seed: seconds.into(),
+        due: Some(Due::AfterSeconds(seconds)),
+        ..JobItem::default()
+    }
+}
+
+impl Driver {
+    fn job(&mut self, operation: JobOperation) -> MessageReply {
+        self.run(SOURCE, Operation::Job(operation))
+    }
+
+    fn send_job(&mut self, job: JobItem) -> Sent {
+        let lane = SendLane {
+            slot: Slot(7),
+            group: job.due.map_or("", |_| SCHEDULED_GROUP).into(),
+            items: vec![SendItem::default()],
+            block: Block::default(),
+        };
+        let send = SendBatch {
+            version: self.next_version(),
+            idempotency: None,
+            lanes: vec![lane],
+        };
+        match self.job(JobOperation::Send(send, vec![job])) {
+            MessageReply::Sent(sent) => sent[0],
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn requeue(&mut self, from: Position, to: RequeueTo) -> MessageReply {
+        let (tag, sent, block) = (from.offset.0, WallTime(0), Block::default());
+        self.job(JobOperation::Requeue(vec![Requeue {
+            from,
+            tag,
+            sent,
+            to,
+            block,
+        }]))
+    }
+
+    /// Returns the offsets that the released messages had.
+    fn release_due(&mut self) -> Vec<u64> {
+        let due = self
+            .tables()
+            .messages_due(SOURCE, self.machine.stamps().wall, 100);
+        for from in &due {
+            self.requeue(*from, RequeueTo::Ready(String::new()));
+        }
+        due.iter().map(|from| from.offset.0).collect()
+    }
+
+    fn patch(&mut self, edit: impl FnOnce(&mut QueuePatch)) {
+        let mut patch = QueuePatch::default();
+        edit(&mut patch);
+        self.change(SOURCE, |queue| {
+            queue.settings.metadata = patch
+                .metadata
+                .into_iter()
+                .filter_map(|(key, value)| Some((key, value?)))
+                .collect();
+        });
+    }
+
+    fn granted(&mut self, epoch: u64, priority_min: u8) -> Result<Vec<u64>, Rejection> {
+        let token = Some(FencingToken {
+            epoch,
+            ..FencingToken::default()
+        });
+        let grant = Grant {
+            version: self.next_version(),
+            token,
+            priority_min,
+            debt_us: 0,
+        };
+        let receive = self.receive_request(100);
+        match self.job(JobOperation::Receive(receive, grant)) {
+            MessageReply::Received(received) => Ok(offsets(&received.messages)),
+            MessageReply::Rejected(rejection) => Err(rejection),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn scheduled_messages_outlast_retention_and_come_by_due_time() {
+    let mut driver = Driver::new(QueueType::Fifo);
+    for seconds in [900_000, 800_000, 900_000] {
+        driver.send_job(later(seconds));
+    }
+    let lane = driver.tables().lanes_by_age(SOURCE, None).next().unwrap().0;
+    driver.pass(799_999);
+    driver.expire(lane, Offset(3));
+    let early = driver.requeue(
+        Position {
+            lane,
+            offset: Offset(1),
+        },
+        RequeueTo::Ready(String::new()),
+    );
+    assert_eq!(early, MessageReply::Changed(vec![Err(Unchanged::Gone)]));
+    assert_eq!(
+        (driver.counts(SOURCE), driver.tables().next_deadline()),
+        ([0, 0, 3], None)
+    );
+    driver.pass(100_002);
+    assert_eq!(driver.release_due(), [1, 0, 2]);
+    assert_eq!(
+        (driver.counts(SOURCE), driver.tables().next_due()),
+        ([3, 0, 0], None)
+    );
+}
+
+#[test]
+fn released_message_is_found_by_its_tag_until_it_is_gone() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send_job(later(1));
+    driver.pass(1);
+    driver.release_due();
+    let at = driver.tables().find_tag(SOURCE, 0).unwrap();
+    let leased = driver.receive(SOURCE, 1);
+    assert_eq!(
+        driver.job(JobOperation::Cancel(at)),
+        MessageReply::Changed(vec![Err(Unchanged::InFlight)])
+    );
+    driver.settle(&leased, NACK).unwrap();
+    driver.job(JobOperation::Cancel(at));
+    assert_eq!(
+        (driver.tables().find_tag(SOURCE, 0), driver.counts(SOURCE)),
+        (None, [0; 3])
+    );
+}
+
+#[test]
+fn one_successor_waits_behind_a_unique_message_in_flight() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let first = driver.send_job(unique(OnDuplicate::Ignore));
+    for on_duplicate in [OnDuplicate::Ignore, OnDuplicate::Replace] {
+        let again = driver.send_job(unique(on_duplicate));
+        assert_eq!((again.duplicate, again.wall), (true, first.wall));
+    }
+    let leased = driver.receive(SOURCE, 9);
+    assert_eq!(offsets(&leased), [1]);
+    let duplicates = [(); 3].map(|()| driver.send_job(unique(OnDuplicate::Replace)).duplicate);
+    assert_eq!(duplicates, [false, true, true]);
+    driver.pass(1);
+    assert_eq!((driver.release_due(), driver.counts(SOURCE)), (vec![], [0, 1, 1]));
+    driver.settle(&leased, ACK).unwrap();
+    assert_eq!(driver.release_due().len(), 1);
+    assert!(driver.send_job(unique(OnDuplicate::Ignore)).duplicate);
+    driver.run(SOURCE, Operation::Purge);
+    assert!(!driver.send_job(unique(OnDuplicate::Ignore)).duplicate);
+}
+
+#[test]
+fn expired_message_is_never_delivered_but_one_in_flight_may_finish() {
+    for moves in [false, true] {
+        let mut driver = Driver::new(QueueType::Standard);
+        driver.patch(|patch| patch.set_flag(Flag::DeadLetterOnExpiry, moves));
+        for seed in 0..3 {
+            driver.send_job(JobItem {
+                seed,
+                ttl_ms: Some(5000),
+                ..JobItem::default()
+            });
+        }
+        let leased = driver.receive(SOURCE, 2);
+        driver.pass(5);
+        driver.job(JobOperation::Expire);
+        driver.settle(&leased[..1], ACK).unwrap();
+        driver.settle(&leased[1..], NACK).unwrap();
+        assert_eq!(driver.receive(SOURCE, 9), []);
+        driver.dead_letter();
+        assert_eq!(
+            (driver.counts(SOURCE), driver.counts(DLQ)[0]),
+            ([0; 3], if moves { 2 } else { 0 })
+        );
+        assert_eq!(
+            (
+                driver.tables().job_queue(SOURCE).expired,
+                driver.tables().next_due()
+            ),
+            (2, None)
+        );
+    }
+}
+
+#[test]
+fn receive_needs_the_latest_dispatchers_grant_and_keeps_to_its_priority() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.patch(|patch| patch.set_flag(Flag::Priorities, true));
+    for priority in [0, 9, 4] {
+        driver.send(&lane_group(priority, ""), &[0]);
+    }
+    let plain = driver.receive_request(1);
+    assert_eq!(
+        driver.run(SOURCE, Operation::Receive(plain)),
+        MessageReply::Rejected(Rejection::Outdated)
+    );
+    for epoch in [2, 1] {
+        driver.job(JobOperation::Fence(FencingToken {
+            epoch,
+            ..FencingToken::default()
+        }));
+    }
+    assert_eq!(driver.granted(1, 0), Err(Rejection::Outdated));
+    assert_eq!(driver.granted(2, 4), Ok(vec![1, 2]));
+    assert_eq!(driver.granted(2, 1), Ok(vec![]));
+    assert_eq!(driver.granted(2, 0), Ok(vec![0]));
+}
+
+#[test]
+fn key_at_its_limit_delays_no_other() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send("busy", &[0; 4]);
+    driver.send(&lane_group(1, "busy"), &[0]);
+    let before = driver.receive(SOURCE, 1);
+    let rate = Some(Rate {
+        count: 2,
+        per_seconds: 20,
+    });
+    driver.patch(|patch| {
+        patch.set_limits(
+            Limit::default(),
+            Some(Limit {
+                rate,
+                in_flight_max: Some(2),
+            }),
+        )
+    });
+    driver.send("quiet", &[0]);
+    let leased = driver.receive(SOURCE, 9);
+    assert_eq!((offsets(&before), offsets(&leased)), (vec![4], vec![0, 5]));
+    driver.settle(&[before, leased].concat(), ACK).unwrap();
+    assert_eq!(driver.tables().held_by_key(SOURCE, None), [true, false]);
+    let mut counts = Vec::new();
+    for seconds in [1, 1, 9] {
+        driver.pass(seconds);
+        counts.push(driver.receive(SOURCE, 9).len());
+    }
+    assert_eq!(counts, [1, 0, 1]);
+}
+
+#[test]
+fn source_sends_each_sequence_number_once_and_deleting_the_queue_leaves_no_rows() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let rate = Some(Rate {
+        count: 1,
+        per_seconds: 9_000,
+    });
+    driver.patch(|patch| {
+        patch.set_limits(
+            Limit::default(),
+            Some(Limit {
+                rate,
+                in_flight_max: None,
+            }),
+        )
+    });
+    driver.send("key", &[0]);
+    driver.receive(SOURCE, 1);
+    driver.send_job(JobItem {
+        ttl_ms: Some(1),
+        ..later(9)
+    });
+    driver.job(JobOperation::Fence(FencingToken::default()));
+    let duplicates = [5, 5, 4, 6].map(|sequence| {
+        let once = Some(Once { source: 1, sequence });
+        driver
+            .send_job(JobItem {
+                once,
+                ..JobItem::default()
+            })
+            .duplicate
+    });
+    assert_eq!(duplicates, [false, true, true, false]);
+    driver.delete(SOURCE);
+    driver.delete(DLQ);
+    driver.apply(MessageCommand::Trim);
+    assert_eq!(
+        driver.tables().keys_after(None).count(),
+        1,
+        "only the lane counter stays"
+    );
+}

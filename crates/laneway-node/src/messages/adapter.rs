@@ -1,0 +1,56 @@
+//! What an adapter needs to serve queues of its own without keeping a long poll on each. All reads are local and may lag.
+
+use std::sync::Arc;
+
+use laneway_core::ids::PartitionId;
+use laneway_replica::ready::{Consumer, ReadyKey};
+
+use super::{Messages, Queue, QueueRef};
+use crate::api::RequestError;
+
+impl Messages {
+    /// Rises when a queue is created, changed or deleted.
+    #[doc(hidden)]
+    pub fn catalog_version(&self) -> u64 {
+        self.replicas.catalog.version().0
+    }
+
+    /// Picks one node for work that needs no more. Two may overlap during a failover.
+    #[doc(hidden)]
+    pub fn leads_catalog(&self) -> bool {
+        self.replicas.leads(PartitionId::CATALOG)
+    }
+
+    #[doc(hidden)]
+    pub fn local_queue(&self, queue: &QueueRef) -> Option<Arc<Queue>> {
+        self.catalog(|catalog| catalog.find(&queue.project, &queue.key).cloned())
+    }
+
+    /// The queues of all projects that pass the filter.
+    #[doc(hidden)]
+    pub fn local_queues(&self, filter: impl Fn(&Queue) -> bool) -> Vec<Arc<Queue>> {
+        self.catalog(|catalog| catalog.queues().filter(|queue| filter(queue)).cloned().collect())
+    }
+
+    /// Whether a replica on this node has a visible message of the queue.
+    #[doc(hidden)]
+    pub fn has_ready(&self, queue: &Queue) -> bool {
+        let key = ReadyKey {
+            consumer: Consumer::Messages,
+            queue: queue.queue_id(),
+        };
+        !self.waiters.ready_partitions(&key).is_empty()
+    }
+
+    /// Checks that `bytes` more in the adapter's project `holder` stay within the `storedBytes` quota of `owner`.
+    #[doc(hidden)]
+    pub async fn check_held_bytes(&self, holder: &str, owner: &str, bytes: u64) -> Result<(), RequestError> {
+        self.quotas.admit_held(holder, owner, bytes).await.map(drop)
+    }
+
+    /// The project's `subscriptions` quota.
+    #[doc(hidden)]
+    pub fn subscriptions_quota(&self, project: &str) -> Option<u64> {
+        self.quotas.subscriptions_limit(project)
+    }
+}

@@ -1,0 +1,378 @@
+//! Receives from a queue that has limits or priorities, which no partition can apply alone.
+//!
+//! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases those. For limits,
+//! the leader of the queue's home partition is the only dispatcher, and its fence makes the partitions reject all others.
+//! For priorities alone, each gateway is its own.
+
+mod ledger;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
+use laneway_core::internal::jobs::{FencingToken, Grant, JobOperation};
+use laneway_core::messages::{Operation, Rejection};
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::ledger::{Ledger, Question, Status, Verdict};
+use super::job_status::Wait;
+use super::leader::Leader;
+use super::lease::{GrantedLease, Lease};
+use super::{Error, ErrorCode, Messages, Queue, ReceivedMessage};
+use crate::api::{ErrorClass, RequestError};
+use crate::routing::{AtLeader, Route, RouteTable};
+
+/// The longest that one call waits for a limit. A long poll then calls again.
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Well below the 100 ms after which a higher priority must be noticed.
+const SURVEY_AGE_MAX: Duration = Duration::from_millis(25);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A receive that waits for messages in flight to be settled surveys at doubling intervals.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Grants that may find nothing, or surveys that may be out of date, before a receive gives up.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Throttled receives that one gateway sends to the dispatcher at a time. Each holds memory for its response.
+const WAITING_MAX: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    /// Another call could get more.
+    More,
+    Done,
+    Empty,
+    Throttled,
+}
+
+/// `None` if nothing was leased.
+pub(super) type Dispatched = (Option<Vec<ReceivedMessage>>, Outcome);
+
+#[derive(Debug, Default)]
+pub(super) struct Dispatchers(Mutex<BTreeMap<QueueId, Arc<Dispatcher>>>);
+
+/// This node's state for one queue.
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    /// Held while a receive waits for its grant, so that receives get theirs in order and share surveys.
+    turn: tokio::sync::Mutex<()>,
+    /// The holder of the turn waits for a limit.
+    is_throttled: AtomicBool,
+    /// A receive has arrived or a grant has ended, which may have made room.
+    poke: Notify,
+    ledger: Mutex<Option<Ledger>>,
+    pub(super) waiting: Semaphore,
+}
+
+impl Dispatcher {
+    fn ledger(&self) -> MutexGuard<'_, Option<Ledger>> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A grant that is under way. Unless its outcome is recorded, it counts as lost.
+struct Permit<'a> {
+    dispatcher: &'a Dispatcher,
+    owner: FencingToken,
+    route: Route,
+    count: u32,
+    grant: Grant,
+    leased: Option<u32>,
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        // A newer ledger has fenced this grant, or has seen its messages.
+        if let Some(ledger) = self
+            .dispatcher
+            .ledger()
+            .as_mut()
+            .filter(|ledger| ledger.token == self.owner)
+        {
+            ledger.complete(self.route.partition(), self.count, self.leased, Instant::now());
+        }
+        self.dispatcher.poke.notify_one();
+    }
+}
+
+fn retry(message: impl std::fmt::Display) -> Error {
+    Error::new(ErrorCode::NoLeader, message)
+}
+
+impl Messages {
+    pub(super) fn dispatcher(&self, queue: QueueId) -> Arc<Dispatcher> {
+        let mut all = self.dispatchers.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !all.contains_key(&queue) {
+            self.catalog(|catalog| all.retain(|id, _| catalog.queue(*id).is_some()));
+        }
+        let new = || Dispatcher {
+            turn: tokio::sync::Mutex::default(),
+            is_throttled: AtomicBool::new(false),
+            poke: Notify::new(),
+            ledger: Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+        };
+        Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
+    }
+
+    /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
+    pub(super) async fn dispatch(
+        &self,
+        queue: &Queue,
+        lease: Lease,
+        wait: Duration,
+    ) -> Result<Dispatched, Error> {
+        if !queue.limit().is_set() {
+            return self.dispatch_here(lease, wait).await;
+        }
+        let (router, request) = (&self.router, Dispatch(lease, wait));
+        let home = router.partition_of_slot(queue.home_slot());
+        router
+            .at_group_with(self, router.leader_deadline(), home, request)
+            .await?
+    }
+
+    async fn dispatch_here(&self, mut lease: Lease, wait: Duration) -> Result<Dispatched, Error> {
+        self.router.catalog_reaches(lease.version.0).await?;
+        let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
+        let wanted = lease.receive.messages_max;
+        for _ in 0..ATTEMPTS_MAX {
+            let mut permit = match self
+                .await_grant(&dispatcher, lease.queue, wanted, deadline)
+                .await?
+            {
+                Ok(permit) => permit,
+                Err(outcome) => return Ok((None, outcome)),
+            };
+            (lease.receive.messages_max, lease.version) = (permit.count, permit.grant.version);
+            let request = GrantedLease(lease, permit.grant);
+            let (leased, messages) =
+                match Box::pin(self.router.at_route_by(Instant::now(), permit.route, request)).await {
+                    Ok(answer) => answer,
+                    Err(error) if error.error().class == ErrorClass::Unavailable => (0, Ok(None)),
+                    Err(error) => return Err(error.into_error().into()),
+                };
+            permit.leased = Some(leased);
+            let is_short = leased < permit.count;
+            drop(permit);
+            match messages {
+                Ok(None) => {}
+                Err(error) if error.code == ErrorCode::NoLeader && leased == 0 => {}
+                messages => {
+                    let next = dispatcher
+                        .ledger()
+                        .as_ref()
+                        .map(|ledger| ledger.decide(1, Instant::now()));
+                    let has_more = is_short || matches!(next, Some(Verdict::Grant(..)));
+                    return Ok((messages?, if has_more { Outcome::More } else { Outcome::Done }));
+                }
+            }
+        }
+        Err(retry("the queue changed during the request; retry"))
+    }
+
+    async fn await_grant<'a>(
+        &self,
+        dispatcher: &'a Dispatcher,
+        id: QueueId,
+        wanted: u32,
+        deadline: Instant,
+    ) -> Result<Result<Permit<'a>, Outcome>, Error> {
+        dispatcher.poke.notify_one();
+        let mut turn = pin!(dispatcher.turn.lock());
+        let _turn = loop {
+            match timeout_at(deadline.max(Instant::now() + PAUSE_MIN), &mut turn).await {
+                Ok(turn) => break turn,
+                Err(_) if dispatcher.is_throttled.load(Relaxed) => return Ok(Err(Outcome::Throttled)),
+                Err(_) if deadline.elapsed() > SURVEY_TIMEOUT => {
+                    return Err(retry("a partition of the queue is slow; retry"));
+                }
+                Err(_) => {}
+            }
+        };
+        let (mut pause, mut surveys) = (PAUSE_MIN, 0);
+        loop {
+            let queue = self
+                .catalog(|catalog| catalog.queue(id).cloned())
+                .ok_or(Rejection::QueueGone)?;
+            let (table, now) = (self.router.slots(), Instant::now());
+            let (limit, wait) = match self.decide(dispatcher, &queue, &table, wanted, surveys > 0)? {
+                Ok(permit) => return Ok(Ok(permit)),
+                Err(Some(Verdict::Rate(wait))) => (Wait::Rate, wait.max(PAUSE_MIN)),
+                Err(Some(Verdict::InFlight)) if surveys > 0 => (Wait::MaxInFlight, pause),
+                Err(Some(Verdict::Empty)) if surveys > 0 => return Ok(Err(Outcome::Empty)),
+                Err(Some(Verdict::Unfenced(partition))) if surveys > 0 => {
+                    return Err(retry(format!(
+                        "the queue's limits cannot be kept while partition {partition} is unavailable"
+                    )));
+                }
+                Err(_) if surveys == ATTEMPTS_MAX => {
+                    return Err(retry("the queue's dispatcher is changing; retry"));
+                }
+                Err(_) => {
+                    surveys += 1;
+                    Box::pin(self.survey(dispatcher, &queue, &table)).await;
+                    continue;
+                }
+            };
+            self.throttling.observe(id, limit);
+            if now >= deadline {
+                return Ok(Err(Outcome::Throttled));
+            }
+            dispatcher.is_throttled.store(true, Relaxed);
+            let _ = timeout_at(deadline.min(now + wait), dispatcher.poke.notified()).await;
+            self.throttling.observe(id, limit);
+            (pause, surveys) = (PAUSE_MAX.min(pause * 2), 0);
+        }
+    }
+
+    /// Makes a grant, or says why not. `Err(None)`: that takes a survey.
+    fn decide<'a>(
+        &self,
+        dispatcher: &'a Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+        wanted: u32,
+        is_surveyed: bool,
+    ) -> Result<Result<Permit<'a>, Option<Verdict>>, Error> {
+        let (mut slot, now) = (dispatcher.ledger(), Instant::now());
+        let is_current = |ledger: &Ledger| {
+            (ledger.version, ledger.partitions(), ledger.superseded_by)
+                == (queue.version, table.routes().len(), None)
+        };
+        let Some(ledger) = slot.as_mut().filter(|ledger| is_current(ledger)) else {
+            if queue.limit().is_set() && !self.replicas.leads(table.owner(queue.home_slot())) {
+                return Err(retry("another node dispatches the queue by now; retry"));
+            }
+            let last = slot
+                .as_ref()
+                .map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
+            *slot = Some(Ledger::new(
+                queue.version,
+                queue.limit(),
+                self.now().0.max(last + 1),
+                table.ids(),
+            ));
+            return Ok(Err(None));
+        };
+        let Some(surveyed) = ledger.surveyed.or_else(|| is_surveyed.then_some(now)) else {
+            return Ok(Err(None));
+        };
+        let verdict = ledger.decide(wanted, now);
+        let Verdict::Grant(partition, count, grant) = verdict else {
+            return Ok(Err(Some(verdict)));
+        };
+        if !is_surveyed && now - surveyed > SURVEY_AGE_MAX {
+            return Ok(Err(None));
+        }
+        ledger.reserve(partition, count);
+        dispatcher.is_throttled.store(false, Relaxed);
+        let route = table
+            .routes()
+            .nth(partition.0.into())
+            .expect("the ledger is for this table");
+        Ok(Ok(Permit {
+            dispatcher,
+            owner: ledger.token,
+            route,
+            count,
+            grant,
+            leased: None,
+        }))
+    }
+
+    /// The caller has the turn, so the ledger stays the same one.
+    async fn survey(&self, dispatcher: &Dispatcher, queue: &Queue, table: &RouteTable) {
+        let questions = dispatcher
+            .ledger()
+            .as_mut()
+            .map(|ledger| ledger.begin_survey(Instant::now()));
+        let ask = async |(route, question): (Route, Question)| {
+            if self.router.why_unavailable(route.partition()).is_some() {
+                return;
+            }
+            let survey = Survey {
+                queue: queue.queue_id(),
+                version: queue.version,
+                fence: question.fence,
+            };
+            let status = timeout(
+                SURVEY_TIMEOUT,
+                self.router.at_route_by(Instant::now(), route, survey),
+            )
+            .await;
+            if let (Ok(Ok(status)), Some(ledger)) = (status, dispatcher.ledger().as_mut()) {
+                ledger.report(question, status, Instant::now());
+            }
+        };
+        let calls: Vec<_> = table
+            .routes()
+            .zip(questions.unwrap_or_default())
+            .map(ask)
+            .collect();
+        join_all(calls).await;
+    }
+}
+
+/// A receive, with how long it may wait for a limit.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Dispatch(Lease, Duration);
+
+impl AtLeader<Messages> for Dispatch {
+    /// It writes only through calls of its own. Counting it as a write would make a split wait for it, and those calls for the split.
+    const WRITES: bool = false;
+    type Answer = Result<Dispatched, Error>;
+
+    async fn run(self, owner: &Messages, _: PartitionId) -> Result<Self::Answer, RequestError> {
+        Ok(Box::pin(owner.dispatch_here(self.0, self.1)).await)
+    }
+}
+
+/// Asks a partition what it holds, after raising its fence if one is given. It is safe to repeat.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    queue: QueueId,
+    version: CatalogVersion,
+    fence: Option<FencingToken>,
+}
+
+impl AtLeader for Survey {
+    const WRITES: bool = false;
+    type Answer = Status;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Status, RequestError> {
+        let Self {
+            queue,
+            version,
+            fence,
+        } = self;
+        let leader = Leader::at_version(replicas, group, version).await?;
+        if let Some(token) = fence {
+            leader
+                .run(queue, Operation::Job(JobOperation::Fence(token)))
+                .await?;
+        }
+        let status = leader.partition.look_linear(move |running| {
+            let tables = running.machine.messages();
+            let (state, counts) = (tables.job_queue(queue), tables.counts(queue));
+            Status {
+                fence: state.fence,
+                in_flight: counts.in_flight,
+                visible: counts.visible,
+                top_priority: tables.top_priority(queue),
+                debt_us: state.busy_until.0.saturating_sub(running.now().lease.0),
+            }
+        });
+        status.await
+    }
+}

@@ -1,0 +1,334 @@
+//! What a queue's job controls are doing: its counts, why each message waits, and how long limits held messages back.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::messages::{DeliveryState, Position};
+use laneway_core::partition::MessageTables;
+use laneway_core::time::Stamps;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::job::Header;
+use super::leader::Leader;
+use super::{Error, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue, QueueRef, WallTime};
+use crate::api::RequestError;
+use crate::routing::AtLeader;
+
+/// A saturated rate has a token now and then. It counts as reached if it had none this recently.
+const RECENT_US: u64 = 100_000;
+
+/// Two observations of a limit that are further apart are two separate waits.
+const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(1);
+
+/// Queues counted in one turn of the partition's actor.
+const QUEUES_PER_QUERY: usize = 1_024;
+
+/// Why a message is not being delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Wait {
+    Time,
+    Retry,
+    Paused,
+    Group,
+    UniqueKey,
+    Priority,
+    Rate,
+    MaxInFlight,
+    KeyRate,
+    KeyMaxInFlight,
+}
+
+impl Wait {
+    /// Its name in the API and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Time => "time",
+            Self::Retry => "retry",
+            Self::Paused => "paused",
+            Self::Group => "group",
+            Self::UniqueKey => "uniqueKey",
+            Self::Priority => "priority",
+            Self::Rate => "rate",
+            Self::MaxInFlight => "maxInFlight",
+            Self::KeyRate => "keyRate",
+            Self::KeyMaxInFlight => "keyMaxInFlight",
+        }
+    }
+
+    /// The per-key limits that hold back a lane, or any lane of the queue.
+    pub(super) fn of_keys(
+        tables: &MessageTables,
+        queue: QueueId,
+        at: Option<Position>,
+    ) -> impl Iterator<Item = Self> + use<> {
+        let held = tables.held_by_key(queue, at.map(|at| at.lane));
+        let limits = [Self::KeyRate, Self::KeyMaxInFlight].into_iter().zip(held);
+        limits.filter_map(|(limit, holds)| holds.then_some(limit))
+    }
+}
+
+/// The job controls of a queue, in one partition or in all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobCounts {
+    pub scheduled: u64,
+    pub expired: u64,
+    /// Visible messages and those in flight, for each priority that has any.
+    pub priorities: BTreeMap<u8, (u64, u64)>,
+    /// The limits that hold messages back now.
+    pub throttled_by: Vec<Wait>,
+    /// How long the most overdue message has waited for its release or expiry.
+    pub lag_ms: u64,
+    top_priority: Option<u8>,
+    debt_us: u64,
+}
+
+impl JobCounts {
+    fn of(tables: &MessageTables, now: Stamps, queue: QueueId) -> Self {
+        let (all, state) = (tables.counts(queue), tables.job_queue(queue));
+        let (mut priorities, mut rest) = (BTreeMap::new(), (all.visible, all.in_flight));
+        for (priority, counts) in tables.priority_counts(queue) {
+            priorities.insert(priority, (counts.visible, counts.in_flight));
+            rest = (rest.0 - counts.visible, rest.1 - counts.in_flight);
+        }
+        priorities.insert(0, rest);
+        Self {
+            scheduled: tables.scheduled(queue),
+            expired: state.expired,
+            priorities,
+            throttled_by: Wait::of_keys(tables, queue, None).collect(),
+            lag_ms: tables
+                .next_due_in(queue)
+                .map_or(0, |due| now.wall.0.saturating_sub(due.0) / 1000),
+            top_priority: tables.top_priority(queue),
+            debt_us: state.busy_until.0.saturating_sub(now.lease.0),
+        }
+    }
+
+    fn add(&mut self, share: Self) {
+        self.scheduled += share.scheduled;
+        self.expired += share.expired;
+        for (priority, (visible, in_flight)) in share.priorities {
+            let sum = self.priorities.entry(priority).or_default();
+            *sum = (sum.0 + visible, sum.1 + in_flight);
+        }
+        self.throttled_by.extend(share.throttled_by);
+        self.lag_ms = self.lag_ms.max(share.lag_ms);
+        self.top_priority = self.top_priority.max(share.top_priority);
+        self.debt_us = self.debt_us.max(share.debt_us);
+    }
+
+    /// Adds the limits that only the sum of all partitions shows.
+    fn finish(&mut self, queue: &Queue) {
+        self.priorities.retain(|_, counts| *counts != (0, 0));
+        let (limit, in_flight) = (
+            queue.limit(),
+            self.priorities.values().map(|counts| counts.1).sum::<u64>(),
+        );
+        if self.top_priority.is_some() {
+            let is_empty = self.debt_us > 0
+                && limit
+                    .rate
+                    .is_some_and(|rate| rate.available(self.debt_us + RECENT_US) == 0);
+            let is_full = limit.in_flight_max.is_some_and(|max| in_flight >= max.into());
+            self.throttled_by.extend(is_empty.then_some(Wait::Rate));
+            self.throttled_by.extend(is_full.then_some(Wait::MaxInFlight));
+        }
+        self.throttled_by.sort_unstable();
+        self.throttled_by.dedup();
+    }
+}
+
+/// The job controls of a peeked message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobState {
+    pub priority: u8,
+    pub unique_key: Option<String>,
+    pub due: Option<WallTime>,
+    pub expires: Option<WallTime>,
+    pub waits_for: Option<Wait>,
+}
+
+impl JobState {
+    /// What the message's partition knows. `None` if it does not have the message.
+    fn of(tables: &MessageTables, now: Stamps, queue: QueueId, at: Position) -> Option<Self> {
+        let (row, message, job) = (
+            tables.queue(queue)?,
+            tables.message_at(queue, at)?,
+            tables.job(at),
+        );
+        let head = || tables.messages_from(Position::start_of(at.lane)).next();
+        let (due, waits_for) = match (message.due(), message.state()) {
+            _ if job.is_some_and(|job| job.follows) => (job.map(|job| job.due), Some(Wait::UniqueKey)),
+            (Some(due), _) => (Some(due), Some(Wait::Time)),
+            (None, DeliveryState::Delayed(until)) => {
+                let due = WallTime(now.wall.0 + until.0.saturating_sub(now.lease.0));
+                (
+                    Some(due),
+                    Some(if message.receive_count() > 0 {
+                        Wait::Retry
+                    } else {
+                        Wait::Time
+                    }),
+                )
+            }
+            (None, DeliveryState::Visible) if row.settings.paused => (None, Some(Wait::Paused)),
+            (None, DeliveryState::Visible) if row.is_fifo() && head()?.state() != DeliveryState::Visible => {
+                (None, Some(Wait::Group))
+            }
+            (None, DeliveryState::Visible) => (None, Wait::of_keys(tables, queue, Some(at)).next()),
+            (None, _) => (None, None),
+        };
+        Some(Self {
+            due,
+            expires: job.and_then(|job| job.expires()),
+            waits_for,
+            ..Self::default()
+        })
+    }
+}
+
+impl Messages {
+    /// The job counts of each queue. Empty below feature level 3.
+    #[doc(hidden)]
+    pub async fn job_counts(&self, queues: &[Arc<Queue>]) -> Result<Vec<JobCounts>, Error> {
+        if !self.has_jobs() || queues.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut sums = vec![JobCounts::default(); queues.len()];
+        let count = CountJobs(queues.iter().map(|queue| queue.queue_id()).collect());
+        for shares in Box::pin(self.router.ask_all(count)).await? {
+            sums.iter_mut()
+                .zip(shares)
+                .for_each(|(sum, share)| sum.add(share));
+        }
+        sums.iter_mut()
+            .zip(queues)
+            .for_each(|(sum, queue)| sum.finish(queue));
+        Ok(sums)
+    }
+
+    /// Like [`Self::peek`], with each message's job controls.
+    #[doc(hidden)]
+    pub async fn peek_jobs(
+        &self,
+        queue: &QueueRef,
+        state: Option<MessageState>,
+        page: &PageRequest,
+    ) -> Result<Page<(PeekedMessage, JobState)>, Error> {
+        let (queue, Page { items, next_cursor }) = self.peek_stored(queue, state, page).await?;
+        let (mut states, mut counts) = (BTreeMap::new(), JobCounts::default());
+        if self.has_jobs() && !items.is_empty() {
+            let positions = items.iter().map(|(receipt, _)| receipt.position).collect();
+            for (share, found) in
+                Box::pin(self.router.ask_all(ExplainJobs(queue.queue_id(), positions))).await?
+            {
+                counts.add(share);
+                states.extend(found);
+            }
+            counts.finish(&queue);
+        }
+        let shared_limit = counts
+            .throttled_by
+            .first()
+            .copied()
+            .filter(|limit| *limit < Wait::KeyRate);
+        let items = items.into_iter().map(|(receipt, mut peeked)| {
+            let Header {
+                priority, unique_key, ..
+            } = self.show(&mut peeked.message);
+            let mut state = JobState {
+                priority,
+                unique_key,
+                ..states.remove(&receipt.position).unwrap_or_default()
+            };
+            if peeked.state == MessageState::Visible && state.waits_for.is_none() {
+                state.waits_for = (counts.top_priority > Some(priority))
+                    .then_some(Wait::Priority)
+                    .or(shared_limit);
+            }
+            (peeked, state)
+        });
+        Ok(Page {
+            items: items.collect(),
+            next_cursor,
+        })
+    }
+
+    /// How long this node has seen each limit hold back messages, since it started.
+    #[doc(hidden)]
+    pub fn throttled_times(&self) -> Vec<(Arc<Queue>, Wait, Duration)> {
+        let mut times = Vec::new();
+        self.throttling.lock().retain(|(id, limit), (_, total)| {
+            let queue = self.catalog(|catalog| catalog.queue(*id).cloned());
+            queue.map(|queue| times.push((queue, *limit, *total))).is_some()
+        });
+        times
+    }
+}
+
+/// For each queue and limit, when it was last seen to hold back messages, and for how long it has in all.
+#[derive(Debug, Default)]
+pub(super) struct Throttling(Mutex<BTreeMap<(QueueId, Wait), (Instant, Duration)>>);
+
+impl Throttling {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(QueueId, Wait), (Instant, Duration)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn observe(&self, queue: QueueId, limit: Wait) {
+        let (mut all, now) = (self.lock(), Instant::now());
+        let (last, total) = all.entry((queue, limit)).or_insert((now, Duration::ZERO));
+        let gap = now - std::mem::replace(last, now);
+        if gap <= OBSERVATION_GAP_MAX {
+            *total += gap;
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountJobs(Vec<QueueId>);
+
+impl AtLeader for CountJobs {
+    const WRITES: bool = false;
+    type Answer = Vec<JobCounts>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let (leader, mut all) = (Leader::new(replicas, replicas.own_partition(group)?)?, Vec::new());
+        leader.sync().await?;
+        for queues in self.0.chunks(QUEUES_PER_QUERY).map(<[QueueId]>::to_vec) {
+            let counts = leader.query(move |tables, now| {
+                queues
+                    .into_iter()
+                    .map(|queue| JobCounts::of(tables, now, queue))
+                    .collect::<Vec<_>>()
+            });
+            all.extend(counts.await?);
+        }
+        Ok(all)
+    }
+}
+
+/// Describes those of the messages that a partition has. It follows a scan, which has confirmed the leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ExplainJobs(QueueId, Vec<Position>);
+
+impl AtLeader for ExplainJobs {
+    const WRITES: bool = false;
+    type Answer = (JobCounts, Vec<(Position, JobState)>);
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let (leader, Self(queue, positions)) = (Leader::new(replicas, replicas.own_partition(group)?)?, self);
+        let found = leader.query(move |tables, now| {
+            let describe = |at| Some((at, JobState::of(tables, now, queue, at)?));
+            (
+                JobCounts::of(tables, now, queue),
+                positions.into_iter().filter_map(describe).collect(),
+            )
+        });
+        found.await
+    }
+}
