@@ -15,6 +15,12 @@ tests:
         values: 1x14 0x10
       - series: laneway_webhooks_failing{instance="b"}
         values: 0x14 1x10
+      - series: laneway_topic_backlog_oldest_seconds{topic="stalled"}
+        values: 0+60x25
+      - series: laneway_topic_backlog_oldest_seconds{topic="busy"}
+        values: 2x25
+      - series: laneway_topic_failed_total{result="dropped"}
+        values: 0x9 1x15
       # 14 days and 10 minutes after the test's start.
       - series: laneway_tls_certificate_expiry_timestamp_seconds{instance="a"}
         values: 1210200x25
@@ -28,6 +34,8 @@ tests:
           - { labels: '{alertname="LanewayNoQuorum"}', value: 1 }
           - { labels: '{alertname="LanewayCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="LanewayWebhookFailing"}', value: 1 }
+          - { labels: '{alertname="LanewayTopicBacklog"}', value: 1 }
+          - { labels: '{alertname="LanewayTopicMessagesDropped"}', value: 1 }
           - { labels: '{alertname="LanewayDeadLettersGrowing", queue="failing"}', value: 1 }
 
   - name: stuck lanes fire, also through an outage, but retries and dead-letter queues do not
@@ -112,6 +120,32 @@ tests:
             exp_annotations:
               summary: "/metrics/detailed is not scraped, so no alert on a queue can fire."
               runbook_url: docs/operations.md#lanewayqueuemetricsdown
+
+  - name: a schedule that keeps failing fires, but a brief failure does not
+    interval: 1m
+    input_series:
+      - series: laneway_schedules_failing{instance="failing"}
+        values: 1x10
+      - series: laneway_schedules_failing{instance="healthy"}
+        values: 0x7 1x2
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LanewayScheduleFailing", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="failing"}', value: 1 }
+
+  - name: overdue messages fire, but a small lag does not
+    interval: 1m
+    input_series:
+      - series: laneway_message_queue_overdue_seconds{queue="late"}
+        values: 0+60x12
+      - series: laneway_message_queue_overdue_seconds{queue="busy"}
+        values: 2x12
+    promql_expr_test:
+      - expr: count by (queue) (ALERTS{alertname="LanewayMessagesOverdue", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{queue="late"}', value: 1 }
 
   - name: failing and overdue timers fire, also through an outage, but brief failures and a small lag do not
     interval: 1m

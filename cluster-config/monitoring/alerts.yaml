@@ -147,6 +147,20 @@ groups:
         annotations:
           summary: "Webhook deliveries fail. laneway ctl overview names the queue."
           runbook_url: docs/operations.md#lanewaywebhookfailing
+      - alert: LanewayTopicBacklog
+        expr: max without (partial) (laneway_topic_backlog_oldest_seconds > 300)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A subscription of the topic {{ $labels.topic }} does not take its messages."
+          runbook_url: docs/operations.md#lanewaytopicbacklog
+      - alert: LanewayTopicMessagesDropped
+        expr: sum by (job) (increase(laneway_topic_failed_total{result="dropped"}[15m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Undeliverable messages of a topic were dropped."
+          runbook_url: docs/operations.md#lanewaytopicmessagesdropped
       - alert: LanewayTimersLate
         # A failing timer adds no lag while it waits for its next attempt, so both conditions are needed.
         expr: max without (partial) (laneway_timers_failing > 0 or laneway_timer_lag_seconds > 60)
@@ -155,6 +169,20 @@ groups:
         annotations:
           summary: "Timers fail to fire, or are over a minute late."
           runbook_url: docs/operations.md#lanewaytimerslate
+      - alert: LanewayMessagesOverdue
+        expr: max without (partial) (laneway_message_queue_overdue_seconds > 60)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Messages of {{ $labels.queue }} were due over a minute ago, and are not visible yet."
+          runbook_url: docs/operations.md#lanewaymessagesoverdue
+      - alert: LanewayScheduleFailing
+        expr: laneway_schedules_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A schedule cannot send its message. Its lastError says why."
+          runbook_url: docs/operations.md#lanewayschedulefailing
       - alert: LanewayDeadLettersGrowing
         expr: delta(laneway_queue_dead_letters[15m]) > 0 or delta(laneway_message_queue_dead_letters[15m]) > 0
         for: 5m

@@ -1,11 +1,13 @@
 //! Options of the gateway. Every bound has a documented default.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::settings::GroupStart;
 use laneway_node::budget::ResponseBudget;
 use laneway_tls::{Acceptor, Certificates};
+use laneway_topics::internal::Topics;
 use laneway_webhook::AddressPolicy;
 use laneway_wire::SecurityWarning;
 
@@ -69,11 +71,17 @@ pub struct HttpSettings {
     /// Counts the log lines that the process could not write, for the metrics.
     #[doc(hidden)]
     pub dropped_log_lines: fn() -> u64,
+    /// `/readyz` fails while this file exists, which is while `laneway dev --apply` is at work.
+    #[doc(hidden)]
+    pub not_ready_while: Option<PathBuf>,
     /// What `/api/v1/security` reports.
     pub security_warnings: Vec<SecurityWarning>,
     /// The addresses that a new webhook may name. Default: all but loopback, link-local and the like.
     pub webhook_addresses: AddressPolicy,
     pub sqs: SqsSettings,
+    /// Serves `/v1/topics` and the SNS API. Default: those are refused.
+    #[doc(hidden)]
+    pub topics: Option<Topics>,
 }
 
 impl Default for HttpSettings {
@@ -86,9 +94,11 @@ impl Default for HttpSettings {
             tls: Acceptor::default(),
             certificates: None,
             dropped_log_lines: || 0,
+            not_ready_while: None,
             security_warnings: Vec::new(),
             webhook_addresses: AddressPolicy::default(),
             sqs: SqsSettings::default(),
+            topics: None,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A node from start to stop: port, data, HTTP, signals.
 
+mod deliveries;
 mod files;
 
 use std::io;
@@ -9,16 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use laneway_node::access::MasterKey;
-use laneway_node::budget::ResponseBudget;
 use laneway_node::{Node, NodeOptions, StartError};
-use laneway_webhook::Dispatcher;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use self::deliveries::Deliveries;
 use self::files::Sockets;
-use crate::config::values::listen_address;
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::reload::Reloader;
@@ -133,7 +132,7 @@ async fn serve(
         return Err(error.into());
     }
     let mut reloader = Reloader::start(setup.clone(), node.clone());
-    let webhooks = start_webhooks(&mut setup, &node, address, webhook_requests);
+    let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
     setup.http.security_warnings = crate::exposure::report(&setup);
     let authentication = setup.authentication();
@@ -160,13 +159,13 @@ async fn serve(
     };
     let _ = stop.send(());
     // A failed node could not store the results of its deliveries.
-    let webhooks = failure.is_none().then_some(webhooks);
-    let stop_webhooks = async move {
-        if let Some(webhooks) = webhooks {
-            webhooks.shutdown().await;
+    let deliveries = failure.is_none().then_some(deliveries);
+    let stop_deliveries = async move {
+        if let Some(deliveries) = deliveries {
+            deliveries.shutdown().await;
         }
     };
-    let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_webhooks);
+    let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_deliveries);
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -176,25 +175,6 @@ async fn serve(
     }
     info!("stopped");
     Ok(())
-}
-
-/// Starts the dispatcher, and gives the gateway the same address policy and response budget.
-fn start_webhooks(setup: &mut Setup, node: &Node, http: SocketAddr, requests_max: usize) -> Dispatcher {
-    let peers = setup.config.node.peers.as_ref();
-    let peer = peers.and_then(|peers| listen_address(&peers.listen).ok());
-    let tyo = setup.tyo.as_ref().map(|tyo| tyo.listen);
-    for listen in [Some(http), peer, tyo].into_iter().flatten() {
-        setup.http.webhook_addresses.deny_listener(listen);
-    }
-    let budget = ResponseBudget::new(setup.http.responses_bytes_max as u64);
-    setup.http.shared_responses = Some(budget.clone());
-    let options = laneway_webhook::internal::Options {
-        policy: setup.http.webhook_addresses.clone(),
-        requests_max,
-        budget,
-        shutdown_timeout: setup.config.http.shutdown_timeout,
-    };
-    Dispatcher::start_with(node.clone(), options)
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.

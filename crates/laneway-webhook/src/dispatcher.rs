@@ -12,8 +12,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use crate::address::AddressPolicy;
-use crate::sender::Sender;
-use crate::shares::{Amount, Shares};
+use crate::outbound::Outbound;
 use crate::worker::{Context, Worker};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,6 +51,7 @@ impl Options {
 pub struct Dispatcher {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
+    outbound: Outbound,
 }
 
 impl Dispatcher {
@@ -63,10 +63,18 @@ impl Dispatcher {
     #[doc(hidden)]
     pub fn start_with(node: Node, options: Options) -> Self {
         let (stop, stopped) = oneshot::channel();
+        let outbound = Outbound::new(&options);
         Self {
             stop,
-            task: tokio::spawn(run(node, options, stopped)),
+            task: tokio::spawn(run(node, options, outbound.clone(), stopped)),
+            outbound,
         }
+    }
+
+    /// Sends other requests within this dispatcher's limits, for as long as it runs.
+    #[doc(hidden)]
+    pub fn outbound(&self) -> Outbound {
+        self.outbound.clone()
     }
 
     /// Stops receiving, and waits for requests in flight. After the shutdown timeout it cancels them and releases their
@@ -79,9 +87,9 @@ impl Dispatcher {
     }
 }
 
-async fn run(node: Node, options: Options, mut stopped: oneshot::Receiver<()>) {
-    let sender = match Sender::new(reqwest::Client::builder, options.policy) {
-        Ok(sender) => sender,
+async fn run(node: Node, options: Options, outbound: Outbound, mut stopped: oneshot::Receiver<()>) {
+    let sender = match outbound.sender() {
+        Ok(sender) => sender.clone(),
         Err(error) => {
             tracing::error!(
                 ?error,
@@ -91,15 +99,11 @@ async fn run(node: Node, options: Options, mut stopped: oneshot::Receiver<()>) {
         }
     };
     let (cancel, cancelled) = watch::channel(false);
-    let shares = Shares::new(Amount {
-        requests: options.requests_max as u64,
-        bytes: options.budget.capacity_bytes() / 2,
-    });
     let mut workers = Workers {
         context: Context {
             node,
             sender,
-            shares,
+            shares: outbound.shares,
             budget: options.budget,
             cancelled,
         },

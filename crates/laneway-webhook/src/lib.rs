@@ -14,6 +14,7 @@ mod dispatcher;
 mod headers;
 #[doc(hidden)]
 pub mod internal;
+mod outbound;
 mod report;
 mod resolver;
 mod secret;

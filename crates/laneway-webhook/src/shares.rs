@@ -25,8 +25,12 @@ pub(crate) struct Account {
 
 impl Account {
     pub(crate) fn new(queue: &Queue, subscription: ResourceId) -> Self {
+        Self::of(&queue.project, subscription)
+    }
+
+    pub(crate) fn of(project: &str, subscription: ResourceId) -> Self {
         Self {
-            project: queue.project.clone(),
+            project: project.to_owned(),
             subscription,
         }
     }

@@ -18,14 +18,18 @@ mod inspect;
 pub(crate) mod partial;
 mod queen;
 mod queues;
+mod schedules;
 mod state;
 mod stuck;
+mod topics;
 
 const TABLES: &[&[Operation]] = &[
     queen::OPERATIONS,
     controls::OPERATIONS,
     state::OPERATIONS,
     queues::OPERATIONS,
+    schedules::OPERATIONS,
+    topics::OPERATIONS,
     inspect::OPERATIONS,
     stuck::OPERATIONS,
     admin::OPERATIONS,

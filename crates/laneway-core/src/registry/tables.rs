@@ -37,6 +37,14 @@ tables! {
     SPLITS_SENT = 96,
     /// The queries of streams.
     STREAM_QUERIES = 140,
+    /// The definitions of schedules.
+    SCHEDULES = 141,
+    /// The rates of consumer groups.
+    GROUP_RATES = 142,
+    /// Topics and their subscriptions.
+    TOPICS = 150,
+    /// The last delivery error of each subscription of a topic.
+    TOPIC_ERRORS = 151,
     /// The members of the cluster, and where replicas are placed.
     LAYOUT = 200,
     /// The partition count.

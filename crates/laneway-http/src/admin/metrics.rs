@@ -80,8 +80,11 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     super::deployment::series(&mut page, &gateway);
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
+    super::topics::totals(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());
     series::timer_totals(&mut page, &gateway.node);
+    series::schedule_totals(&mut page, &gateway.node);
+    super::jobs::throttled(&mut page, gateway.node.message_queues());
     if scrape.totals_known {
         series::message_totals(&mut page, &scrape.metrics);
     }
@@ -98,9 +101,13 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
     for (group, unsettled) in node.inspector().group_reports(None).await? {
         series::group(&mut page, &group, unsettled);
     }
+    let mut queues = Vec::new();
     for report in node.inspector().message_queue_reports().await? {
         series::message_queue(&mut page, &report);
+        queues.push(report.queue);
     }
+    super::jobs::queues(&mut page, node.message_queues(), &queues).await?;
+    super::topics::backlogs(&mut page, &gateway).await?;
     series::quotas(&mut page, &node.quota_usage().await?);
     series::state(&mut page, &node.state().partition_summaries().await?);
     // With a label of its own, a lower bound never continues the series of a whole figure.
@@ -108,6 +115,7 @@ pub(crate) async fn detailed(gateway: Gateway, _: Request) -> Result<Response, A
         page.label_all("partial", "true");
     }
     super::webhooks::subscriptions(&mut page, node.message_queues()).await;
+    series::group_rates(&mut page, &node.lane_controls().rates(None).await);
     series::missing_partitions(&mut page, node);
     Ok(page.into_response())
 }

@@ -33,10 +33,18 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::Cluster if method == "post" => {
             (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeCluster)
         }
+        // Below level 3 there are no rates to change.
+        Permission::QueuesUpdate if path.ends_with("/rate") => {
+            (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeRate)
+        }
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
         Permission::Purge => Some(AuditAction::Purge),
         Permission::SubscriptionsManage if method == "post" => Some(AuditAction::Subscribe),
+        Permission::QueuesUpdate if method == "post" && path.starts_with("/v1/topics/") => {
+            Some(AuditAction::Subscribe)
+        }
+        Permission::SchedulesManage if method != "delete" => Some(AuditAction::Schedule),
         // The catalog records key changes itself.
         Permission::Keys => None,
         // Deleting a key or a timer is a worker's everyday traffic, like an ack.
@@ -124,6 +132,9 @@ impl Audited {
     }
 
     async fn queue_name(&self) -> Option<String> {
+        if self.route.operation.path.starts_with("/v1/topics/") {
+            return Segments::of(self.uri.path()).get(2).ok();
+        }
         if self.route.operation.path.starts_with("/v1/queues/") {
             let queue = QueueRef::new(
                 self.caller.project(),

@@ -52,6 +52,8 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes.extend(laneway_wire::controls_routes!(bind));
     routes.extend(laneway_wire::state_routes!(bind));
     routes.extend(laneway_wire::queues_routes!(bind));
+    routes.extend(laneway_wire::schedules_routes!(bind));
+    routes.extend(laneway_wire::topics_routes!(bind));
     routes.extend(laneway_wire::inspect_routes!(bind));
     routes.extend(laneway_wire::stuck_routes!(bind));
     routes.extend(laneway_wire::admin_routes!(bind));
@@ -83,7 +85,7 @@ pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
     ROUTES
         .iter()
         .map(|route| route.label)
-        .chain(crate::sqs::labels())
+        .chain(crate::aws::labels())
         .chain([UNROUTED_LABEL])
 }
 

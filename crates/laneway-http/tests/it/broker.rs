@@ -6,6 +6,7 @@ use std::time::Duration;
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::internal::test_util::{self, Cluster, eventually};
 use laneway_node::{ClusterChange, EncryptionKey, Node, NodeLimits, NodeOptions, StorageOptions};
+use laneway_topics::internal as topics;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -14,6 +15,19 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::client::{Answer, Client};
+
+fn start_topics(node: &Node, settings: &mut HttpSettings, address: SocketAddr) -> topics::Dispatcher {
+    let webhooks = laneway_webhook::internal::Options::new(settings.webhook_addresses.clone());
+    let options = topics::Options {
+        region: settings.sqs.region.clone(),
+        account_id: settings.sqs.account_id.clone(),
+        origin: format!("http://{address}"),
+        outbound: laneway_webhook::internal::Outbound::new(&webhooks),
+        budget: webhooks.budget,
+    };
+    let topics = settings.topics.insert(topics::Topics::new(node.clone(), options));
+    topics::Dispatcher::start(topics.clone())
+}
 
 /// A running broker.
 #[derive(Debug)]
@@ -60,7 +74,12 @@ impl Broker {
 
     /// A cluster with one partition: node 1, which leads, and the two others.
     pub(crate) async fn start_three() -> (Self, Vec<Self>) {
-        let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+        Self::start_spread::<1>().await
+    }
+
+    /// Like [`Self::start_three`], with this many partitions.
+    pub(crate) async fn start_spread<const PARTITIONS: u16>() -> (Self, Vec<Self>) {
+        let cluster = Cluster::start_of(3, |options| options.partitions = PARTITIONS).await;
         let lead = ClusterChange::TransferLeader(None, 1);
         eventually(async || cluster.node(0).change_cluster(lead).await.ok()).await;
         cluster.ready().await;
@@ -94,15 +113,20 @@ impl Broker {
         dir: TempDir,
         node: Node,
         options: HttpOptions,
-        settings: HttpSettings,
+        mut settings: HttpSettings,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
+        let dispatcher = start_topics(&node, &mut settings, address);
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = laneway_http::serve_with(listener, node.clone(), options, settings, async {
             let _ = stopped.await;
         });
-        let served = tokio::spawn(serving);
+        let served = tokio::spawn(async {
+            let result = serving.await;
+            dispatcher.shutdown(Duration::from_secs(10)).await;
+            result
+        });
         Self {
             address,
             node,

@@ -51,6 +51,24 @@ impl Quotas {
             .map(Some)
     }
 
+    /// Admits bytes that an adapter holds for `owner` in its project `holder`. They are counted apart from the owner's
+    /// queues, or else they could fill the quota that their own delivery needs.
+    pub(crate) async fn admit_held(&self, holder: &str, owner: &str, bytes: u64) -> Admitted {
+        let (mut limits, mut wanted) = (Limits::default(), Amounts::default());
+        limits[Quota::StoredBytes] = self.limits(owner)[Quota::StoredBytes];
+        if limits[Quota::StoredBytes].is_none() {
+            return Ok(None);
+        }
+        wanted[Quota::StoredBytes] = bytes;
+        Box::pin(self.ledger(holder).reserve(limits, wanted, Vec::new))
+            .await
+            .map(Some)
+    }
+
+    pub(crate) fn subscriptions_limit(&self, project: &str) -> Option<u64> {
+        self.limits(project)[Quota::Subscriptions]
+    }
+
     /// Admits a push to lane queues, which may also create them.
     pub(crate) async fn admit_push(&self, items: &[PushItem]) -> Admitted {
         let limits = self.limits(DEFAULT_PROJECT);

@@ -39,6 +39,7 @@ mod security;
 mod stuck;
 mod stuck_lanes;
 mod tls;
+mod topics;
 mod tyo;
 mod upgrade;
 mod webhooks;

@@ -43,20 +43,34 @@ fn scrape() -> [(&'static str, String); 2] {
     block_on(client.message_queue("jobs").subscribe_with(&webhook)).unwrap();
 
     let ca = reqwest::Certificate::from_pem(cluster.read("ca.crt").as_bytes()).unwrap();
+    let request = |method, route: &str| {
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .tls_built_in_root_certs(false);
+        let http = http.add_root_certificate(ca.clone()).build().unwrap();
+        http.request(method, cluster.url("https", 1) + route)
+            .bearer_auth(cluster.read("admin.token").trim())
+    };
+    for (route, body) in [
+        ("/v1/topics", r#"{"name":"t"}"#),
+        ("/v1/topics/t/subscriptions", r#"{"queue":"missing"}"#),
+        ("/v1/topics/t/messages", r#"{"messages":[{"body":"a"}]}"#),
+    ] {
+        let post = request(reqwest::Method::POST, route).body(body);
+        assert_eq!(block_on(async { post.send().await }).unwrap().status(), 201);
+    }
+    let rate = "/api/v1/consumer-groups/g/queues/orders/rate";
+    let put = request(reqwest::Method::PUT, rate).body(r#"{"count":1,"per":1}"#);
+    assert_eq!(block_on(async { put.send().await }).unwrap().status(), 200);
     let page_with = |route: &'static str, last_to_appear: &str| {
         let page = eventually(|| {
-            let http = reqwest::Client::builder()
-                .no_proxy()
-                .tls_built_in_root_certs(false);
-            let http = http.add_root_certificate(ca.clone()).build().unwrap();
-            let request = http
-                .get(cluster.url("https", 1) + route)
-                .bearer_auth(cluster.read("admin.token").trim());
+            let request = request(reqwest::Method::GET, route);
             let page = block_on(async { request.send().await?.text().await }).ok()?;
             (page.contains(last_to_appear) && !page.contains("partial=")).then_some(page)
         });
         (route, page)
     };
+    page_with("/metrics/detailed", "laneway_topic_backlog");
     [
         page_with("/metrics/prometheus", "laneway_messages_ready"),
         page_with("/metrics/detailed", "laneway_webhook_last_status"),

@@ -31,12 +31,22 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("laneway-webhook", &["laneway-core", "laneway-node"]),
     (
+        "laneway-topics",
+        &[
+            "laneway-core",
+            "laneway-node",
+            "laneway-storage",
+            "laneway-webhook",
+        ],
+    ),
+    (
         "laneway-http",
         &[
             "laneway-console",
             "laneway-core",
             "laneway-node",
             "laneway-tls",
+            "laneway-topics",
             "laneway-webhook",
             "laneway-wire",
         ],
@@ -53,6 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-http",
             "laneway-client",
             "laneway-tls",
+            "laneway-topics",
             "laneway-tyo",
         ],
     ),
@@ -73,6 +84,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "laneway-storage",
             "laneway-raft",
+            "laneway-node",
+            "laneway-topics",
             "laneway-http",
             "laneway-server",
         ],
@@ -126,6 +139,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "laneway-raft",
             "laneway-replica",
             "laneway-node",
+            "laneway-topics",
             "laneway-sim",
             "chaos-tests",
         ],

@@ -42,6 +42,10 @@ const REQUESTS: &[&str] = &[
     "GET //api/v1/pop/queue/$Q/?consumerGroup=g",
     "GET /api/v1/pop/queue/$Q/partition/mine.a",
     r#"POST /api/v1/consumer-groups/g/queues/$Q/seek {"toEnd":true}"#,
+    r#"PUT /api/v1/consumer-groups/g/queues/$Q/rate {"count":1,"per":"1s"}"#,
+    "GET /api/v1/consumer-groups/g/queues/$Q/rate",
+    "GET /api/v1/resources/group-rates?queue=$Q",
+    "DELETE /api/v1/consumer-groups/g/queues/$Q/rate",
     "GET /api/v1/resources/queues/$Q/depth",
     "GET /api/v1/resources/partitions?queue=$Q",
     "GET /api/v1/messages?queue=mine.a&queue=$Q",
@@ -148,7 +152,7 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
         .await;
     assert_eq!(
         column(&trail["events"], "action").join(" "),
-        "delete delete purge delete redrive redrive"
+        "delete delete purge delete redrive redrive rate.change rate.change"
     );
     assert_eq!(
         trail["events"][0]["detail"],
@@ -168,7 +172,12 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
     let cluster = Cluster::start(1).await;
     let key = cluster.key("admin", json!({"queues": ["mine.*"]})).await;
     for line in every_route().filter(|line| line.contains("/v1/") && !line.contains(" /v1/queues")) {
-        let is_filtered_list = line.ends_with("/queues") || FILTERED.contains(&&*line);
+        // A schedule names its queue in its definition, so `laneway-http` tests these routes.
+        if line.contains(" /v1/schedules") {
+            continue;
+        }
+        let is_filtered_list =
+            line.ends_with("/queues") || line.ends_with("/topics") || FILTERED.contains(&&*line);
         let names_queue_in_query = BY_QUERY
             .iter()
             .any(|request| request.starts_with(&format!("{line}?")));

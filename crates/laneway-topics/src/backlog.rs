@@ -1,0 +1,189 @@
+//! Delivers a batch from one subscription's backlog, and gives up on the copies that are undeliverable.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use laneway_node::messages::{ResourceId, SettleAction};
+use laneway_webhook::internal::Post;
+
+use crate::dispatcher::Outcome;
+use crate::fan_out::is_permanent;
+use crate::ids::now;
+use crate::queues::named;
+use crate::record::{Delivery, Notification};
+use crate::topics::Topics;
+use crate::types::{Endpoint, Subscription};
+
+/// A copy that still fails this long after its publish is undeliverable.
+const RETRY_SECONDS_MAX: u64 = 14 * 86_400;
+
+const POST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A queue message cannot carry more.
+const QUEUE_ATTRIBUTES_MAX: usize = 10;
+
+/// How one attempt ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Done,
+    /// The URL failed, and is tried again after this many seconds.
+    RetryAfter(u32),
+    /// The queue is full or slow, or the fault is ours. It costs no attempt.
+    Wait,
+    Undeliverable,
+}
+
+impl Verdict {
+    fn wait_unless_old(delivery: Delivery<'_>) -> Self {
+        if delivery
+            .notification
+            .stamp
+            .published
+            .plus_seconds(RETRY_SECONDS_MAX)
+            < now()
+        {
+            Self::Undeliverable
+        } else {
+            Self::Wait
+        }
+    }
+}
+
+impl Topics {
+    pub(crate) async fn deliver_backlog(
+        &self,
+        project: &str,
+        id: ResourceId,
+        batch: &[Notification],
+    ) -> Outcome {
+        // Each record of a backlog has one target.
+        let deliveries: Vec<_> = batch.iter().flat_map(Notification::deliveries).collect();
+        let mut verdicts = vec![Verdict::Done; batch.len()];
+        match self.find_subscription(project, id).await {
+            Err(_) => return Outcome::stalled(batch.len()),
+            Ok(None) => {}
+            Ok(Some(subscription)) => {
+                verdicts = match &subscription.endpoint {
+                    Endpoint::Queue(name) => self.retry_queue(&subscription, name, &deliveries).await,
+                    Endpoint::Url(url) => {
+                        let mut posts = Vec::new();
+                        for delivery in &deliveries {
+                            posts.push(self.post(&subscription, url, *delivery));
+                        }
+                        join_all(posts).await
+                    }
+                };
+                self.give_up(&subscription, &deliveries, &mut verdicts).await;
+            }
+        }
+        let action = |verdict: &Verdict| match *verdict {
+            Verdict::Done | Verdict::Undeliverable => SettleAction::Ack,
+            Verdict::Wait => SettleAction::Release,
+            Verdict::RetryAfter(seconds) => SettleAction::Nack {
+                delay_seconds: Some(seconds),
+                error: None,
+            },
+        };
+        Outcome {
+            actions: verdicts.iter().map(action).collect(),
+            is_stalled: verdicts.contains(&Verdict::Wait),
+        }
+    }
+
+    async fn retry_queue(
+        &self,
+        subscription: &Subscription,
+        name: &str,
+        deliveries: &[Delivery<'_>],
+    ) -> Vec<Verdict> {
+        let queue = named(&subscription.topic.project, name);
+        let results = self.send_to_subscriber(&queue, deliveries).await;
+        if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
+            self.report(
+                &subscription.topic,
+                subscription.id,
+                format!("queue {name}: {error}"),
+            );
+        }
+        let verdict = |(result, delivery): (&Result<_, _>, &Delivery<'_>)| match result {
+            Ok(()) => Verdict::Done,
+            Err(error) if is_permanent(error) => Verdict::Undeliverable,
+            Err(_) => Verdict::wait_unless_old(*delivery),
+        };
+        let verdicts: Vec<_> = results.iter().zip(deliveries).map(verdict).collect();
+        let is_slow = verdicts.contains(&Verdict::Wait);
+        self.0.failures.set_slow(subscription.id, is_slow);
+        verdicts
+    }
+
+    async fn post(&self, subscription: &Subscription, url: &str, delivery: Delivery<'_>) -> Verdict {
+        let (headers, body) = self.for_url(delivery, url);
+        let post = Post {
+            project: &subscription.topic.project,
+            subscription: subscription.id,
+            url,
+            headers,
+            body,
+            timeout: POST_TIMEOUT,
+        };
+        let is_confirmation = delivery.notification.record.token.is_some();
+        let Err(error) = Box::pin(self.0.options.outbound.post(post)).await else {
+            self.counters()
+                .delivered
+                .fetch_add(u64::from(!is_confirmation), Relaxed);
+            return Verdict::Done;
+        };
+        self.report(&subscription.topic, subscription.id, error.message);
+        let of_topic = || self.directory().topic(&subscription.topic)?.value.settings.retry;
+        let policy = subscription.settings.retry.or_else(of_topic).unwrap_or_default();
+        let verdict = match policy.delay_after(delivery.notification.receive_count) {
+            _ if error.is_local => Verdict::wait_unless_old(delivery),
+            Some(seconds) => Verdict::RetryAfter(seconds),
+            None => Verdict::Undeliverable,
+        };
+        if is_confirmation && verdict == Verdict::Undeliverable {
+            return Verdict::Done;
+        }
+        verdict
+    }
+
+    /// Moves the undeliverable copies to the dead-letter queue, or counts them as dropped. They wait if that queue is full.
+    async fn give_up(
+        &self,
+        subscription: &Subscription,
+        deliveries: &[Delivery<'_>],
+        verdicts: &mut [Verdict],
+    ) {
+        let (mut failed, mut failed_verdicts) = (Vec::new(), Vec::new());
+        for (delivery, verdict) in deliveries.iter().zip(verdicts) {
+            if *verdict == Verdict::Undeliverable {
+                failed.push(*delivery);
+                failed_verdicts.push(verdict);
+            }
+        }
+        let (counters, queue) = (self.counters(), subscription.settings.dead_letter_queue.as_ref());
+        let Some(name) = queue.filter(|_| !failed.is_empty()) else {
+            counters.dropped.fetch_add(failed.len() as u64, Relaxed);
+            return;
+        };
+        let render = |delivery: Delivery<'_>, is_fifo| {
+            let Delivery { notification, target } = delivery;
+            let fits_raw = notification.record.message.attributes.len() <= QUEUE_ATTRIBUTES_MAX;
+            let mut copy = self.for_queue(delivery, target.raw && fits_raw, is_fifo);
+            // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of another's.
+            let unique = || format!("{}:{}", notification.stamp.id, target.subscription);
+            copy.dedup_id = copy.dedup_id.is_some().then(unique);
+            copy
+        };
+        let queue = named(&subscription.topic.project, name);
+        let results = self.send_copies(&queue, &failed, render).await;
+        for (result, verdict) in results.into_iter().zip(failed_verdicts) {
+            match result {
+                Ok(()) => drop(counters.dead_lettered.fetch_add(1, Relaxed)),
+                Err(error) if is_permanent(&error) => drop(counters.dropped.fetch_add(1, Relaxed)),
+                Err(_) => *verdict = Verdict::Wait,
+            }
+        }
+    }
+}

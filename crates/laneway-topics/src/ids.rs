@@ -1,0 +1,36 @@
+//! Ids, hashes and the time.
+
+use std::time::SystemTime;
+
+use laneway_core::messages::uuid_v7;
+use laneway_node::messages::{ResourceId, WallTime};
+use laneway_storage::codec;
+use ring::digest::{SHA256, digest};
+use serde::Serialize;
+
+pub(crate) fn now() -> WallTime {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    WallTime(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
+}
+
+pub(crate) fn new_id() -> ResourceId {
+    ResourceId(uuid_v7(now(), rand::random()))
+}
+
+/// A hash that is the same in every release, and for which no client can find a collision.
+pub(crate) fn hash(value: &impl Serialize) -> u128 {
+    let hash = digest(&SHA256, &codec::encode(value));
+    u128::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+pub(crate) fn hash_hex(value: &impl Serialize) -> String {
+    format!("{:032x}", hash(value))
+}
+
+pub(crate) fn sha256_hex(body: &[u8]) -> String {
+    let hash = digest(&SHA256, body);
+    let nibbles = hash.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    nibbles
+        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
+        .collect()
+}

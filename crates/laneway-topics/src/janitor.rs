@@ -1,0 +1,73 @@
+//! Removes what a deleted topic or subscription leaves behind. The catalog's leader does it, so a crash only delays it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use laneway_node::messages::{ErrorCode, QueueRef, ResourceId};
+use tokio::time::{Instant, sleep};
+
+use crate::directory::TABLE;
+use crate::error::Result;
+use crate::queues::Holder;
+use crate::status::ERRORS;
+use crate::topics::Topics;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Without a change, only unconfirmed subscriptions can have become due.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+impl Topics {
+    pub(crate) async fn clean_up_forever(&self) {
+        let (messages, registry) = (self.messages(), &self.0.registry);
+        let (mut cleaned, mut cleaned_at) = (None, Instant::now());
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            self.0.failures.forget_old();
+            let revision = registry.revision(TABLE);
+            let state = Some((revision, registry.revision(ERRORS), messages.catalog_version()));
+            let is_due = state != cleaned || cleaned_at.elapsed() >= EXPIRY_INTERVAL;
+            if revision > 0 && is_due && messages.leads_catalog() {
+                match self.clean_up().await {
+                    Ok(()) => (cleaned, cleaned_at) = (state, Instant::now()),
+                    Err(error) => tracing::debug!(%error, "cannot clean up after deleted subscriptions"),
+                }
+            }
+        }
+    }
+
+    async fn clean_up(&self) -> Result<()> {
+        // These are listed before the sync, so a subscription that is missing after it was deleted, and is not merely new.
+        let (queues, errors) = (self.holding_queues(), self.0.registry.entries(ERRORS));
+        self.sync().await?;
+        let (mut live, mut dead) = (BTreeSet::new(), Vec::new());
+        {
+            let directory = self.directory();
+            for stored in directory.all_subscriptions() {
+                if directory.is_orphan(&stored.value) || stored.value.has_expired() {
+                    dead.push((stored.key, stored.revision));
+                }
+                live.insert(stored.value.id);
+            }
+        }
+        // These writes cause another pass, which finds their backlogs.
+        for (key, revision) in dead {
+            self.write(key, revision, None).await?;
+        }
+        for queue in queues {
+            let owner = Holder::of(&queue).and_then(|(_, holder)| holder.subscription());
+            if owner.is_some_and(|id| !live.contains(&id)) {
+                match Box::pin(self.messages().delete_queue(&QueueRef::from(&*queue), true)).await {
+                    Err(error) if error.code != ErrorCode::QueueNotFound => return Err(error.into()),
+                    _ => {}
+                }
+            }
+        }
+        for (id, _) in errors {
+            if !live.contains(&ResourceId(id)) {
+                self.write_error(ResourceId(id), None).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! Topics: each published message is copied to the queues and URLs whose subscriptions match it.
+//!
+//! Topics and subscriptions are registry entries. A publish applies the filters and stores the message once, in its
+//! project's inbox. Workers on every node copy it to the subscribed queues. A copy for a URL, or one that its queue does not
+//! take, goes to the subscription's own backlog and is delivered from there.
+//!
+//! **Invariants**
+//! * A message leaves an inbox or a backlog only after its next place has stored it, or after it was counted as dropped.
+//! * A FIFO copy goes straight to its queue only while the subscription's backlog is empty. Repeats keep their dedup id.
+//! * Inboxes and backlogs are ordinary message queues, so the engine has no state or command for topics.
+//!
+//! **Deliberately absent**: permissions and protocols (`laneway-http`).
+
+mod backlog;
+mod directory;
+mod dispatcher;
+mod envelope;
+mod error;
+mod fan_out;
+mod filter;
+mod ids;
+#[doc(hidden)]
+pub mod internal;
+mod janitor;
+mod publish;
+mod queues;
+mod record;
+mod status;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod types;
+mod validate;
+mod worker;

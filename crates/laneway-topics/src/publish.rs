@@ -1,0 +1,181 @@
+//! Publishing: applies the filters, and stores each message once with the list of its subscribers.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use laneway_node::internal::Job;
+use laneway_node::messages::{MessageId, NewMessage, SentMessage};
+
+use crate::directory::Routes;
+use crate::error::Result;
+use crate::filter::Subject;
+use crate::ids::{hash_hex, new_id, sha256_hex};
+use crate::queues::{Holder, holding_project, named};
+use crate::record::{Record, Target};
+use crate::topics::Topics;
+use crate::types::{Publish, Topic, TopicRef};
+use crate::validate;
+
+/// A topic and its subscriptions as they are now. It is for one request.
+pub struct Publisher {
+    topics: Topics,
+    topic: Arc<Topic>,
+    routes: Arc<Routes>,
+}
+
+/// What becomes of a valid message.
+struct Plan {
+    /// Subscriptions whose filters withheld it.
+    filtered: u64,
+    is_stored: bool,
+}
+
+impl Topics {
+    pub async fn publish_to(&self, name: &TopicRef) -> Result<Publisher> {
+        let topic = self.stored_topic(name).await?.value;
+        let routes = self.directory().routes(topic.id);
+        Ok(Publisher {
+            topics: self.clone(),
+            topic,
+            routes,
+        })
+    }
+}
+
+impl Publisher {
+    pub fn topic(&self) -> &Topic {
+        &self.topic
+    }
+
+    /// Returns one result for each message once they are durable. An invalid message fails alone.
+    ///
+    /// `origin` is the base URL of the envelope's links, or empty for the node's own. `key` is an idempotency key.
+    pub async fn publish(
+        &self,
+        messages: Vec<Publish>,
+        origin: &str,
+        key: Option<&str>,
+    ) -> Result<Vec<Result<SentMessage>>> {
+        validate::batch(&messages)?;
+        let (plans, stored) = self.plan(messages, origin);
+        let mut sent = self.store(stored, key).await?.into_iter();
+        let counters = self.topics.counters();
+        let complete = |plan: Result<Plan>| {
+            let Plan { filtered, is_stored } = plan?;
+            let sent = if is_stored {
+                sent.next().expect("one result for each stored message")?
+            } else {
+                SentMessage {
+                    id: MessageId(new_id().0),
+                    seq: 0,
+                    duplicate: false,
+                }
+            };
+            if !sent.duplicate {
+                counters.published.fetch_add(1, Relaxed);
+                counters.filtered.fetch_add(filtered, Relaxed);
+            }
+            Ok(sent)
+        };
+        Ok(plans.into_iter().map(complete).collect())
+    }
+
+    fn plan(&self, messages: Vec<Publish>, origin: &str) -> (Vec<Result<Plan>>, Vec<(NewMessage, Job)>) {
+        let (topic, queues) = (&*self.topic, self.topics.messages());
+        let (mut plans, mut stored, mut encrypted) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for message in messages {
+            if let Err(error) = validate::message(topic, &message, queues.attribute_prefix()) {
+                plans.push(Err(error));
+                continue;
+            }
+            let subject = Subject::new(message.body.as_bytes(), &message.attributes);
+            let matching = self.routes.index().matching(&subject);
+            let targets: Vec<_> = matching.into_iter().map(|one| Target::of(one)).collect();
+            // A FIFO topic needs the inbox for its deduplication and sequence numbers, even without a subscriber.
+            let is_stored = topic.is_fifo() || !targets.is_empty();
+            plans.push(Ok(Plan {
+                filtered: (self.routes.subscriptions.len() - targets.len()) as u64,
+                is_stored,
+            }));
+            let is_encrypted = targets.iter().any(|target| {
+                let find = || queues.local_queue(&named(&topic.project, target.queue.as_ref()?));
+                *encrypted
+                    .entry(target.subscription)
+                    .or_insert_with(|| find().is_some_and(|queue| queue.is_encrypted()))
+            });
+            if is_stored {
+                stored.push(self.to_inbox(Record {
+                    topic: topic.name.clone(),
+                    origin: origin.to_owned(),
+                    message,
+                    targets,
+                    is_encrypted,
+                    ..Record::default()
+                }));
+            }
+        }
+        (plans, stored)
+    }
+
+    /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO inbox.
+    fn to_inbox(&self, mut record: Record) -> (NewMessage, Job) {
+        let lane = Some(self.topic.id.to_string());
+        if !self.topic.is_fifo() {
+            let (message, job) = record.to_message();
+            return (
+                NewMessage {
+                    tenant: lane,
+                    ..message
+                },
+                job,
+            );
+        }
+        let Publish {
+            body,
+            group_id,
+            dedup_id,
+            ..
+        } = &mut record.message;
+        let dedup_id = dedup_id.get_or_insert_with(|| sha256_hex(body.as_bytes()));
+        let scope = group_id.as_ref().filter(|_| self.topic.settings.dedup_per_group);
+        let dedup_id = Some(hash_hex(&(scope, dedup_id)));
+        if record.targets.is_empty() {
+            record = Record::default();
+        }
+        let (mut message, job) = record.to_message();
+        (message.group_id, message.dedup_id) = (lane, dedup_id);
+        (message, job)
+    }
+
+    async fn store(
+        &self,
+        messages: Vec<(NewMessage, Job)>,
+        key: Option<&str>,
+    ) -> Result<Vec<Result<SentMessage>>> {
+        if messages.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (topics, project) = (&self.topics, &self.topic.project);
+        let bytes = messages
+            .iter()
+            .map(|(message, _)| message.body.len() as u64)
+            .sum();
+        topics
+            .messages()
+            .check_held_bytes(&holding_project(project), project, bytes)
+            .await?;
+        let inbox = topics.open(&self.topic.to_ref(), Holder::Inbox).await?;
+        // The records name the subscribers. After a change of those, a retry would be refused as a different request.
+        let key = key.map(|key| hash_hex(&(self.topic.id, self.routes.fingerprint, key)));
+        let results = topics.store(&inbox, messages, key.as_deref()).await?;
+        Ok(results.into_iter().map(|result| Ok(result?)).collect())
+    }
+}
+
+impl fmt::Debug for Publisher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Publisher").finish_non_exhaustive()
+    }
+}
