@@ -13,6 +13,7 @@ TYPES = [each for each in vars(_wire).values() if typing.is_typeddict(each)]
 REQUESTS = {
     *("AckBatchRequest", "AckRequest", "ExtendRequest", "Nack", "PushItem", "QueueRequest", "ReceiveRequest"),
     *("RedrivePolicy", "RetryPolicy", "SendMessage", "TransactionOperation", "VisibilityChange"),
+    *("KeyLimits", "QueueLimits", "Rate", "RescheduleRequest"),
 }
 JSON_TYPES = {str: "string", int: "integer", bool: "boolean", NoneType: "null", list: "array", dict: "object"}
 

@@ -3,11 +3,14 @@ import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
 import { Lock } from './lock.js';
 import { MessageQueue } from './message-queue.js';
-import type { Context } from './queue.js';
+import { type Context, listAll } from './queue.js';
+import { Schedule } from './schedule.js';
 import { SendBuffer } from './send-buffer.js';
 import { Timers } from './timers.js';
+import { Topic } from './topic.js';
 import { Transaction } from './transaction.js';
 import { Transport } from './transport.js';
+import type { ScheduleInfo, TopicInfo } from './wire.js';
 
 export interface ClientOptions {
   /** The nodes, as a list or separated by commas. The default is `LANEWAY_URL`, or else `http://127.0.0.1:6632`. */
@@ -34,6 +37,7 @@ export class Client {
   // One handle per queue keeps a lane's order across all callers.
   readonly #laneQueues = new Map<string, LaneQueue>();
   readonly #messageQueues = new Map<string, MessageQueue>();
+  readonly #topics = new Map<string, Topic>();
   #closing: Promise<void> | undefined;
 
   constructor(options: ClientOptions = {}) {
@@ -78,6 +82,24 @@ export class Client {
   messageQueue<T = unknown>(name: string): MessageQueue<T> {
     if (!this.#messageQueues.has(name)) this.#messageQueues.set(name, new MessageQueue(this.#context, name));
     return this.#messageQueues.get(name) as MessageQueue<T>;
+  }
+
+  /** `T` is the type of the payloads. It is not checked at run time. */
+  topic<T = unknown>(name: string): Topic<T> {
+    if (!this.#topics.has(name)) this.#topics.set(name, new Topic(this.#context, name));
+    return this.#topics.get(name) as Topic<T>;
+  }
+
+  topics(): Promise<TopicInfo[]> {
+    return listAll('topics', (query) => this.#context.transport.call('GET /v1/topics', { query }));
+  }
+
+  schedule<T = unknown>(name: string): Schedule<T> {
+    return new Schedule(this.#context.transport, name);
+  }
+
+  schedules(): Promise<ScheduleInfo[]> {
+    return listAll('schedules', (query) => this.#context.transport.call('GET /v1/schedules', { query }));
   }
 
   /** `T` is the type of the values. It is not checked at run time. */

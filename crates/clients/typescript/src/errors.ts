@@ -33,7 +33,7 @@ export class InvalidRequestError extends LanewayError {}
 /** The token is missing, wrong or revoked, or lacks a permission. */
 export class AuthError extends LanewayError {}
 
-/** The queue or dead letter does not exist. */
+/** The queue, message, dead letter, schedule, topic or subscription does not exist. */
 export class NotFoundError extends LanewayError {}
 
 /** The transaction was rolled back. The code is `ack_rejected`, `duplicate` or `bad_request`. */

@@ -13,6 +13,7 @@ export {
   TransactionError,
   UnavailableError,
 } from './errors.js';
+export type { Due, KeyLimits, Limits, Rate } from './jobs.js';
 export { RawJson } from './json.js';
 export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './kv.js';
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
@@ -21,8 +22,17 @@ export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
 export type { Sent } from './producer.js';
 export type { FailedMessage, WorkOptions } from './queue.js';
+export type { Schedule, ScheduleSettings } from './schedule.js';
 export type { ScheduleOptions, Timer, Timers } from './timers.js';
+export type { PublishOptions, Topic } from './topic.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
-export type { LaneQueueInfo, MessageQueueInfo } from './wire.js';
+export type {
+  LaneQueueInfo,
+  MessageQueueInfo,
+  ScheduleInfo,
+  SubscribeOptions,
+  SubscriptionInfo,
+  TopicInfo,
+} from './wire.js';
 export type { Worker } from './worker.js';

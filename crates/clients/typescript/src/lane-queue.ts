@@ -2,7 +2,8 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { checkOptions, errorOf, invalid } from './errors.js';
+import { checkName, checkOptions, errorOf, invalid } from './errors.js';
+import { type Rate, encodeRate } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
@@ -13,6 +14,7 @@ import type { LaneQueueInfo, PushItem } from './wire.js';
 import { LaneSource } from './worker/lane-source.js';
 
 const DEFAULT_LANE = 'Default';
+const RATE = '/api/v1/consumer-groups/{group}/queues/{queue}/rate';
 
 export interface LaneSendOptions {
   /** Messages of one lane are handled in the order of the calls to `send`. The default is `Default`. */
@@ -85,6 +87,19 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
 
   info(): Promise<LaneQueueInfo> {
     return this.transport.call('GET /api/v1/resources/queues/{queue}', { parameter: this.name });
+  }
+
+  /** The consumer group's rate, in messages. */
+  async rate(group: string): Promise<Rate | null> {
+    const { rate } = await this.transport.call(`GET ${RATE}`, { parameter: [checkName('a group', group), this.name] });
+    return rate ? { count: rate.count, perSeconds: rate.per } : null;
+  }
+
+  /** Limits all workers of a consumer group together. `null` removes the limit. */
+  async setRate(group: string, rate: Rate | null): Promise<void> {
+    const parameter = [checkName('a group', group), this.name];
+    if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
+    else await this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate) });
   }
 
   /** @internal */

@@ -1,6 +1,7 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
-import { LanewayError, NotFoundError, checkOptions, errorOf, invalid } from './errors.js';
+import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
+import { type Due, type Limits, encodeDue, encodeLimits } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
@@ -13,13 +14,19 @@ import { MessageSource } from './worker/message-source.js';
 const ATTRIBUTES_MAX = 10;
 const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
 
-export interface MessageSendOptions {
-  /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. */
+export interface MessageSendOptions extends Due {
+  /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. Also the key of `limits`. */
   group?: string;
   /** The queue stores each id once within five minutes. */
   dedupId?: string;
-  /** Standard queues only: the time until the message is delivered, up to 15 minutes. */
-  delayMs?: number;
+  /** Standard queues only: 0, the default, to 9, which is delivered first. */
+  priority?: number;
+  /** Standard queues only: while a message with this key is in the queue, the send is a duplicate. */
+  uniqueKey?: string;
+  /** `replace` gives the waiting message with this `uniqueKey` the new payload and due time. The default is `ignore`. */
+  onDuplicate?: 'ignore' | 'replace';
+  /** The time from when the message is due until it expires. */
+  ttlMs?: number;
   /** At most 10. */
   attributes?: Record<string, string>;
 }
@@ -37,6 +44,12 @@ export interface MessageQueueSettings {
   retentionMs?: number;
   /** FIFO only: the payload's hash is the default `dedupId`. */
   contentBasedDeduplication?: boolean;
+  /** Replaces all limits. `null` removes them. */
+  limits?: Limits | null;
+  /** Moves expired messages to the dead-letter queue. It needs `deadLetterQueue`. */
+  deadLetterOnExpiry?: boolean;
+  /** Encrypts the bodies that are sent from now on. The nodes need an encryption key. */
+  encryptionEnabled?: boolean;
 }
 
 export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]> {
@@ -46,26 +59,59 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   constructor(context: Context, name: string) {
     super(context, 'message', name);
     const { transport, buffer } = context;
-    this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sendSink(transport, name));
+    const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name);
+    this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sink);
   }
 
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
-    checkOptions("a message queue's send", options, ['group', 'dedupId', 'delayMs', 'attributes']);
-    const { group, dedupId, delayMs } = options;
-    let { attributes } = options;
-    const traceparent = activeTraceparent();
-    if (traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX)
-      attributes = { traceparent, ...attributes };
-    const groupId = group?.toString();
+    checkOptions("a message queue's send", options, [
+      'group',
+      'dedupId',
+      'delayMs',
+      'deliverAt',
+      'priority',
+      'uniqueKey',
+      'onDuplicate',
+      'ttlMs',
+      'attributes',
+    ]);
+    const { dedupId, priority, onDuplicate } = options;
+    const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
     const message: SendMessage = {
       body: toJson(data),
       groupId,
       dedupId,
-      delay: toSeconds('delayMs', delayMs),
-      attributes,
+      ...encodeDue(options),
+      priority,
+      uniqueKey,
+      onDuplicate,
+      ttl: toSeconds('ttlMs', options.ttlMs),
+      attributes: withTraceparent(options.attributes),
     };
-    return this.#producer.send({ json: toJson(message), lane: groupId, repeatable: dedupId !== undefined });
+    // Sends with one unique key stay in order, so that the last one replaces the others.
+    const lane = uniqueKey ?? groupId;
+    return this.#producer.send({ json: toJson(message), lane, repeatable: dedupId !== undefined });
+  }
+
+  /** Deletes a waiting message. Returns false if it is gone. One that a worker holds fails with `in_flight`. */
+  async cancel(id: string): Promise<boolean> {
+    const parameter = [this.name, checkName("a message's id", id)];
+    try {
+      await this.transport.call('DELETE /v1/queues/{id}/messages/{message}', { parameter }, false);
+      return true;
+    } catch (error) {
+      if (error instanceof NotFoundError && error.code === 'message_not_found') return false;
+      throw error;
+    }
+  }
+
+  /** Moves a waiting message to another time, and returns that. */
+  async reschedule(id: string, due: Due): Promise<Date> {
+    checkOptions('reschedule', due, ['delayMs', 'deliverAt']);
+    // It is not repeatable, because the message may be delivered between two attempts.
+    const request = { parameter: [this.name, checkName("a message's id", id)], body: encodeDue(due) };
+    return new Date((await this.transport.call('PATCH /v1/queues/{id}/messages/{message}', request, false)).deliverAt);
   }
 
   /** Creates the queue, or changes the given settings of an existing one. `fifo` cannot change. */
@@ -77,9 +123,14 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'retryDelayMs',
       'retentionMs',
       'contentBasedDeduplication',
+      'limits',
+      'deadLetterOnExpiry',
+      'encryptionEnabled',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
+    const { limits, deadLetterOnExpiry, encryptionEnabled } = settings;
+    if (deadLetterOnExpiry && !deadLetterQueue) throw invalid('deadLetterOnExpiry needs a deadLetterQueue');
     const existing = await this.info().catch((error: unknown) => {
       if (error instanceof NotFoundError) return undefined;
       throw error;
@@ -97,6 +148,9 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
           }
         : undefined,
       retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
+      limits: limits && encodeLimits(limits),
+      deadLetterOnExpiry,
+      encryptionEnabled,
     };
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
@@ -146,16 +200,29 @@ function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['t
   throw new LanewayError(text, { code: 'queue_exists' });
 }
 
+/** @internal */
+export function withTraceparent(attributes: Record<string, string> | undefined): Record<string, string> | undefined {
+  const traceparent = activeTraceparent();
+  return traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX
+    ? { traceparent, ...attributes }
+    : attributes;
+}
+
 /**
  * The idempotency key alone makes a retry safe. A generated `dedupId` would override deduplication by content, and would
  * spread one request to a standard queue over all partitions.
+ * @internal
  */
-function sendSink(transport: Transport, queue: string): Sink {
+export function sendSink(
+  transport: Transport,
+  route: 'POST /v1/queues/{id}/messages' | 'POST /v1/topics/{topic}/messages',
+  name: string,
+): Sink {
   return {
     messagesMax: 100,
     async store(messages, requestId, node) {
-      const response = await transport.attempt('POST /v1/queues/{id}/messages', {
-        parameter: queue,
+      const response = await transport.attempt(route, {
+        parameter: name,
         body: `{"messages":[${messages.map((message) => message.json).join(',')}]}`,
         headers: { 'idempotency-key': requestId },
         node,

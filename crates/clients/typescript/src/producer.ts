@@ -25,7 +25,7 @@ export interface Sent {
 export interface Outgoing {
   /** The message's item in the request, as JSON text. */
   readonly json: string;
-  /** The lane or FIFO group. */
+  /** The lane, group or unique key whose order it keeps. */
   readonly lane: string | undefined;
   /** Whether the caller chose a deduplication id, and can therefore send the message again. */
   readonly repeatable: boolean;
@@ -61,7 +61,8 @@ interface Destination {
 export class Producer {
   readonly #transport: Transport;
   readonly #buffer: SendBuffer;
-  readonly #router: Router;
+  /** A topic has none. */
+  readonly #router: Router | undefined;
   readonly #sink: Sink;
   /** The lanes that are ready or have a request in flight. */
   readonly #lanes = new Map<string, Lane>();
@@ -69,7 +70,7 @@ export class Producer {
   #requests = 0;
   #scheduled = false;
 
-  constructor(transport: Transport, buffer: SendBuffer, router: Router, sink: Sink) {
+  constructor(transport: Transport, buffer: SendBuffer, router: Router | undefined, sink: Sink) {
     this.#transport = transport;
     this.#buffer = buffer;
     this.#router = router;
@@ -106,7 +107,7 @@ export class Producer {
   }
 
   #makeReady(lane: Lane): void {
-    const node = lane.name === undefined ? undefined : this.#router.leaderOf(lane.name);
+    const node = lane.name === undefined ? undefined : this.#router?.leaderOf(lane.name);
     let destination = this.#destinations.get(node);
     if (!destination) this.#destinations.set(node, (destination = { node, ready: new Fifo(), firstAttempts: 0 }));
     destination.ready.push(lane);
@@ -190,7 +191,7 @@ export class Producer {
         try {
           finishAttempt(messages, await this.#sink.store(messages, requestId, picked), outcomeUnknown);
         } catch (error) {
-          this.#router.noteFailure();
+          this.#router?.noteFailure();
           throw error;
         } finally {
           onAttempted();

@@ -7,7 +7,7 @@ import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './
 import type { Handler } from './message.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
-import type { Letter, QueueKind } from './wire.js';
+import type { CursorQuery, Letter, QueueKind } from './wire.js';
 import { QueueWorker, type Worker } from './worker.js';
 import type { Source } from './worker/source.js';
 
@@ -184,6 +184,24 @@ function toFailedMessage({
     body: preview,
     isTruncated,
   };
+}
+
+/**
+ * The items of every page of a `/v1` listing.
+ * @internal
+ */
+export async function listAll<
+  Field extends string,
+  Page extends Record<Field, unknown[]> & { nextCursor?: string | null },
+>(field: Field, read: (query: CursorQuery) => Promise<Page>): Promise<Page[Field][number][]> {
+  const items: Page[Field][number][] = [];
+  let cursor: string | undefined;
+  do {
+    const page = await read({ limit: PAGE_SIZE, cursor });
+    items.push(...page[field]);
+    cursor = page.nextCursor ?? undefined;
+  } while (cursor);
+  return items;
 }
 
 /**

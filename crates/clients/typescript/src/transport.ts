@@ -145,7 +145,7 @@ export class Transport {
         node.avoidUntil = performance.now() + avoidMs;
       }
       const queue = route.includes('/queues/')
-        ? request.parameter
+        ? [request.parameter].flat()[route.includes('{group}') ? 1 : 0]
         : (request.query as { queue?: string } | undefined)?.queue;
       if (error instanceof NotFoundError && queue)
         throw errorOf(error.code, `queue ${JSON.stringify(queue)}: ${error.message}`, error.status);
@@ -199,7 +199,7 @@ export class Transport {
     route: R,
     request: Request<R>,
   ): Promise<{ status: number; text: string }> {
-    const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PATCH', string];
+    const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
     const parameters = [request.parameter].flat();
     const path = template.replace(/{\w+}/g, () => encodeURIComponent(parameters.shift() ?? ''));
     const limitMs = (request.timeoutMs ?? this.#timeoutMs) + (request.waitMs ?? 0);

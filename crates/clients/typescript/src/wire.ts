@@ -21,6 +21,9 @@ export interface Routes {
   'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
   'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };
   'GET /api/v1/resources/queues/{queue}': { response: LaneQueueInfo };
+  'GET /api/v1/consumer-groups/{group}/queues/{queue}/rate': { response: { rate?: Rate | null } };
+  'PUT /api/v1/consumer-groups/{group}/queues/{queue}/rate': { body: Rate; response: unknown };
+  'DELETE /api/v1/consumer-groups/{group}/queues/{queue}/rate': { response: unknown };
 
   'POST /api/v1/kv': { body: { operations: KvOperation[] }; response: { results: KvResult[] } };
   'POST /api/v1/resources/kv/list': { body: PageQuery & { ns: string; prefix: string }; response: Page<KvRow> };
@@ -36,6 +39,8 @@ export interface Routes {
   'GET /v1/queues/{id}': { response: MessageQueueInfo };
   'PATCH /v1/queues/{id}': { body: QueueSettings; response: unknown };
   'POST /v1/queues/{id}/messages': { body: { messages: SendMessage[] }; response: { messages: SendResult[] } };
+  'DELETE /v1/queues/{id}/messages/{message}': { response: unknown };
+  'PATCH /v1/queues/{id}/messages/{message}': { body: Due; response: { deliverAt: string } };
   'POST /v1/queues/{id}/receive': {
     body: ReceiveRequest;
     response: { messages: ReceivedMessage[]; acks?: SettleResult[] };
@@ -49,8 +54,27 @@ export interface Routes {
     response: SettleResponse;
   };
 
+  'GET /v1/schedules': { query: CursorQuery; response: { schedules: ScheduleInfo[]; nextCursor?: string | null } };
+  'GET /v1/schedules/{name}': { response: ScheduleInfo };
+  'PUT /v1/schedules/{name}': { body: ScheduleSpec; response: ScheduleInfo };
+  'DELETE /v1/schedules/{name}': { response: unknown };
+  'POST /v1/schedules/{name}/run': { response: { messageId: string; duplicate?: boolean } };
+
+  'POST /v1/topics': { body: { name: string; contentBasedDeduplication?: boolean }; response: unknown };
+  'GET /v1/topics': { query: CursorQuery; response: { topics: TopicInfo[]; nextCursor?: string | null } };
+  'GET /v1/topics/{topic}': { response: TopicInfo };
+  'PATCH /v1/topics/{topic}': { body: { contentBasedDeduplication?: boolean }; response: unknown };
+  'DELETE /v1/topics/{topic}': { response: unknown };
+  'POST /v1/topics/{topic}/messages': { body: { messages: PublishMessage[] }; response: { messages: SendResult[] } };
+  'POST /v1/topics/{topic}/subscriptions': { body: SubscribeOptions; response: { id: string } };
+  'GET /v1/topics/{topic}/subscriptions': {
+    query: CursorQuery;
+    response: { subscriptions: SubscriptionInfo[]; nextCursor?: string | null };
+  };
+  'DELETE /v1/topics/{topic}/subscriptions/{subscription}': { response: unknown };
+
   'GET /v1/dead-letters/messages': {
-    query: QueueQuery & { limit: number; cursor?: string };
+    query: QueueQuery & CursorQuery;
     response: { messages: Letter[]; nextCursor?: string | null };
   };
   'POST /v1/dead-letters/messages/{letter}/replay': {
@@ -69,6 +93,11 @@ export interface Routes {
 interface QueueQuery {
   kind: QueueKind;
   queue: string;
+}
+
+export interface CursorQuery {
+  limit: number;
+  cursor?: string;
 }
 
 export interface Routing {
@@ -242,6 +271,24 @@ export interface QueueSettings {
   contentBasedDeduplication?: boolean;
   redrive?: { deadLetterQueue: string; maxReceiveCount: number };
   retry?: { delay: number; backoff: 'exponential' };
+  limits?: Limits | null;
+  deadLetterOnExpiry?: boolean;
+  encryptionEnabled?: boolean;
+}
+
+export interface Rate {
+  count: number;
+  /** In seconds. */
+  per: number;
+}
+
+export interface KeyLimits {
+  rate?: Rate | null;
+  maxInFlight?: number | null;
+}
+
+export interface Limits extends KeyLimits {
+  perKey?: KeyLimits | null;
 }
 
 /** The broker's description of a message queue. It has further fields, which `/openapi.json` lists. */
@@ -261,14 +308,93 @@ export interface MessageQueueInfo {
     deadLettered: number;
     oldestVisibleAgeMs: number;
   } | null;
+  limits?: Limits | null;
+  /** Null while a partition is down. `throttledBy` names the limits that hold messages back now. */
+  jobs?: {
+    scheduled: number;
+    expired: number;
+    priorities: { priority: number; visible: number; inFlight: number }[];
+    throttledBy: string[];
+  } | null;
 }
 
-export interface SendMessage {
+export interface Due {
+  delay?: number;
+  deliverAt?: string;
+}
+
+interface JobMessage {
   body: string;
   attributes?: Record<string, string>;
-  delay?: number;
+  groupId?: string;
+  priority?: number;
+  uniqueKey?: string;
+  ttl?: number;
+}
+
+export interface SendMessage extends JobMessage, Due {
+  dedupId?: string;
+  onDuplicate?: 'ignore' | 'replace';
+}
+
+export interface ScheduleSpec {
+  queue: string;
+  lane?: string;
+  cron?: string;
+  every?: number;
+  timeZone?: string;
+  missed?: 'latest' | 'all' | 'none';
+  paused?: boolean;
+  message: JobMessage;
+}
+
+/** The broker's description of a schedule, with times in RFC 3339. It has further fields, which `/openapi.json` lists. */
+export interface ScheduleInfo {
+  name: string;
+  queue: string;
+  paused?: boolean | null;
+  nextRuns?: string[];
+  lastRunAt?: string | null;
+  lastError?: string | null;
+}
+
+/** The broker's description of a topic. It has further fields, which `/openapi.json` lists. */
+export interface TopicInfo {
+  name: string;
+  type: 'standard' | 'fifo';
+  subscriptions: number;
+}
+
+export interface PublishMessage {
+  body: string;
+  attributes?: Record<string, string>;
+  subject?: string;
   groupId?: string;
   dedupId?: string;
+}
+
+/** It needs `queue` or `url`. */
+export interface SubscribeOptions {
+  /** The name of a message queue. */
+  queue?: string;
+  url?: string;
+  /** Delivers the message itself instead of a JSON envelope. */
+  raw?: boolean;
+  /** A filter policy, as in Amazon SNS. */
+  filter?: Record<string, unknown>;
+  /** The default is `attributes`. */
+  filterScope?: 'attributes' | 'body';
+  /** The queue that gets undeliverable messages. Without one they are dropped. */
+  deadLetterQueue?: string;
+}
+
+/** The broker's description of a topic's subscription. It has further fields, which `/openapi.json` lists. */
+export interface SubscriptionInfo {
+  id: string;
+  queue?: string | null;
+  url?: string | null;
+  backlog?: number | null;
+  lastError?: string | null;
 }
 
 interface ErrorDetail {

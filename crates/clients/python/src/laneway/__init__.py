@@ -18,12 +18,15 @@ from ._errors import (
     TransactionError,
     UnavailableError,
 )
+from ._jobs import KeyLimits, Limits, Rate
 from ._kv import AsyncKv, Entry, Written
 from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
+from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
-from ._sync_state import Kv, Lock, Permit, Timers
+from ._sync_state import Kv, Lock, Permit, Schedule, Timers, Topic
 from ._timers import AsyncTimers, Timer
+from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._webhook import verify_webhook
 from ._worker import AsyncWorker
@@ -35,7 +38,9 @@ __all__ = [
     "AsyncLock",
     "AsyncMessageQueue",
     "AsyncPermit",
+    "AsyncSchedule",
     "AsyncTimers",
+    "AsyncTopic",
     "AsyncTransaction",
     "AsyncWorker",
     "AuthError",
@@ -45,9 +50,11 @@ __all__ = [
     "Entry",
     "FailedMessage",
     "InvalidRequestError",
+    "KeyLimits",
     "Kv",
     "LaneQueue",
     "LanewayError",
+    "Limits",
     "Lock",
     "LockLostError",
     "Message",
@@ -55,11 +62,14 @@ __all__ = [
     "NotFoundError",
     "OutcomeUnknownError",
     "Permit",
+    "Rate",
     "RetryAfter",
+    "Schedule",
     "Sent",
     "SignatureError",
     "Timer",
     "Timers",
+    "Topic",
     "Transaction",
     "TransactionError",
     "UnavailableError",

@@ -6,20 +6,24 @@ import asyncio
 import math
 import os
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
-from . import _dead_letters, _json, _tracing
+from . import _dead_letters, _jobs, _json, _tracing
 from . import _wire as wire
 from ._dispatcher import StartHandler
 from ._errors import LanewayError, NotFoundError
+from ._jobs import Limits, Rate
 from ._kv import AsyncKv
 from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
+from ._schedules import AsyncSchedule
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
 from ._timers import AsyncTimers
+from ._topics import AsyncTopic
 from ._transaction import LANE_DEFAULT, AsyncTransaction
 from ._transport import Settings, Transport, escape, new_id
 from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
@@ -29,8 +33,7 @@ if TYPE_CHECKING:
 
 Start = Literal["oldest", "new"]
 
-# The broker's limits.
-_ATTRIBUTES_MAX = 10
+# The broker's limit.
 _RETENTION_MAX = 14 * 24 * 3600
 
 
@@ -43,11 +46,21 @@ class LaneSendOptions(TypedDict, total=False):
 
 class MessageSendOptions(TypedDict, total=False):
     group: str | None
-    """Required in a FIFO queue. Messages of one group are handled in order."""
+    """Required in a FIFO queue. Messages of one group are handled in order. Also the key of `Limits`."""
     dedup_id: str | None
     """One message with this id is stored within five minutes."""
     delay: float | None
-    """Seconds until it is delivered, up to 900. Not in a FIFO queue."""
+    """Seconds until it is delivered, up to 366 days."""
+    deliver_at: datetime | None
+    """When it is delivered, instead of `delay`. It must have a time zone."""
+    priority: int | None
+    """0, the default, to 9, which is delivered first. Not in a FIFO queue."""
+    unique_key: str | None
+    """While a message with this key is in the queue, the send is a duplicate. Not in a FIFO queue."""
+    on_duplicate: Literal["ignore", "replace"] | None
+    """`replace` gives the waiting message with this `unique_key` the new data and due time."""
+    ttl: float | None
+    """Seconds from when it is due until it expires."""
     attributes: Mapping[str, str] | None
     """Up to 10."""
 
@@ -74,6 +87,12 @@ class MessageQueueSettings(TypedDict, total=False):
     retention: int
     """Seconds that a message is kept."""
     content_based_deduplication: bool
+    limits: Limits | None
+    """Replaces all limits. `None` removes them."""
+    dead_letter_on_expiry: bool
+    """Moves expired messages to `dead_letter_queue`."""
+    encryption_enabled: bool
+    """Encrypts the bodies that are sent from now on. The nodes need an encryption key."""
 
 
 class AsyncClient:
@@ -111,6 +130,20 @@ class AsyncClient:
 
     def message_queue(self, name: str) -> AsyncMessageQueue:
         return AsyncMessageQueue(self, name)
+
+    def topic(self, name: str) -> AsyncTopic:
+        return AsyncTopic(self, name)
+
+    async def topics(self) -> list[dict[str, Any]]:
+        """The `info` of every topic."""
+        return await self._transport.list_all("/v1/topics", "topics")
+
+    def schedule(self, name: str) -> AsyncSchedule:
+        return AsyncSchedule(self._transport, name)
+
+    async def schedules(self) -> list[dict[str, Any]]:
+        """The `info` of every schedule."""
+        return await self._transport.list_all("/v1/schedules", "schedules")
 
     def kv(self, namespace: str) -> AsyncKv:
         return AsyncKv(self._transport, namespace)
@@ -219,6 +252,19 @@ class AsyncLaneQueue:
         """Appends one dead letter, or all, to its lane again. Returns how many."""
         return await _dead_letters.replay(self._transport, "lane", self.name, id, only_failed_group)
 
+    async def rate(self, group: str) -> Rate | None:
+        """The consumer group's rate, in messages."""
+        rate = (await self._transport.call("GET", self._rate_path(group)))["rate"]
+        return Rate(rate["count"], rate["per"]) if rate else None
+
+    async def set_rate(self, group: str, rate: Rate | None) -> None:
+        """Limits all workers of a consumer group together. `None` removes the limit."""
+        method = "DELETE" if rate is None else "PUT"
+        await self._transport.call(method, self._rate_path(group), _jobs.encode_rate(rate))
+
+    def _rate_path(self, group: str) -> str:
+        return f"/api/v1/consumer-groups/{escape(group)}/queues/{escape(self.name)}/rate"
+
     def _path(self) -> str:
         return f"/api/v1/resources/queues/{escape(self.name)}"
 
@@ -237,21 +283,45 @@ class AsyncMessageQueue:
     async def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
         _check_names(options, MessageSendOptions)
+        due = _jobs.due(options.get("delay"), options.get("deliver_at"))
         item: wire.SendMessage = {"body": _json.dumps(data)}
         if (group := _text("group", options.get("group"))) is not None:
             item["groupId"] = group
         if (dedup_id := options.get("dedup_id")) is not None:
             item["dedupId"] = dedup_id
-        if (delay := options.get("delay")) is not None:
-            item["delay"] = math.ceil(delay)
-        attributes = dict(options.get("attributes") or {})
-        if len(attributes) < _ATTRIBUTES_MAX and (traceparent := _tracing.traceparent()):
-            attributes.setdefault("traceparent", traceparent)
-        if attributes:
+        if (priority := options.get("priority")) is not None:
+            item["priority"] = priority
+        if (unique_key := _text("unique_key", options.get("unique_key"))) is not None:
+            item["uniqueKey"] = unique_key
+        if (on_duplicate := options.get("on_duplicate")) is not None:
+            item["onDuplicate"] = on_duplicate
+        if (ttl := options.get("ttl")) is not None:
+            item["ttl"] = math.ceil(ttl)
+        if attributes := _tracing.add_to(options.get("attributes")):
             item["attributes"] = attributes
+        # Sends with one unique key stay in order, so that the last one replaces the others.
+        lane = unique_key or group
         return await self._client._producer(MessageProducer, self.name).submit(
-            _json.encode(item), group, None
+            _json.encode({**item, **due}), lane, None
         )
+
+    async def cancel(self, id: str) -> bool:
+        """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""
+        try:
+            await self._transport.call("DELETE", f"{self._path}/messages/{escape(id)}", is_idempotent=False)
+        except NotFoundError as error:
+            if error.code != "message_not_found":
+                raise
+            return False
+        return True
+
+    async def reschedule(
+        self, id: str, *, delay: float | None = None, deliver_at: datetime | None = None
+    ) -> str:
+        """Moves a waiting message to another time, and returns that in RFC 3339."""
+        # The message may be delivered between two attempts.
+        path, body = f"{self._path}/messages/{escape(id)}", _jobs.due(delay, deliver_at)
+        return str((await self._transport.call("PATCH", path, body, is_idempotent=False))["deliverAt"])
 
     async def work(self, handler: AsyncHandler, **options: Unpack[WorkerOptions]) -> None:
         """Runs a worker until SIGTERM or SIGINT."""
@@ -273,8 +343,16 @@ class AsyncMessageQueue:
             body["contentBasedDeduplication"] = settings["content_based_deduplication"]
         if "retry_delay" in settings:
             body["retry"] = {"delay": settings["retry_delay"], "backoff": "exponential"}
+        if "limits" in settings:
+            body["limits"] = None if (limits := settings["limits"]) is None else _jobs.encode_limits(limits)
+        if "dead_letter_on_expiry" in settings:
+            body["deadLetterOnExpiry"] = settings["dead_letter_on_expiry"]
+        if "encryption_enabled" in settings:
+            body["encryptionEnabled"] = settings["encryption_enabled"]
         if "max_receives" in settings and "dead_letter_queue" not in settings:
             raise ValueError("max_receives needs dead_letter_queue")
+        if settings.get("dead_letter_on_expiry") and "dead_letter_queue" not in settings:
+            raise ValueError("dead_letter_on_expiry needs dead_letter_queue")
         try:
             existing = await self.info()
         except NotFoundError:

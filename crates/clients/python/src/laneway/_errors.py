@@ -31,7 +31,7 @@ class AuthError(LanewayError):
 
 
 class NotFoundError(LanewayError):
-    """The queue or dead letter does not exist."""
+    """The queue, message, dead letter, schedule, topic or subscription does not exist."""
 
 
 class InvalidRequestError(LanewayError):

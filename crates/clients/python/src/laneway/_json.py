@@ -16,6 +16,11 @@ def encode(value: object) -> bytes:
     return dumps(value).encode()
 
 
+def given(**fields: object) -> dict[str, object]:
+    """The fields that are not `None`."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
 def decode(body: bytes) -> Any:
     """Raises `ValueError` unless the body is JSON."""
     try:

@@ -92,7 +92,8 @@ class _Destination:
 class Producer(ABC):
     """The sends to one queue."""
 
-    _kind: str
+    # `None` for a topic, which has no leader.
+    _kind: str | None
     _messages_max: int
 
     def __init__(self, transport: Transport, buffer: Buffer, queue: str) -> None:
@@ -273,7 +274,8 @@ class LaneProducer(Producer):
 
 
 class MessageProducer(Producer):
-    _kind = "message"
+    _kind: str | None = "message"
+    _collection = "queues"
     _messages_max = 100
 
     async def _post(
@@ -282,7 +284,7 @@ class MessageProducer(Producer):
         # The key alone protects a retry. A generated `dedupId` would turn off deduplication by content.
         response: wire.SendResponse = await self._transport.request(
             "POST",
-            f"/v1/queues/{escape(self._queue)}/messages",
+            f"/v1/{self._collection}/{escape(self._queue)}/messages",
             b'{"messages":[%b]}' % items,
             node=node,
             headers={"Idempotency-Key": request_id},
@@ -294,3 +296,8 @@ class MessageProducer(Producer):
             else Sent(result["messageId"] or "", bool(result["duplicate"]))
             for result in response["messages"]
         ]
+
+
+class TopicProducer(MessageProducer):
+    _kind = None
+    _collection = "topics"

@@ -19,13 +19,14 @@ _REFRESH_SECONDS_AFTER_FAILURE = 0.5
 
 
 class Router:
-    def __init__(self, transport: Transport, kind: str, queue: str) -> None:
+    def __init__(self, transport: Transport, kind: str | None, queue: str) -> None:
         self._transport = transport
         self._path = f"/v1/routing?kind={kind}&queue={escape(queue)}"
         self._table: wire.Routing | None = None
         self._nodes: dict[int | None, Node] = {}
         self._refreshes: dict[Node, asyncio.Task[None]] = {}
         self._refresh_at = 0.0
+        self._is_routed = kind is not None
 
     def leader(self, lane: str | None) -> Node | None:
         if lane is None or not self._table or not (queue := self._table["queue"]):
@@ -40,7 +41,7 @@ class Router:
 
     def refresh_if_due(self) -> None:
         """Asks every node in the background, which also tells which node is behind which URL."""
-        if len(self._transport.nodes) > 1 and monotonic() >= self._refresh_at:
+        if self._is_routed and len(self._transport.nodes) > 1 and monotonic() >= self._refresh_at:
             self._refresh_at = monotonic() + _REFRESH_SECONDS
             for node in self._transport.nodes:
                 if node not in self._refreshes or self._refreshes[node].done():

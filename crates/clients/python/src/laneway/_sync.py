@@ -11,6 +11,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
+from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -23,10 +24,11 @@ from ._async import (
     Start,
 )
 from ._errors import LanewayError
+from ._jobs import Rate
 from ._message import FailedMessage, Sent
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
-from ._sync_state import Kv, Lock, Timers
+from ._sync_state import Kv, Lock, Schedule, Timers, Topic
 from ._threads import Handler, HandlerPool, LoopThread
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed
@@ -70,6 +72,20 @@ class Client:
 
     def message_queue(self, name: str) -> MessageQueue:
         return MessageQueue(self, name)
+
+    def topic(self, name: str) -> Topic:
+        return Topic(self, lambda client: client.topic(name))
+
+    def topics(self) -> list[dict[str, Any]]:
+        """The `info` of every topic."""
+        return self._run(AsyncClient.topics)
+
+    def schedule(self, name: str) -> Schedule:
+        return Schedule(self, lambda client: client.schedule(name))
+
+    def schedules(self) -> list[dict[str, Any]]:
+        """The `info` of every schedule."""
+        return self._run(AsyncClient.schedules)
 
     def kv(self, namespace: str) -> Kv:
         return Kv(self, lambda client: client.kv(namespace))
@@ -251,6 +267,14 @@ class LaneQueue:
             lambda client: client.lane_queue(self.name).replay(id, only_failed_group=only_failed_group)
         )
 
+    def rate(self, group: str) -> Rate | None:
+        """The consumer group's rate, in messages."""
+        return self._client._run(lambda client: client.lane_queue(self.name).rate(group))
+
+    def set_rate(self, group: str, rate: Rate | None) -> None:
+        """Limits all workers of a consumer group together. `None` removes the limit."""
+        self._client._run(lambda client: client.lane_queue(self.name).set_rate(group, rate))
+
 
 class MessageQueue:
     """Jobs that one pool of workers shares. The queue must be created first."""
@@ -266,6 +290,16 @@ class MessageQueue:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
         return self._client._submit(
             self.name, lambda client: client.message_queue(self.name).submit(data, **options)
+        )
+
+    def cancel(self, id: str) -> bool:
+        """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""
+        return self._client._run(lambda client: client.message_queue(self.name).cancel(id))
+
+    def reschedule(self, id: str, *, delay: float | None = None, deliver_at: datetime | None = None) -> str:
+        """Moves a waiting message to another time, and returns that in RFC 3339."""
+        return self._client._run(
+            lambda client: client.message_queue(self.name).reschedule(id, delay=delay, deliver_at=deliver_at)
         )
 
     def work(self, handler: Handler, **options: Unpack[WorkerOptions]) -> None:

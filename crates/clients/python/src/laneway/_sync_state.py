@@ -1,4 +1,4 @@
-"""The blocking forms of KV, locks and timers."""
+"""The blocking forms of KV, locks, timers, schedules and topics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 from ._async import AsyncClient
 from ._kv import AsyncKv
 from ._locks import AsyncLock, BasePermit
+from ._schedules import AsyncSchedule
 from ._timers import AsyncTimers
+from ._topics import AsyncTopic
 
 if TYPE_CHECKING:
     from ._sync import Client
@@ -55,6 +57,27 @@ class Timers(_Handle[AsyncTimers]):
     cancel = _blocking(AsyncTimers.cancel)
     peek = _blocking(AsyncTimers.peek)
     list = _blocking(AsyncTimers.list)
+
+
+class Schedule(_Handle[AsyncSchedule]):
+    """Sends one message to a queue at each of its times."""
+
+    put = _blocking(AsyncSchedule.put)
+    info = _blocking(AsyncSchedule.info)
+    run = _blocking(AsyncSchedule.run)
+    delete = _blocking(AsyncSchedule.delete)
+
+
+class Topic(_Handle[AsyncTopic]):
+    """Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order."""
+
+    create = _blocking(AsyncTopic.create)
+    info = _blocking(AsyncTopic.info)
+    delete = _blocking(AsyncTopic.delete)
+    publish = _blocking(AsyncTopic.publish)
+    subscribe = _blocking(AsyncTopic.subscribe)
+    subscriptions = _blocking(AsyncTopic.subscriptions)
+    unsubscribe = _blocking(AsyncTopic.unsubscribe)
 
 
 class Lock(_Handle[AsyncLock]):

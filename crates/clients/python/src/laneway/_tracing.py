@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 
 from ._message import Message
+
+# The broker's limit for a message in a queue.
+_ATTRIBUTES_MAX = 10
 
 try:
     from opentelemetry import trace
@@ -22,6 +26,14 @@ def traceparent() -> str | None:
     carrier: dict[str, str] = {}
     _propagator.inject(carrier)
     return carrier.get("traceparent")
+
+
+def add_to(attributes: Mapping[str, str] | None) -> dict[str, str]:
+    """A copy of a message's attributes, with `traceparent` if there is one and it fits."""
+    copy = dict(attributes or {})
+    if len(copy) < _ATTRIBUTES_MAX and (context := traceparent()):
+        copy.setdefault("traceparent", context)
+    return copy
 
 
 def processing(message: Message) -> AbstractContextManager[object]:

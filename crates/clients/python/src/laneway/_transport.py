@@ -168,14 +168,23 @@ class Transport:
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise error
 
-    async def call(self, method: str, path: str, body: object = None, *, is_idempotent: bool = True) -> Any:
+    async def call(
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        *,
+        is_idempotent: bool = True,
+        headers: Mapping[str, str] | None = None,
+    ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied."""
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
         failures = 0
         while True:
             try:
-                return await self.request(method, path, content, seconds=self.settings.attempt_timeout)
+                seconds = self.settings.attempt_timeout
+                return await self.request(method, path, content, headers=headers, seconds=seconds)
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
                     raise _errors.outcome_unknown("the request may have been applied", error) from None
@@ -188,6 +197,15 @@ class Transport:
         """Calls a KV, lock or timer route with one operation, and returns its result."""
         response = await self.call("POST", path, {"operations": [operation]}, is_idempotent=is_idempotent)
         return response["results"][0]
+
+    async def list_all(self, path: str, field: str) -> list[dict[str, Any]]:
+        """The items of every page of a `/v1` listing."""
+        page = await self.call("GET", f"{path}?limit=100")
+        items: list[dict[str, Any]] = page[field]
+        while cursor := page["nextCursor"]:
+            page = await self.call("GET", f"{path}?limit=100&cursor={escape(cursor)}")
+            items += page[field]
+        return items
 
     def _open(self) -> aiohttp.ClientSession:
         if self._is_closed:

@@ -127,12 +127,20 @@ class TimerRow(TypedDict, total=False):
 # Message queues
 
 
+class RescheduleRequest(TypedDict, total=False):
+    delay: int
+    deliverAt: str
+
+
 class SendMessage(TypedDict, total=False):
     body: str
     attributes: dict[str, str]
-    delay: int
     groupId: str
     dedupId: str
+    priority: int
+    uniqueKey: str
+    onDuplicate: Literal["ignore", "replace"]
+    ttl: int
 
 
 class SendResult(TypedDict, total=False):
@@ -196,6 +204,20 @@ class RetryPolicy(TypedDict):
     backoff: Literal["fixed", "exponential"]
 
 
+class Rate(TypedDict):
+    count: int
+    per: int
+
+
+class KeyLimits(TypedDict, total=False):
+    rate: Rate | None
+    maxInFlight: int | None
+
+
+class QueueLimits(KeyLimits, total=False):
+    perKey: KeyLimits
+
+
 class QueueRequest(TypedDict, total=False):
     name: str
     type: Literal["standard", "fifo"]
@@ -203,6 +225,9 @@ class QueueRequest(TypedDict, total=False):
     contentBasedDeduplication: bool
     redrive: RedrivePolicy
     retry: RetryPolicy
+    limits: QueueLimits | None
+    deadLetterOnExpiry: bool
+    encryptionEnabled: bool
 
 
 # Dead letters

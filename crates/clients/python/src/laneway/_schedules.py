@@ -1,0 +1,60 @@
+"""Messages that the broker sends again and again."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Literal
+
+from . import _json
+from ._message import Sent
+from ._transport import Transport, escape, new_id
+
+
+class AsyncSchedule:
+    """Sends one message to a queue at each of its times."""
+
+    def __init__(self, transport: Transport, name: str) -> None:
+        self.name, self._transport = name, transport
+        self._path = f"/v1/schedules/{escape(name)}"
+
+    async def put(
+        self,
+        data: object,
+        *,
+        queue: str,
+        cron: str | None = None,
+        every: int | None = None,
+        time_zone: str | None = None,
+        lane: str | None = None,
+        missed: Literal["latest", "all", "none"] = "latest",
+        paused: bool = False,
+        attributes: Mapping[str, str] | None = None,
+        group: str | None = None,
+        priority: int | None = None,
+        ttl: int | None = None,
+        unique_key: str | None = None,
+    ) -> dict[str, Any]:
+        """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue."""
+        message = _json.given(
+            body=_json.dumps(data),
+            attributes=dict(attributes or {}),
+            groupId=group,
+            priority=priority,
+            ttl=ttl,
+            uniqueKey=unique_key,
+        )
+        times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
+        body = times | _json.given(queue=queue, lane=lane, message=message)
+        return dict(await self._transport.call("PUT", self._path, body))
+
+    async def info(self) -> dict[str, Any]:
+        """The broker's description of it, with `nextRuns`, `lastRunAt` and `lastError`."""
+        return dict(await self._transport.call("GET", self._path))
+
+    async def run(self) -> Sent:
+        """Sends the message once more, now."""
+        run = await self._transport.call("POST", f"{self._path}/run", headers={"Idempotency-Key": new_id()})
+        return Sent(run["messageId"], run["duplicate"])
+
+    async def delete(self) -> None:
+        await self._transport.call("DELETE", self._path, is_idempotent=False)

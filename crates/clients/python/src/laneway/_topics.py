@@ -1,0 +1,88 @@
+"""Topics, which copy each message to their subscribers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Literal
+
+from . import _json, _tracing
+from ._errors import LanewayError
+from ._message import Sent
+from ._producer import TopicProducer
+from ._transport import escape
+
+if TYPE_CHECKING:
+    from ._async import AsyncClient
+
+
+class AsyncTopic:
+    """Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self.name, self._client, self._transport = name, client, client._transport
+        self._path = f"/v1/topics/{escape(name)}"
+
+    async def create(self, *, content_based_deduplication: bool | None = None) -> None:
+        """Creates the topic, or changes the given setting of an existing one."""
+        body = _json.given(name=self.name, contentBasedDeduplication=content_based_deduplication)
+        try:
+            await self._transport.call("POST", "/v1/topics", body)
+        except LanewayError as error:
+            if error.code != "topic_exists":
+                raise
+            await self._transport.call("PATCH", self._path, body)
+
+    async def info(self) -> dict[str, Any]:
+        return dict(await self._transport.call("GET", self._path))
+
+    async def delete(self) -> None:
+        """Also deletes its subscriptions and their backlogs."""
+        await self._transport.call("DELETE", self._path, is_idempotent=False)
+
+    async def publish(
+        self,
+        data: object,
+        *,
+        attributes: Mapping[str, str] | None = None,
+        subject: str | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
+    ) -> Sent:
+        """Publishes a JSON value, and returns when it is durable. Concurrent calls share requests."""
+        item = _json.given(
+            body=_json.dumps(data),
+            attributes=_tracing.add_to(attributes),
+            subject=subject,
+            groupId=group,
+            dedupId=dedup_id,
+        )
+        producer = self._client._producer(TopicProducer, self.name)
+        return await (await producer.submit(_json.encode(item), None if group is None else str(group), None))
+
+    async def subscribe(
+        self,
+        *,
+        queue: str | None = None,
+        url: str | None = None,
+        raw: bool | None = None,
+        filter: Mapping[str, Any] | None = None,
+        filter_scope: Literal["attributes", "body"] | None = None,
+        dead_letter_queue: str | None = None,
+    ) -> str:
+        """Returns the subscription's id. Unless `raw`, messages arrive in a JSON envelope."""
+        body = _json.given(
+            queue=queue,
+            url=url,
+            raw=raw,
+            filter=None if filter is None else dict(filter),
+            filterScope=filter_scope,
+            deadLetterQueue=dead_letter_queue,
+        )
+        return str((await self._transport.call("POST", f"{self._path}/subscriptions", body))["id"])
+
+    async def subscriptions(self) -> list[dict[str, Any]]:
+        """The broker's description of each, with its `id`, `backlog` and `lastError`."""
+        return await self._transport.list_all(f"{self._path}/subscriptions", "subscriptions")
+
+    async def unsubscribe(self, id: str) -> None:
+        await self._transport.call("DELETE", f"{self._path}/subscriptions/{escape(id)}", is_idempotent=False)

@@ -1,0 +1,71 @@
+/** Messages that the broker sends again and again. */
+
+import { randomUUID } from 'node:crypto';
+
+import { checkName, checkOptions } from './errors.js';
+import { type RawJson, toJson } from './json.js';
+import type { MessageSendOptions } from './message-queue.js';
+import type { Sent } from './producer.js';
+import { toSeconds } from './queue.js';
+import type { Transport } from './transport.js';
+import type { ScheduleInfo, ScheduleSpec } from './wire.js';
+
+const MESSAGE_OPTIONS = ['attributes', 'group', 'priority', 'ttlMs', 'uniqueKey'] as const;
+
+export interface ScheduleSettings extends Pick<
+  MessageSendOptions,
+  'attributes' | 'group' | 'priority' | 'ttlMs' | 'uniqueKey'
+> {
+  /** A message queue, or with `lane` a lane queue. It must exist. */
+  queue: string;
+  lane?: string;
+  /** Five fields, or six with seconds first, or a name such as `@hourly`. */
+  cron?: string;
+  /** The time between runs, instead of `cron`. */
+  everyMs?: number;
+  /** The IANA time zone of `cron`. The default is `UTC`. */
+  timeZone?: string;
+  /** Which of the runs that an outage has missed are sent after it. The default is `latest`. */
+  missed?: 'latest' | 'all' | 'none';
+  paused?: boolean;
+}
+
+/** Sends one message to a queue at each of its times. */
+export class Schedule<T = unknown> {
+  readonly name: string;
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport, name: string) {
+    this.#transport = transport;
+    this.name = checkName("a schedule's name", name);
+  }
+
+  /** Creates or replaces it. */
+  async put(data: T | RawJson, settings: ScheduleSettings): Promise<ScheduleInfo> {
+    const known = ['queue', 'lane', 'cron', 'everyMs', 'timeZone', 'missed', 'paused', ...MESSAGE_OPTIONS] as const;
+    checkOptions("a schedule's put", settings, known);
+    const { attributes, group, priority, ttlMs, uniqueKey, everyMs, ...rest } = settings;
+    const ttl = toSeconds('ttlMs', ttlMs);
+    const message = { body: toJson(data), attributes, groupId: group, priority, ttl, uniqueKey };
+    const body = toJson({ ...rest, every: toSeconds('everyMs', everyMs), message } satisfies ScheduleSpec);
+    return this.#transport.call('PUT /v1/schedules/{name}', { parameter: this.name, body });
+  }
+
+  info(): Promise<ScheduleInfo> {
+    return this.#transport.call('GET /v1/schedules/{name}', { parameter: this.name });
+  }
+
+  /** Sends the message once more, now. */
+  async run(): Promise<Sent> {
+    const request = { parameter: this.name, headers: { 'idempotency-key': randomUUID() } };
+    const { messageId, duplicate = false } = await this.#transport.retry({ repeatable: false }, (node) =>
+      this.#transport.attempt('POST /v1/schedules/{name}/run', { ...request, node }),
+    );
+    return { id: messageId, duplicate };
+  }
+
+  async delete(): Promise<void> {
+    await this.#transport.call('DELETE /v1/schedules/{name}', { parameter: this.name }, false);
+  }
+}

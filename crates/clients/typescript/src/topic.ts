@@ -1,0 +1,82 @@
+/** Topics, which copy each message to their subscribers. */
+
+import { LanewayError, checkName, checkOptions } from './errors.js';
+import { type RawJson, toJson } from './json.js';
+import { sendSink, withTraceparent } from './message-queue.js';
+import { Producer, type Sent } from './producer.js';
+import { type Context, listAll } from './queue.js';
+import type { Transport } from './transport.js';
+import type { PublishMessage, SubscribeOptions, SubscriptionInfo, TopicInfo } from './wire.js';
+
+export interface PublishOptions {
+  /** What the subscriptions' filters see. */
+  attributes?: Record<string, string>;
+  /** It appears in the envelope. */
+  subject?: string;
+  /** A FIFO topic requires it. Its messages keep the order of the calls to `publish`. */
+  group?: string;
+  /** FIFO only, and required without `contentBasedDeduplication`. */
+  dedupId?: string;
+}
+
+/** Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order. */
+export class Topic<T = unknown> {
+  readonly name: string;
+  readonly #transport: Transport;
+  readonly #producer: Producer;
+
+  /** @internal */
+  constructor({ transport, buffer }: Context, name: string) {
+    this.name = checkName("a topic's name", name);
+    this.#transport = transport;
+    const sink = sendSink(transport, 'POST /v1/topics/{topic}/messages', name);
+    this.#producer = new Producer(transport, buffer, undefined, sink);
+  }
+
+  /** Creates the topic, or changes the given setting of an existing one. */
+  async create(settings: { contentBasedDeduplication?: boolean } = {}): Promise<void> {
+    checkOptions("a topic's create", settings, ['contentBasedDeduplication']);
+    try {
+      await this.#transport.call('POST /v1/topics', { body: { name: this.name, ...settings } });
+    } catch (error) {
+      if (!(error instanceof LanewayError) || error.code !== 'topic_exists') throw error;
+      await this.#transport.call('PATCH /v1/topics/{topic}', { parameter: this.name, body: settings });
+    }
+  }
+
+  info(): Promise<TopicInfo> {
+    return this.#transport.call('GET /v1/topics/{topic}', { parameter: this.name });
+  }
+
+  /** Also deletes its subscriptions and their backlogs. */
+  async delete(): Promise<void> {
+    await this.#transport.call('DELETE /v1/topics/{topic}', { parameter: this.name }, false);
+  }
+
+  /** Resolves when the message is durable. */
+  async publish(data: T | RawJson, options: PublishOptions = {}): Promise<Sent> {
+    checkOptions('publish', options, ['attributes', 'subject', 'group', 'dedupId']);
+    const { subject, dedupId } = options;
+    const [attributes, groupId] = [withTraceparent(options.attributes), options.group?.toString()];
+    const message: PublishMessage = { body: toJson(data), attributes, subject, groupId, dedupId };
+    return this.#producer.send({ json: toJson(message), lane: groupId, repeatable: dedupId !== undefined });
+  }
+
+  /** Returns the subscription's id. */
+  async subscribe(options: SubscribeOptions): Promise<string> {
+    checkOptions('subscribe', options, ['queue', 'url', 'raw', 'filter', 'filterScope', 'deadLetterQueue']);
+    const request = { parameter: this.name, body: toJson(options) };
+    return (await this.#transport.call('POST /v1/topics/{topic}/subscriptions', request)).id;
+  }
+
+  subscriptions(): Promise<SubscriptionInfo[]> {
+    return listAll('subscriptions', (query) =>
+      this.#transport.call('GET /v1/topics/{topic}/subscriptions', { parameter: this.name, query }),
+    );
+  }
+
+  async unsubscribe(id: string): Promise<void> {
+    const parameter = [this.name, checkName("a subscription's id", id)];
+    await this.#transport.call('DELETE /v1/topics/{topic}/subscriptions/{subscription}', { parameter }, false);
+  }
+}
