@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod call;
+mod controls;
 pub(crate) mod message;
 pub(crate) mod queue;
 pub(crate) mod quotas;

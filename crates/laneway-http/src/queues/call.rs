@@ -92,9 +92,14 @@ impl Call {
         Ok(queue)
     }
 
-    /// The id in `/v1/queues/{id}/<collection>/{item}`. A malformed id fails with `missing`.
+    /// The last part of `/v1/queues/{id}/<collection>/{item}`.
+    pub(crate) fn item(&self) -> Result<String, ApiError> {
+        Ok(Segments::of(self.parts.uri.path()).get(4)?.to_string())
+    }
+
+    /// That part as an id. A malformed id fails with `missing`.
     pub(crate) fn item_id(&self, missing: ErrorCode) -> Result<ResourceId, ApiError> {
-        let text = Segments::of(self.parts.uri.path()).get(4)?;
+        let text = self.item()?;
         text.parse()
             .map_err(|_| Error::new(missing, format!("{} is not an id", quoted(&text))).into())
     }

@@ -1,20 +1,23 @@
-//! Sending, receiving and peeking.
+//! Sending, receiving and peeking, and changing a message that waits.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
-use laneway_node::budget;
+use laneway_node::internal::{Due, Job, JobState, Unchanged, Unique};
 use laneway_node::messages::{
-    Attribute, Message, MessageState, NewMessage, PeekedMessage, ReceiveRequest, ReceivedMessage,
+    Attribute, Message, MessageId, MessageState, NewMessage, PeekedMessage, ReceiveRequest, ReceivedMessage,
+    WallTime,
 };
+use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::queues as wire;
 
-use super::call::Call;
+use super::call::{Call, NoFields};
 use super::settle;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::names::quoted;
 use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.
@@ -23,19 +26,23 @@ const MESSAGE_OVERHEAD_BYTES: usize = 400;
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let trace_parent = gateway.trace_parent(request.headers());
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::SendRequest = call.body()?;
+    let body: wire::JobBatch = call.body()?;
     let queue = call.queue().await?;
-    let messages = body
-        .messages
-        .into_iter()
-        .map(|message| NewMessage {
-            trace_parent,
-            ..new_message(message)
-        })
-        .collect();
+    let mut messages = Vec::with_capacity(body.messages.len());
+    for (index, message) in body.messages.into_iter().enumerate() {
+        let (message, job) =
+            new_message(message).map_err(|why| ApiError::bad_request(format!("messages[{index}]: {why}")))?;
+        messages.push((
+            NewMessage {
+                trace_parent,
+                ..message
+            },
+            job,
+        ));
+    }
     let results = call
         .messages()
-        .send(&queue, messages, call.idempotency_key()?)
+        .send_jobs(&queue, messages, call.idempotency_key()?)
         .await?;
     let results = results.into_iter().map(|result| {
         let sent = result.as_ref().ok();
@@ -106,31 +113,110 @@ pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response,
     };
     let (page, queue) = (call.page()?, call.queue().await?);
     let _memory = budget::reserve_for_payloads().await?;
-    let page = call.messages().peek(&queue, state, &page).await?;
+    let page = Box::pin(call.messages().peek_jobs(&queue, state, &page)).await?;
     let prefix = call.messages().attribute_prefix();
-    let page = wire::PeekPage {
-        messages: page
-            .items
-            .into_iter()
-            .map(|peeked| peeked_message(peeked, prefix))
-            .collect(),
-        next_cursor: page.next_cursor,
-    };
-    Ok(json::response(StatusCode::OK, &page))
+    let mut body = wire::PeekedJobPage::default();
+    body.messages = page
+        .items
+        .into_iter()
+        .map(|(peeked, job)| peeked_job(peeked, job, prefix))
+        .collect();
+    body.next_cursor = page.next_cursor;
+    Ok(json::response(StatusCode::OK, &body))
 }
 
-fn new_message(message: wire::SendMessage) -> NewMessage {
+pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    change(&call, None).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(crate) async fn reschedule(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let body: wire::RescheduleRequest = call.body()?;
+    let due = due(body.delay, body.deliver_at.as_deref())
+        .and_then(|due| due.ok_or_else(|| "deliverAt or delay is required".to_owned()))
+        .map_err(ApiError::bad_request)?;
+    let (id, due) = change(&call, Some(due)).await?;
+    let mut body = wire::Rescheduled::default();
+    (body.message_id, body.deliver_at) = (id.to_string(), stamp::millis(due));
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+/// Moves the message in the path to another time, or with `None` deletes it.
+async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), ApiError> {
+    let (queue, text) = (call.queue().await?, call.item()?);
+    let id = text.trim().parse();
+    let id =
+        id.map_err(|_| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
+    call.messages().require_jobs("changing a message").await?;
+    let (class, code, message) = match Box::pin(call.messages().change_message(&queue, id, due)).await? {
+        Ok(due) => return Ok((id, due)),
+        Err(Unchanged::Gone) => (
+            ErrorClass::NotFound,
+            "message_not_found",
+            "the message is not in the queue",
+        ),
+        Err(Unchanged::InFlight) => (ErrorClass::Conflict, "in_flight", "the message is in flight"),
+        Err(Unchanged::DeadLetter) => (
+            ErrorClass::Conflict,
+            "conflict",
+            "a dead letter cannot be rescheduled; redrive it first",
+        ),
+    };
+    Err(RequestError {
+        class,
+        code,
+        message: message.to_owned(),
+    }
+    .into())
+}
+
+fn due(delay: Option<u32>, deliver_at: Option<&str>) -> Result<Option<Due>, String> {
+    match (delay, deliver_at) {
+        (Some(_), Some(_)) => Err("deliverAt and delay cannot be combined".to_owned()),
+        (None, Some(text)) => stamp::parse(text).map(|time| Some(Due::At(time))).ok_or_else(|| {
+            format!(
+                "deliverAt must be an RFC 3339 time such as 2027-01-31T09:00:00Z, not {}",
+                quoted(text)
+            )
+        }),
+        (delay, None) => Ok(delay.map(Due::AfterSeconds)),
+    }
+}
+
+fn new_message(message: wire::JobMessage) -> Result<(NewMessage, Job), String> {
+    if message.on_duplicate.is_some() && message.unique_key.is_none() {
+        return Err("onDuplicate needs a uniqueKey".to_owned());
+    }
+    let replaces = message.on_duplicate == Some(wire::OnDuplicate::Replace);
+    let job = Job {
+        due: due(message.delay, message.deliver_at.as_deref())?,
+        priority: message.priority.unwrap_or(0),
+        unique: message.unique_key.map(|key| Unique { key, replaces }),
+        ttl_ms: message.ttl.map(|seconds| u64::from(seconds) * 1000),
+        ..Job::default()
+    };
     let attributes = message.attributes.into_iter();
-    NewMessage {
+    let message = NewMessage {
         body: message.body.into(),
         attributes: attributes
             .map(|(name, value)| Attribute::text(name, value))
             .collect(),
-        delay_seconds: message.delay,
         group_id: message.group_id,
         dedup_id: message.dedup_id,
         ..NewMessage::default()
-    }
+    };
+    Ok((message, job))
+}
+
+fn peeked_job(peeked: PeekedMessage, job: JobState, prefix: &str) -> wire::PeekedJob {
+    let mut shown = wire::PeekedJob::from(peeked_message(peeked, prefix));
+    (shown.priority, shown.unique_key) = (job.priority, job.unique_key);
+    (shown.deliver_at, shown.expires_at) = (job.due.map(stamp::millis), job.expires.map(stamp::millis));
+    shown.waiting_for = job.waits_for.and_then(|wait| wait.as_str().parse().ok());
+    shown
 }
 
 fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMessage {

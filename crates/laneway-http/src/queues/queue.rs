@@ -10,16 +10,17 @@ use laneway_node::messages::{
     Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
 };
 use laneway_wire::Given;
-use laneway_wire::queues::{self as wire, OnExhausted, WithOnExhausted};
+use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields, PAGING};
+use super::controls;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::{json, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: WithOnExhausted<wire::QueueRequest> = call.body()?;
+    let mut body: wire::QueueSpec = call.body()?;
     let name = body
         .settings
         .name
@@ -34,7 +35,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         settings: patch(&call, body).await?,
         ..NewQueue::default()
     };
-    check_parking(&call, &new.settings, new.queue_type, false).await?;
+    controls::check(&call, &new.settings, new.queue_type, None).await?;
     let (queue, created) = call.messages().create_queue(new, call.idempotency_key()?).await?;
     let status = if created {
         StatusCode::CREATED
@@ -67,7 +68,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: WithOnExhausted<wire::QueueRequest> = call.body()?;
+    let body: wire::QueueSpec = call.body()?;
     let queue = call.queue().await?;
     let current = call.messages().queue(&queue).await?;
     if body
@@ -86,13 +87,7 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
         return Err(ApiError::bad_request("type cannot be changed"));
     }
     let patch = patch(&call, body).await?;
-    check_parking(
-        &call,
-        &patch,
-        current.queue_type,
-        current.settings.dead_letter.is_some(),
-    )
-    .await?;
+    controls::check(&call, &patch, current.queue_type, Some(&current)).await?;
     let updated = call.messages().update_queue(&queue, patch).await?;
     Ok(respond(&call, StatusCode::OK, updated).await)
 }
@@ -113,31 +108,8 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
     Ok(json::response(StatusCode::OK, &wire::PurgeResponse { purged }))
 }
 
-/// Rejects switching parking on where it would have no effect.
-async fn check_parking(
-    call: &Call,
-    patch: &QueuePatch,
-    queue_type: QueueType,
-    has_redrive: bool,
-) -> Result<(), ApiError> {
-    if patch.parks() != Some(true) {
-        return Ok(());
-    }
-    if queue_type != QueueType::Fifo {
-        return Err(ApiError::bad_request(
-            "onExhausted can be park only in a fifo queue",
-        ));
-    }
-    if !patch.dead_letter.as_ref().map_or(has_redrive, Option::is_some) {
-        return Err(ApiError::bad_request(
-            "onExhausted park needs redrive, whose maxReceiveCount says when a group parks",
-        ));
-    }
-    Ok(call.messages().require_parking().await?)
-}
-
-async fn patch(call: &Call, body: WithOnExhausted<wire::QueueRequest>) -> Result<QueuePatch, ApiError> {
-    let (body, on_exhausted) = (body.settings, body.on_exhausted);
+async fn patch(call: &Call, mut spec: wire::QueueSpec) -> Result<QueuePatch, ApiError> {
+    let body = std::mem::take(&mut spec.settings);
     let dead_letter = match body.redrive {
         Given::Absent => None,
         Given::Null => Some(None),
@@ -163,9 +135,7 @@ async fn patch(call: &Call, body: WithOnExhausted<wire::QueueRequest>) -> Result
         retry: (!body.retry.is_absent()).then(|| body.retry.value().map(retry_policy)),
         ..QueuePatch::default()
     };
-    if let Some(option) = on_exhausted {
-        patch.set_parks(option == OnExhausted::Park);
-    }
+    controls::write(call, &spec, &mut patch).await?;
     Ok(patch)
 }
 
@@ -195,28 +165,19 @@ async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response
     let mut queue = with_counts(call, &[queue]).await.remove(0);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
     queue.settings.approximate.take_if(|_| counts_are_partial());
+    queue.jobs.take_if(|_| counts_are_partial());
     json::response(status, &queue)
 }
 
 /// Counts that cannot be read are null: a change that is committed must not look like a failure.
-async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<WithOnExhausted<wire::Queue>> {
-    let mut counts = call
-        .messages()
-        .counts(queues)
-        .await
-        .unwrap_or_default()
-        .into_iter();
-    let describe =
-        |queue: &Arc<Queue>| WithOnExhausted::new(to_wire(queue, counts.next()), on_exhausted(queue));
+async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueDetails> {
+    let (counts, jobs) = tokio::join!(call.messages().counts(queues), call.messages().job_counts(queues));
+    let (mut counts, mut jobs) = (
+        counts.unwrap_or_default().into_iter(),
+        jobs.unwrap_or_default().into_iter(),
+    );
+    let describe = |queue: &Arc<Queue>| controls::describe(queue, to_wire(queue, counts.next()), jobs.next());
     queues.iter().map(describe).collect()
-}
-
-fn on_exhausted(queue: &Queue) -> Option<OnExhausted> {
-    if queue.parks() {
-        Some(OnExhausted::Park)
-    } else {
-        queue.is_fifo().then_some(OnExhausted::DeadLetter)
-    }
 }
 
 fn to_wire(queue: &Queue, counts: Option<QueueCounts>) -> wire::Queue {

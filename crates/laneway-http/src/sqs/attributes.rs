@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
+use laneway_node::internal::Flag;
 use laneway_node::messages::{DedupScope, Queue, QueueCounts, QueuePatch};
 use serde_json::{Value, json};
 
@@ -15,6 +16,7 @@ use super::policy;
 use crate::names::quoted;
 
 const VALUE_BYTES_MAX: usize = 20 * 1024;
+const ENCRYPTED: &str = "SqsManagedSseEnabled";
 
 pub(super) async fn get(call: &Call, mut params: Params) -> Result<Value> {
     let queue = call.queue(&params).await?;
@@ -45,10 +47,37 @@ pub(super) async fn set(call: &Call, mut params: Params) -> Result<Value> {
     if given.is_empty() {
         return Err(missing("Attributes"));
     }
-    let patch = parse(given, queue.is_fifo())?;
+    let mut patch = parse(given, queue.is_fifo())?;
+    set_encryption(call, &queue.name, &mut patch);
     check_dedup_scope(Some(&queue), &patch)?;
     policy::check_redrive_allowed(call, &queue.name, &patch).await?;
     call.update(&queue, patch).await
+}
+
+/// Switches encryption as `SqsManagedSseEnabled` asks. Without a key the request still succeeds, as it did in 0.2, and the
+/// attribute stays false.
+pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
+    let Some(is_wanted) = patch.metadata.get(&metadata_key(ENCRYPTED)).map(Option::is_some) else {
+        return;
+    };
+    if !is_wanted || call.messages().has_jobs() && call.messages().can_encrypt() {
+        patch.set_flag(Flag::Encrypted, is_wanted);
+    } else {
+        tracing::warn!(
+            ?queue,
+            "SqsManagedSseEnabled has no effect: it needs encryption_key_file on every node, and feature level 3"
+        );
+    }
+}
+
+/// Keeps `SqsManagedSseEnabled` out of the comparison with an existing queue if it matches what the queue does.
+pub(super) fn compare_encryption(existing: &Queue, patch: &mut QueuePatch) {
+    let key = metadata_key(ENCRYPTED);
+    if patch.metadata.get(&key).map(Option::is_some) == Some(existing.is_encrypted()) {
+        patch.metadata.remove(&key);
+    } else if patch.metadata.get(&key) == Some(&None) {
+        patch.set_flag(Flag::Encrypted, false);
+    }
 }
 
 /// Every attribute name, with its value if the queue has one.
@@ -85,15 +114,15 @@ fn describe(call: &Call, queue: &Queue, counts: QueueCounts) -> BTreeMap<&'stati
     ] {
         all.insert(name, queue.is_fifo().then(|| value.to_owned()));
     }
-    for (name, default) in [
-        ("Policy", None),
-        ("RedriveAllowPolicy", None),
-        ("KmsMasterKeyId", None),
-        ("KmsDataKeyReusePeriodSeconds", None),
-        ("SqsManagedSseEnabled", Some("false")),
+    for name in [
+        "Policy",
+        "RedriveAllowPolicy",
+        "KmsMasterKeyId",
+        "KmsDataKeyReusePeriodSeconds",
     ] {
-        all.insert(name, stored(queue, name).or(default).map(str::to_owned));
+        all.insert(name, stored(queue, name).map(str::to_owned));
     }
+    all.insert(ENCRYPTED, Some(queue.is_encrypted().to_string()));
     all.insert("QueueArn", Some(call.arn(&queue.name)));
     all.insert("RedrivePolicy", policy::describe_redrive(call, queue));
     all
@@ -166,7 +195,7 @@ fn parse_stored(name: &str, text: &str, is_fifo: bool) -> Result<Option<String>>
         "RedriveAllowPolicy" => _ = policy::allowed_sources(text)?,
         "KmsMasterKeyId" => {}
         "KmsDataKeyReusePeriodSeconds" => _ = integer(name, text, 60..=86_400)?,
-        "SqsManagedSseEnabled" => return Ok(boolean(name, text)?.then(|| "true".to_owned())),
+        ENCRYPTED => return Ok(boolean(name, text)?.then(|| "true".to_owned())),
         "FifoThroughputLimit" if is_fifo => match text {
             "perQueue" => return Ok(None),
             "perMessageGroupId" => {}

@@ -32,6 +32,7 @@ pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
 
     // Defaults and tags must stay out of the comparison with an existing queue.
     if let Some(existing) = call.find(&name).await? {
+        attributes::compare_encryption(&existing, &mut patch);
         patch
             .message_bytes_max
             .get_or_insert(existing.settings.message_bytes_max);
@@ -44,6 +45,7 @@ pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
         patch.message_bytes_max.get_or_insert(MESSAGE_BYTES_MAX);
         patch.dedup_scope = patch.dedup_scope.or_else(|| is_fifo.then_some(DedupScope::Queue));
         patch.metadata.append(&mut tags);
+        attributes::set_encryption(call, &name, &mut patch);
         attributes::check_dedup_scope(None, &patch)?;
         policy::check_redrive_allowed(call, &name, &patch).await?;
     }

@@ -4,6 +4,7 @@ mod access;
 mod delivery;
 mod errors;
 mod inspect;
+mod jobs;
 mod order;
 mod redrive;
 mod workers;

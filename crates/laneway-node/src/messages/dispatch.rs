@@ -72,6 +72,8 @@ pub(super) struct Dispatcher {
     poke: Notify,
     ledger: Mutex<Option<Ledger>>,
     pub(super) waiting: Semaphore,
+    /// Held while the queue's first priority is recorded in the catalog.
+    pub(super) enabling: tokio::sync::Mutex<()>,
 }
 
 impl Dispatcher {
@@ -121,6 +123,7 @@ impl Messages {
             poke: Notify::new(),
             ledger: Mutex::default(),
             waiting: Semaphore::new(WAITING_MAX),
+            enabling: tokio::sync::Mutex::default(),
         };
         Arc::clone(all.entry(queue).or_insert_with(|| Arc::new(new())))
     }
@@ -202,6 +205,7 @@ impl Messages {
         };
         let (mut pause, mut surveys) = (PAUSE_MIN, 0);
         loop {
+            dispatcher.is_throttled.store(false, Relaxed);
             let queue = self
                 .catalog(|catalog| catalog.queue(id).cloned())
                 .ok_or(Rejection::QueueGone)?;
@@ -276,7 +280,6 @@ impl Messages {
             return Ok(Err(None));
         }
         ledger.reserve(partition, count);
-        dispatcher.is_throttled.store(false, Relaxed);
         let route = table
             .routes()
             .nth(partition.0.into())

@@ -7,6 +7,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout_at;
 
 use super::idempotency::hash64;
 use super::leader::Apply;
@@ -172,6 +173,14 @@ impl Messages {
 
     /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats it.
     pub(super) async fn enable_priorities(&self, queue: QueueId) {
+        // Each change of the queue makes the sends that are under way start again.
+        let dispatcher = self.dispatcher(queue);
+        let turn = timeout_at(self.router.leader_deadline(), dispatcher.enabling.lock()).await;
+        if turn.is_err()
+            || self.catalog(|catalog| catalog.queue(queue).is_none_or(|row| row.has(Flag::Priorities)))
+        {
+            return;
+        }
         let mut patch = QueuePatch::default();
         patch.set_flag(Flag::Priorities, true);
         let change = AdminAction::Change(queue, QueueAction::Update(patch));

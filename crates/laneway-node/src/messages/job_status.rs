@@ -258,13 +258,25 @@ impl Messages {
         })
     }
 
-    /// How long this node has seen each limit hold back messages, since it started.
+    /// How long this node has seen each current limit hold back messages, since it started.
     #[doc(hidden)]
     pub fn throttled_times(&self) -> Vec<(Arc<Queue>, Wait, Duration)> {
-        let mut times = Vec::new();
-        self.throttling.lock().retain(|(id, limit), (_, total)| {
-            let queue = self.catalog(|catalog| catalog.queue(*id).cloned());
-            queue.map(|queue| times.push((queue, *limit, *total))).is_some()
+        let (mut seen, mut times) = (self.throttling.lock(), Vec::new());
+        self.catalog(|catalog| {
+            seen.retain(|(id, _), _| catalog.queue(*id).is_some());
+            for queue in catalog.queues() {
+                let (all, key) = (queue.limit(), queue.key_limit());
+                let limits = [
+                    all.rate.map(|_| Wait::Rate),
+                    all.in_flight_max.map(|_| Wait::MaxInFlight),
+                    key.rate.map(|_| Wait::KeyRate),
+                    key.in_flight_max.map(|_| Wait::KeyMaxInFlight),
+                ];
+                for limit in limits.into_iter().flatten() {
+                    let total = seen.get(&(queue.queue_id(), limit)).map(|(_, total)| *total);
+                    times.push((Arc::clone(queue), limit, total.unwrap_or_default()));
+                }
+            }
         });
         times
     }

@@ -114,6 +114,8 @@ impl Leader<'_> {
             copies.push(requeue(from, stored, RequeueTo::Ready(group), &mut blob));
         }
         if copies.is_empty() {
+            // Usually they were cancelled meanwhile. The pause keeps a lost payload from taking a core.
+            sleep(ERROR_PAUSE).await;
             return Ok(false);
         }
         let command = MessageCommand::on(queue, Operation::Job(JobOperation::Requeue(copies)));

@@ -138,7 +138,9 @@ impl Engine<'_> {
         let batch = self.tables.messages_from(Position::start_of(lane));
         let received = batch
             .take(BATCH_MESSAGES_MAX as usize)
-            .filter(|message| message.receive_count() > 0 && message.state() != DeliveryState::Held);
+            // An expired message can be exhausted without a receive.
+            .filter(|message| message.receive_count() > 0 || message.state() == DeliveryState::Exhausted)
+            .filter(|message| message.state() != DeliveryState::Held);
         let positions: Vec<_> = received.map(|message| message.position).collect();
         self.edit_messages(&positions, |_, record| {
             record.last_error = None;

@@ -82,7 +82,7 @@ impl MessageTables {
             return RedriveEstimate::default();
         };
         let remaining = if has_destination {
-            index.counts.visible + index.counts.delayed
+            index.counts.visible + index.counts.delayed - self.scheduled(queue)
         } else {
             let returnable = index
                 .by_source

@@ -46,6 +46,14 @@ impl MessageTables {
         keys.map(|(_, id)| (*id, &self.lanes[id]))
     }
 
+    /// Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
+    pub(super) fn may_expire(&self, queue: QueueId, prefix: &ExpiredPrefix, cutoff: WallTime) -> bool {
+        let lane = self.lane(queue, prefix.lane);
+        lane.is_some_and(|lane| !lane.name.is_scheduled())
+            && prefix.cutoff <= cutoff
+            && !self.parking.contains_key(&prefix.lane)
+    }
+
     pub(super) fn can_advance_head(&self, id: LaneId, lane: &MessageLane) -> bool {
         lane.garbage > 0
             && (is_worth_pinning(lane)
@@ -198,10 +206,7 @@ impl Engine<'_> {
     ) -> usize {
         let mut steps = STEPS_MAX;
         for prefix in prefixes {
-            // Since the leader chose the prefix, retention may have been raised, or the lane may have parked.
-            let is_kept = self.tables.parking.contains_key(&prefix.lane);
-            let lane = self.tables.lane(queue, prefix.lane);
-            if lane.is_some_and(|lane| !lane.name.is_scheduled()) && prefix.cutoff <= cutoff && !is_kept {
+            if self.tables.may_expire(queue, prefix, cutoff) {
                 self.expire_prefix(queue, prefix, &mut steps);
                 self.refresh(prefix.lane);
             }

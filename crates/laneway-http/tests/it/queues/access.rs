@@ -56,19 +56,25 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
     {
         let path = operation.path["/v1/queues".len()..]
             .replace("{id}", id)
-            .replace("{redrive}", id);
+            .replace("{redrive}", id)
+            .replace("{message}", id);
         let line = &format!("{} {path}", operation.method.to_uppercase());
+        let is_message = operation.path.ends_with("{message}");
         let body = match path.rsplit('/').next().unwrap() {
             "messages" if operation.method == "post" => batch.clone(),
             "ack" | "nack" | "release" | "dead-letter" => json!({"receipts": ["r"]}),
             "visibility" => json!({"receipts": [{"receipt": "r", "visibilityTimeout": 1}]}),
+            _ if is_message && operation.method == "patch" => json!({"delay": 1}),
             _ => json!({}),
         };
         let call = |key| call_with(broker, key, line, body.clone());
         assert_error(&call("").await, 401, "unauthorized");
         assert_error(&call(limited).await, 403, "forbidden");
         assert_error(&call(foreign).await, 404, "queue_not_found");
-        call(producer).await.expect(if body == batch { 201 } else { 403 });
+        let refused = if is_message { 404 } else { 403 };
+        call(producer)
+            .await
+            .expect(if body == batch { 201 } else { refused });
     }
 
     let policy = json!({"redrive": {"deadLetterQueue": id, "maxReceiveCount": 1}});

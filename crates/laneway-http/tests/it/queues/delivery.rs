@@ -10,6 +10,8 @@ async fn queue_is_created_updated_listed_and_deleted() {
     let defaults = json!({"id": queue["id"], "name": "b", "type": "standard", "visibilityTimeout": 30,
         "retention": 345_600, "delay": 0, "maxMessageBytes": 262_144, "contentBasedDeduplication": false,
         "dedupScope": "group", "paused": false, "redrive": null, "retry": null,
+        "limits": null, "deadLetterOnExpiry": false, "encryptionEnabled": false,
+        "jobs": {"scheduled": 0, "expired": 0, "priorities": [], "throttledBy": []},
         "createdAt": queue["createdAt"], "updatedAt": queue["createdAt"],
         "approximate": {"visible": 0, "inFlight": 0, "delayed": 0, "deadLettered": 0, "oldestVisibleAgeMs": 0}});
     assert_eq!(queue, defaults);

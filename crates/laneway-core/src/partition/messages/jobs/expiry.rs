@@ -76,7 +76,7 @@ impl Engine<'_> {
         };
         let (empty, old): (Vec<ExpiredPrefix>, Vec<_>) = prefixes
             .iter()
-            .filter(|prefix| tables.lane(queue, prefix.lane).is_some() && prefix.cutoff <= cutoff)
+            .filter(|prefix| tables.may_expire(queue, prefix, cutoff))
             .partition(|prefix| messages(**prefix).next().is_none());
         let pages = tables.index.queues[&queue].expiring_pages.iter();
         let moved = pages

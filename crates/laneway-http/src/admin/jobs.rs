@@ -1,0 +1,43 @@
+//! The Prometheus series of job controls.
+
+use std::sync::Arc;
+
+use laneway_node::internal::Flag;
+use laneway_node::messages::{Error, Messages, Queue};
+
+use crate::exposition::{Page, Value};
+
+pub(super) fn throttled(page: &mut Page, messages: &Messages) {
+    for (queue, limit, time) in messages.throttled_times() {
+        let labels = [
+            ("project", &*queue.project),
+            ("queue", &queue.name),
+            ("limit", limit.as_str()),
+        ];
+        let help = "Time in which this node saw a limit hold back messages of a message queue.";
+        page.add(
+            "throttled_seconds_total",
+            help,
+            &labels,
+            Value::Float(time.as_secs_f64()),
+        );
+    }
+}
+
+#[rustfmt::skip]
+pub(super) async fn queues(page: &mut Page, messages: &Messages, queues: &[Arc<Queue>]) -> Result<(), Error> {
+    for (queue, counts) in queues.iter().zip(messages.job_counts(queues).await?) {
+        let labels = [("project", &*queue.project), ("queue", &*queue.name)];
+        page.add_all(&labels, &[
+            ("message_queue_scheduled", counts.scheduled, "Messages that were sent for later and are not due."),
+            ("message_queue_overdue_seconds", counts.lag_ms / 1000, "How long a message has been due, or expired, without being released or removed; 0 if none."),
+            ("message_queue_expired_total", counts.expired, "Messages that outlived their ttl or the retention."),
+        ]);
+        for (priority, (visible, _)) in counts.priorities.into_iter().filter(|_| queue.has(Flag::Priorities)) {
+            page.add_all(&[labels[0], labels[1], ("priority", &priority.to_string())], &[
+                ("message_queue_priority_visible", visible, "Messages of one priority that can be received."),
+            ]);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! The settings that need feature level 3: parking, limits, dead-lettering on expiry and encryption.
+
+use laneway_node::internal::{Flag, JobCounts, Limit, Rate};
+use laneway_node::messages::{Queue, QueuePatch, QueueType};
+use laneway_node::{ErrorClass, RequestError};
+use laneway_wire::Given;
+use laneway_wire::queues::{self as wire, OnExhausted};
+
+use super::call::Call;
+use crate::error::ApiError;
+
+const IN_FLIGHT_MAX: u32 = 1_000_000;
+
+pub(super) async fn write(
+    call: &Call,
+    spec: &wire::QueueSpec,
+    patch: &mut QueuePatch,
+) -> Result<(), ApiError> {
+    if let Some(option) = spec.on_exhausted {
+        patch.set_parks(option == OnExhausted::Park);
+    }
+    match spec.limits {
+        Given::Absent => {}
+        Given::Null => patch.set_limits(Limit::default(), None),
+        Given::Value(limits) => {
+            let per_key = limits
+                .per_key
+                .map(|key| limit("limits.perKey", key.rate, key.max_in_flight));
+            patch.set_limits(
+                limit("limits", limits.rate, limits.max_in_flight)?,
+                per_key.transpose()?,
+            );
+            call.messages().require_jobs("limits").await?;
+        }
+    }
+    for (field, flag, given) in [
+        (
+            "deadLetterOnExpiry",
+            Flag::DeadLetterOnExpiry,
+            spec.dead_letter_on_expiry,
+        ),
+        ("encryptionEnabled", Flag::Encrypted, spec.encryption_enabled),
+    ] {
+        if let Some(is_on) = given {
+            patch.set_flag(flag, is_on);
+        }
+        if given == Some(true) {
+            call.messages().require_jobs(field).await?;
+        }
+    }
+    if spec.encryption_enabled == Some(true) && !call.messages().can_encrypt() {
+        let message =
+            "encryptionEnabled needs the same encryption_key_file on every node; nothing was changed"
+                .to_owned();
+        return Err(RequestError {
+            class: ErrorClass::Conflict,
+            code: "conflict",
+            message,
+        }
+        .into());
+    }
+    Ok(())
+}
+
+fn limit(field: &str, rate: Option<wire::Rate>, in_flight_max: Option<u32>) -> Result<Limit, ApiError> {
+    for (name, value, max) in [
+        ("rate.count", rate.map(|rate| rate.count), Rate::COUNT_MAX),
+        ("rate.per", rate.map(|rate| rate.per), Rate::PER_SECONDS_MAX),
+        ("maxInFlight", in_flight_max, IN_FLIGHT_MAX),
+    ] {
+        if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
+            return Err(ApiError::bad_request(format!(
+                "{field}.{name} must be between 1 and {max}, not {value}"
+            )));
+        }
+    }
+    let rate = rate.map(|rate| Rate {
+        count: rate.count,
+        per_seconds: rate.per,
+    });
+    Ok(Limit { rate, in_flight_max })
+}
+
+/// Rejects switching a setting on where it would have no effect. `current` is `None` for a new queue.
+pub(super) async fn check(
+    call: &Call,
+    patch: &QueuePatch,
+    queue_type: QueueType,
+    current: Option<&Queue>,
+) -> Result<(), ApiError> {
+    let had_redrive = current.is_some_and(|queue| queue.settings.dead_letter.is_some());
+    let has_redrive = patch.dead_letter.as_ref().map_or(had_redrive, Option::is_some);
+    let (parks, expires) = (patch.parks(), patch.flag(Flag::DeadLetterOnExpiry));
+    let will_park = parks.or_else(|| current.map(Queue::parks));
+    let will_expire = expires.or_else(|| current.map(|queue| queue.has(Flag::DeadLetterOnExpiry)));
+    let problem = match (parks, expires) {
+        (Some(true), _) if queue_type != QueueType::Fifo => "onExhausted can be park only in a fifo queue",
+        (Some(true), _) if !has_redrive => {
+            "onExhausted park needs redrive, whose maxReceiveCount says when a group parks"
+        }
+        (_, Some(true)) if !has_redrive => {
+            "deadLetterOnExpiry needs redrive, which names the dead-letter queue"
+        }
+        _ if (will_park, will_expire) == (Some(true), Some(true)) => {
+            "deadLetterOnExpiry cannot be combined with onExhausted park"
+        }
+        (Some(true), _) => return Ok(call.messages().require_parking().await?),
+        _ => return Ok(()),
+    };
+    Err(ApiError::bad_request(problem))
+}
+
+pub(super) fn describe(
+    queue: &Queue,
+    settings: wire::Queue,
+    counts: Option<JobCounts>,
+) -> wire::QueueDetails {
+    let mut details = wire::QueueDetails::from(settings);
+    let on_exhausted = if queue.parks() {
+        OnExhausted::Park
+    } else {
+        OnExhausted::DeadLetter
+    };
+    details.on_exhausted = queue.is_fifo().then_some(on_exhausted);
+    details.limits = Some(limits(queue)).filter(|limits| *limits != wire::QueueLimits::default());
+    details.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
+    details.encryption_enabled = queue.is_encrypted();
+    details.jobs = counts.map(job_counts);
+    details
+}
+
+fn limits(queue: &Queue) -> wire::QueueLimits {
+    let parts = |limit: Limit| {
+        (
+            limit
+                .rate
+                .map(|rate| wire::Rate::new(rate.count, rate.per_seconds)),
+            limit.in_flight_max,
+        )
+    };
+    let (mut limits, mut per_key) = (wire::QueueLimits::default(), wire::KeyLimits::default());
+    (limits.rate, limits.max_in_flight) = parts(queue.limit());
+    (per_key.rate, per_key.max_in_flight) = parts(queue.key_limit());
+    limits.per_key = queue.key_limit().is_set().then_some(per_key);
+    limits
+}
+
+fn job_counts(counts: JobCounts) -> wire::JobCounts {
+    let mut shown = wire::JobCounts::default();
+    (shown.scheduled, shown.expired) = (counts.scheduled, counts.expired);
+    for (priority, (visible, in_flight)) in counts.priorities.into_iter().rev() {
+        let mut one = wire::PriorityCounts::default();
+        (one.priority, one.visible, one.in_flight) = (priority, visible, in_flight);
+        shown.priorities.push(one);
+    }
+    let limits = counts.throttled_by.iter();
+    shown.throttled_by = limits.filter_map(|limit| limit.as_str().parse().ok()).collect();
+    shown
+}
