@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use laneway_node::messages::Attribute;
 use laneway_raft::check_peer_bytes;
 use laneway_server::config::{Config, parse_cluster, parse_node};
 use laneway_storage::check_backlog_bytes;
@@ -11,11 +12,12 @@ use laneway_storage::checkpoint::{check_checkpoint_bytes, check_manifest_bytes};
 use laneway_storage::codec::{decode_catalog_entry, decode_entry, frames};
 use laneway_storage::dedup::check_dedup_bytes;
 use laneway_storage::wal::fuzz_segment;
+use laneway_topics::internal::{FilterIndex, FilterPolicy, Scope, Subject};
 
 use crate::repair;
 
 /// Every parser under test.
-pub static TARGETS: [Target; 9] = [
+pub static TARGETS: [Target; 10] = [
     Target {
         name: "backup",
         parse: |input| format_result(laneway_storage::backup::verify(input)),
@@ -68,6 +70,12 @@ pub static TARGETS: [Target; 9] = [
         name: "peer",
         parse: |input| format_result(check_peer_bytes(input)),
         repair: Some(repair::peer),
+        golden: &[],
+    },
+    Target {
+        name: "filter",
+        parse: filter,
+        repair: None,
         golden: &[],
     },
 ];
@@ -125,6 +133,28 @@ fn entry(input: &[u8]) {
     format_result(
         decode_entry(&body).map(|(_, entry, _)| frames(&entry.blob).take_while(Result::is_ok).count()),
     );
+}
+
+/// The first line is a filter policy. The rest is a message's body, and the value of an attribute of each type.
+fn filter(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    let (policy, body) = text.split_once('\n').unwrap_or((&text, ""));
+    let attributes = ["String", "String.Array", "Number", "Binary"].map(|name| Attribute {
+        data_type: Some(name.to_owned()),
+        ..Attribute::text(name, body)
+    });
+    let subject = Subject::new(body.as_bytes(), &attributes);
+    for scope in [Scope::Attributes, Scope::Body] {
+        if let Ok(policy) = FilterPolicy::parse(policy, scope) {
+            let expected = usize::from(policy.matches(&subject));
+            let index = FilterIndex::new([(Some(policy), ())]);
+            assert_eq!(
+                index.matching(&subject).len(),
+                expected,
+                "the index differs from the policy"
+            );
+        }
+    }
 }
 
 fn config(input: &[u8]) {

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::repo::{self, cargo};
 
 /// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
-const TARGETS: [&str; 9] = [
+const TARGETS: [&str; 10] = [
     "http-bodies",
     "wal",
     "checkpoint",
@@ -19,6 +19,7 @@ const TARGETS: [&str; 9] = [
     "entry",
     "config",
     "peer",
+    "filter",
 ];
 
 const PROFILE: &str = "sim";
