@@ -26,7 +26,7 @@ use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::gateway::body::discard;
 use crate::names::only_value;
-use crate::{sqs, warning};
+use crate::{aws, sqs, warning};
 
 pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
     let cors = Cors::of(&request, &gateway.settings.allowed_origins);
@@ -34,7 +34,7 @@ pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
         return preflight;
     }
     let mut response = match sqs::Protocol::of(&request) {
-        Some(protocol) => Box::pin(run_sqs(&gateway, protocol, request)).await,
+        Some(protocol) => Box::pin(run_aws(&gateway, protocol, request)).await,
         None => router::call(gateway, request).await,
     };
     if let Some(cors) = cors {
@@ -137,15 +137,10 @@ async fn handle_audited(
         .unwrap_or_else(|error| error_response(error, route.operation.path))
 }
 
-/// An SQS request has no route: its action and signature depend on its body, so the adapter authorizes and audits it.
-async fn run_sqs(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> Response {
+/// An SQS or SNS request has no route: its action and signature depend on its body, so the adapter authorizes and audits it.
+async fn run_aws(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -> Response {
     let (bytes, started) = (expected_body_bytes(&request), Instant::now());
-    let mut handler = Box::pin(sqs::respond(
-        gateway,
-        protocol,
-        gateway.requires_credentials(),
-        request,
-    ));
+    let mut handler = Box::pin(aws::respond(gateway, protocol, request));
     let ((label, response), charge) = gateway
         .responses
         .scope(offload_future(bytes, handler.as_mut()))

@@ -8,18 +8,18 @@ use serde_json::Value;
 use super::call::Call;
 use super::error::{Code, Result};
 use super::params::Params;
-use super::{LABEL, attributes, move_task, policy, queue, receive, send, settle, tags};
+use super::service::Service;
+use super::{attributes, move_task, policy, queue, receive, send, settle, tags};
 use crate::access::reads::record_receive;
-use crate::names::quoted;
 
 /// Returns `Value::Null` if the action has no output.
 type Handler = for<'a> fn(&'a Call, Params) -> Pin<Box<dyn Future<Output = Result<Value>> + Send + 'a>>;
 
-pub(super) struct Action {
-    pub(super) name: &'static str,
+pub(crate) struct Action {
+    pub(crate) name: &'static str,
     /// Any one of these suffices. The first decides the metric label and the audit record.
-    permissions: &'static [Permission],
-    handler: Handler,
+    pub(crate) permissions: &'static [Permission],
+    pub(crate) handler: Handler,
 }
 
 macro_rules! actions {
@@ -31,8 +31,9 @@ macro_rules! actions {
         }),*]
     };
 }
+pub(crate) use actions;
 
-pub(super) static ACTIONS: [Action; 23] = actions! {
+pub(crate) static ACTIONS: [Action; 23] = actions! {
     SendMessage => send::one, Send;
     SendMessageBatch => send::many, Send;
     ReceiveMessage => receive::receive, Receive;
@@ -59,21 +60,17 @@ pub(super) static ACTIONS: [Action; 23] = actions! {
 };
 
 impl Action {
-    pub(super) fn find(name: &str) -> Result<&'static Self> {
-        let found = ACTIONS.iter().find(|action| action.name == name);
-        found.ok_or_else(|| Code::InvalidAction.with(format!("{} is not an SQS action", quoted(name))))
-    }
-
-    pub(super) fn label(&self) -> &'static str {
+    pub(crate) fn label(&self, service: Service) -> &'static str {
         match self.permissions[0] {
+            Permission::Send if service == Service::Sns => "sns_publish",
             Permission::Send => "sqs_send",
             Permission::Receive => "sqs_receive",
             Permission::Settle => "sqs_settle",
-            _ => LABEL,
+            _ => service.name(),
         }
     }
 
-    pub(super) async fn run(&'static self, call: Call, params: Params) -> Result<Value> {
+    pub(crate) fn authorize(&self, call: &Call) -> Result<()> {
         let may = |permission: &Permission| call.caller.check(*permission).is_ok();
         // Celery finds its queues by listing them. A key that sends and receives can already use every queue that it would see.
         let is_worker_listing =
@@ -81,6 +78,12 @@ impl Action {
         if !is_worker_listing && !self.permissions[1..].iter().any(may) {
             call.caller.check(self.permissions[0])?;
         }
+        Ok(())
+    }
+
+    /// Runs an action of SQS.
+    pub(crate) async fn run(&'static self, call: Call, params: Params) -> Result<Value> {
+        self.authorize(&call)?;
         let (audited_as, target) = match self.permissions[0] {
             Permission::QueuesDelete => (AuditAction::Delete, call.queue_name(&params)?),
             Permission::Purge => (AuditAction::Purge, call.queue_name(&params)?),
@@ -97,6 +100,16 @@ impl Action {
             _ => return (self.handler)(&call, params).await,
         };
         let target = target.to_owned();
+        self.run_audited(call, params, audited_as, target).await
+    }
+
+    pub(crate) async fn run_audited(
+        &'static self,
+        call: Call,
+        params: Params,
+        audited_as: AuditAction,
+        target: String,
+    ) -> Result<Value> {
         // A task of its own, so that disconnecting does not evade the record.
         let task = tokio::spawn(async move {
             let result = (self.handler)(&call, params).await;
@@ -105,7 +118,7 @@ impl Action {
                 Err(error) if error.may_have_taken_effect() => error.code.status().as_u16(),
                 Err(_) => return result,
             };
-            let detail = format!("{status} SQS {}", self.name);
+            let detail = format!("{status} {} {}", call.service.name().to_uppercase(), self.name);
             // The change cannot be undone, and `record` logs an event that it cannot commit.
             drop(
                 call.gateway

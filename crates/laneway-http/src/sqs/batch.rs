@@ -1,8 +1,7 @@
-//! What the three batch actions share.
+//! What the batch actions share.
 
 use serde_json::{Value, json};
 
-use super::LABEL;
 use super::call::Call;
 use super::error::{Code, Result};
 use super::params::{Params, is_identifier};
@@ -10,7 +9,7 @@ use super::params::{Params, is_identifier};
 pub(super) const ENTRIES_MAX: u32 = 10;
 
 /// The ids of the entries, and their other parameters.
-pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>)> {
+pub(crate) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>)> {
     let given = params.list("Entries")?;
     if given.is_empty() {
         return Err(Code::EmptyBatchRequest.with("a batch needs at least one entry"));
@@ -37,7 +36,11 @@ pub(super) fn entries(params: &mut Params) -> Result<(Vec<String>, Vec<Params>)>
     Ok((ids, entries))
 }
 
-pub(super) fn output(call: &Call, ids: Vec<String>, results: Vec<Result<Value>>) -> Value {
+pub(crate) fn any_lacks(entries: &[Params], name: &str) -> bool {
+    entries.iter().any(|entry| entry.required(name).is_err())
+}
+
+pub(crate) fn output(call: &Call, ids: Vec<String>, results: Vec<Result<Value>>) -> Value {
     let (mut successful, mut failed) = (Vec::new(), Vec::new());
     for (id, result) in ids.into_iter().zip(results) {
         match result {
@@ -46,11 +49,11 @@ pub(super) fn output(call: &Call, ids: Vec<String>, results: Vec<Result<Value>>)
                 successful.push(output);
             }
             Err(error) => {
-                call.gateway.failures.note(LABEL, &error.failure());
+                call.gateway.failures.note(call.service.name(), &error.failure());
                 failed.push(json!({
                     "Id": id,
                     "SenderFault": error.code.status().is_client_error(),
-                    "Code": error.code.as_str(),
+                    "Code": call.service.spell(error.code),
                     "Message": error.message,
                 }));
             }

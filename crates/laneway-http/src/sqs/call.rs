@@ -10,17 +10,22 @@ use serde_json::Value;
 use super::error::{Result, invalid, missing};
 use super::params::Params;
 use super::protocol::{Protocol, header_text};
+use super::service::Service;
 use crate::gateway::{Gateway, OverTls};
 use crate::names::quoted;
 
 /// A DNS name and a port. A listing repeats the host up to 1,000 times.
 const HOST_BYTES_MAX: usize = 260;
 
-pub(super) struct Call {
-    pub(super) gateway: Gateway,
-    pub(super) caller: Principal,
-    pub(super) protocol: Protocol,
-    pub(super) parts: Parts,
+/// The longest `AWSTraceHeader` that a message can have.
+const TRACE_HEADER_BYTES_MAX: usize = 1_024;
+
+pub(crate) struct Call {
+    pub(crate) gateway: Gateway,
+    pub(crate) caller: Principal,
+    pub(crate) service: Service,
+    pub(crate) protocol: Protocol,
+    pub(crate) parts: Parts,
 }
 
 impl Call {
@@ -78,6 +83,12 @@ impl Call {
         Ok(Value::Null)
     }
 
+    /// Proxies and SDKs add this header unasked, so an unusable one must not fail the send.
+    pub(crate) fn trace_header(&self) -> Option<&str> {
+        header_text(&self.parts.headers, "x-amzn-trace-id")
+            .filter(|text| (1..=TRACE_HEADER_BYTES_MAX).contains(&text.len()))
+    }
+
     pub(super) fn url(&self, name: &str) -> String {
         let settings = &self.gateway.settings.sqs;
         let account = &settings.account_id;
@@ -94,14 +105,14 @@ impl Call {
         format!("{scheme}://{host}/{account}/{name}")
     }
 
-    pub(super) fn arn(&self, name: &str) -> String {
+    pub(crate) fn arn(&self, name: &str) -> String {
         let settings = &self.gateway.settings.sqs;
         format!("arn:aws:sqs:{}:{}:{name}", settings.region, settings.account_id)
     }
 }
 
 /// All regions and accounts share one namespace, so only the name counts.
-pub(super) fn name_in_arn(arn: &str) -> Result<&str> {
+pub(crate) fn name_in_arn(arn: &str) -> Result<&str> {
     match arn.splitn(7, ':').collect::<Vec<_>>()[..] {
         ["arn", _, "sqs", _, _, name] if !name.is_empty() => Ok(name),
         _ => Err(invalid(format!(

@@ -7,14 +7,17 @@ use laneway_node::messages::Attribute;
 use md5::{Digest, Md5};
 use serde_json::Value;
 
-use super::error::{Result, invalid};
+use super::error::{Code, Result, invalid};
 use super::params::Params;
 use crate::names::quoted;
 
 /// Of one message, and of a whole batch.
-pub(super) const MESSAGE_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 pub(super) const DELAY_SECONDS_MAX: u32 = 900;
 pub(super) const WAIT_SECONDS_MAX: u32 = 20;
+
+pub(crate) const GROUP_ID: &str = "MessageGroupId";
+pub(crate) const DEDUP_ID: &str = "MessageDeduplicationId";
 
 const TYPE_CHARS_MAX: usize = 256;
 const ID_BYTES_MAX: usize = 128;
@@ -24,7 +27,7 @@ fn is_forbidden(c: char) -> bool {
     c < ' ' && !matches!(c, '\t' | '\n' | '\r') || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
-pub(super) fn is_allowed_text(text: &str) -> bool {
+pub(crate) fn is_allowed_text(text: &str) -> bool {
     !text.contains(is_forbidden)
 }
 
@@ -37,7 +40,7 @@ pub(super) fn replace_forbidden(text: Cow<'_, str>) -> Cow<'_, str> {
 }
 
 /// A group, deduplication or receive attempt id.
-pub(super) fn take_id(params: &mut Params, name: &str) -> Result<Option<String>> {
+pub(crate) fn take_id(params: &mut Params, name: &str) -> Result<Option<String>> {
     match params.take_text(name)? {
         Some(id)
             if !(1..=ID_BYTES_MAX).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) =>
@@ -50,8 +53,19 @@ pub(super) fn take_id(params: &mut Params, name: &str) -> Result<Option<String>>
     }
 }
 
+/// `body` is the name of the parameter that holds an entry's body.
+pub(crate) fn check_size(entries: &[Params], body: &str, bytes_max: u32, code: Code) -> Result<()> {
+    let bytes: usize = entries.iter().map(|entry| declared_bytes(entry, body)).sum();
+    if bytes > bytes_max as usize {
+        return Err(code.with(format!(
+            "bodies and attributes have {bytes} bytes, and the limit is {bytes_max}"
+        )));
+    }
+    Ok(())
+}
+
 /// The size of a message that has not been validated yet.
-pub(super) fn declared_bytes(Params(message): &Params) -> usize {
+pub(super) fn declared_bytes(Params(message): &Params, body: &str) -> usize {
     let length = |value: &Value| value.as_str().map_or(0, str::len);
     let attributes = message
         .get("MessageAttributes")
@@ -65,11 +79,11 @@ pub(super) fn declared_bytes(Params(message): &Params) -> usize {
             .trim_end_matches('=');
         name.len() + length(&value["DataType"]) + length(&value["StringValue"]) + base64.len() * 3 / 4
     });
-    message.get("MessageBody").map_or(0, length) + attributes.sum::<usize>()
+    message.get(body).map_or(0, length) + attributes.sum::<usize>()
 }
 
 /// The engine checks their number and the length of their names.
-pub(super) fn take_attributes(params: &mut Params, name: &str) -> Result<Vec<Attribute>> {
+pub(crate) fn take_attributes(params: &mut Params, name: &str) -> Result<Vec<Attribute>> {
     params
         .map(name)?
         .into_iter()

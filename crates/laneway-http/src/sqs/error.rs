@@ -8,16 +8,16 @@ use tracing::Level;
 
 use crate::error::{ApiError, Failure};
 
-pub(super) type Result<T> = std::result::Result<T, Error>;
+pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
-pub(super) struct Error {
-    pub(super) code: Code,
-    pub(super) message: String,
+pub(crate) struct Error {
+    pub(crate) code: Code,
+    pub(crate) message: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
+pub(crate) enum Code {
     QueueDoesNotExist,
     QueueNameExists,
     InvalidAttributeName,
@@ -41,10 +41,16 @@ pub(super) enum Code {
     ServiceUnavailable,
     OutcomeUnknown,
     InternalError,
+    // The rest occur only in SNS.
+    NotFound,
+    ParameterValueInvalid,
+    TagLimitExceeded,
+    TopicLimitExceeded,
+    SubscriptionLimitExceeded,
 }
 
 impl Code {
-    pub(super) fn with(self, message: impl Into<String>) -> Error {
+    pub(crate) fn with(self, message: impl Into<String>) -> Error {
         Error {
             code: self,
             message: message.into(),
@@ -76,6 +82,11 @@ impl Code {
             Self::OverLimit => "OverLimit",
             Self::ServiceUnavailable | Self::OutcomeUnknown => "ServiceUnavailable",
             Self::InternalError => "InternalError",
+            Self::NotFound => "NotFound",
+            Self::ParameterValueInvalid => "ParameterValueInvalid",
+            Self::TagLimitExceeded => "TagLimitExceeded",
+            Self::TopicLimitExceeded => "TopicLimitExceeded",
+            Self::SubscriptionLimitExceeded => "SubscriptionLimitExceeded",
         }
     }
 
@@ -92,12 +103,14 @@ impl Code {
 
     pub(super) fn status(self) -> StatusCode {
         match self {
-            Self::ReceiptHandleIsInvalid | Self::ResourceNotFound => StatusCode::NOT_FOUND,
+            Self::ReceiptHandleIsInvalid | Self::ResourceNotFound | Self::NotFound => StatusCode::NOT_FOUND,
             Self::InvalidClientTokenId
             | Self::SignatureDoesNotMatch
             | Self::AccessDenied
             | Self::RequestThrottled
-            | Self::OverLimit => StatusCode::FORBIDDEN,
+            | Self::OverLimit
+            | Self::TopicLimitExceeded
+            | Self::SubscriptionLimitExceeded => StatusCode::FORBIDDEN,
             Self::ServiceUnavailable | Self::OutcomeUnknown => StatusCode::SERVICE_UNAVAILABLE,
             Self::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::BAD_REQUEST,
@@ -105,7 +118,7 @@ impl Code {
     }
 }
 
-pub(super) fn invalid(message: impl Into<String>) -> Error {
+pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Code::InvalidParameterValue.with(message)
 }
 
@@ -114,6 +127,28 @@ pub(super) fn missing(name: &str) -> Error {
 }
 
 impl Error {
+    /// For an engine error that has no code of its own.
+    pub(crate) fn of_class(class: ErrorClass, message: String) -> Self {
+        let code = match class {
+            ErrorClass::Overloaded => Code::RequestThrottled,
+            ErrorClass::Unavailable | ErrorClass::StorageFull => Code::ServiceUnavailable,
+            ErrorClass::OutcomeUnknown => {
+                return Code::OutcomeUnknown.with("the request may or may not have been applied");
+            }
+            ErrorClass::Internal => Code::InternalError,
+            _ => Code::InvalidParameterValue,
+        };
+        code.with(message)
+    }
+
+    /// Replaces `OverLimit`, because SNS has a code for each limit.
+    pub(crate) fn limit_as(self, code: Code) -> Self {
+        match self.code {
+            Code::OverLimit => code.with(self.message),
+            _ => self,
+        }
+    }
+
     pub(super) fn may_have_taken_effect(&self) -> bool {
         matches!(self.code, Code::OutcomeUnknown | Code::InternalError)
     }
@@ -136,19 +171,13 @@ impl Error {
 
 impl From<messages::Error> for Error {
     fn from(error: messages::Error) -> Self {
-        let code = match (error.code, error.code.class()) {
-            (ErrorCode::QueueNotFound, _) => Code::QueueDoesNotExist,
-            (ErrorCode::QueueExists, _) => Code::QueueNameExists,
-            (ErrorCode::InvalidReceipt, _) => Code::ReceiptHandleIsInvalid,
-            (ErrorCode::RedriveNotFound, _) => Code::ResourceNotFound,
-            (ErrorCode::InFlightLimit | ErrorCode::LimitReached, _) => Code::OverLimit,
-            (_, ErrorClass::Overloaded) => Code::RequestThrottled,
-            (_, ErrorClass::Unavailable | ErrorClass::StorageFull) => Code::ServiceUnavailable,
-            (_, ErrorClass::OutcomeUnknown) => {
-                return Code::OutcomeUnknown.with("the request may or may not have been applied");
-            }
-            (_, ErrorClass::Internal) => Code::InternalError,
-            _ => Code::InvalidParameterValue,
+        let code = match error.code {
+            ErrorCode::QueueNotFound => Code::QueueDoesNotExist,
+            ErrorCode::QueueExists => Code::QueueNameExists,
+            ErrorCode::InvalidReceipt => Code::ReceiptHandleIsInvalid,
+            ErrorCode::RedriveNotFound => Code::ResourceNotFound,
+            ErrorCode::InFlightLimit | ErrorCode::LimitReached => Code::OverLimit,
+            other => return Self::of_class(other.class(), error.message),
         };
         code.with(error.message)
     }

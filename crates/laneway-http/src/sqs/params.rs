@@ -11,10 +11,10 @@ use super::error::{Code, Error, Result, invalid, missing};
 pub(super) const VALUES_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Params(pub(super) Map<String, Value>);
+pub(crate) struct Params(pub(crate) Map<String, Value>);
 
 impl Params {
-    pub(super) fn from_json(body: &[u8]) -> Result<Self> {
+    pub(crate) fn from_json(body: &[u8]) -> Result<Self> {
         if body.len() > VALUES_MAX && count_values(body) > VALUES_MAX {
             return Err(too_many_values());
         }
@@ -37,7 +37,7 @@ impl Params {
         }
     }
 
-    pub(super) fn text(&self, name: &str) -> Result<Option<&str>> {
+    pub(crate) fn text(&self, name: &str) -> Result<Option<&str>> {
         let value = self.0.get(name).filter(|value| !value.is_null());
         value
             .map(|value| value.as_str().ok_or_else(|| not_text(name)))
@@ -45,18 +45,18 @@ impl Params {
     }
 
     /// Text that must be present and not empty.
-    pub(super) fn required(&self, name: &str) -> Result<&str> {
+    pub(crate) fn required(&self, name: &str) -> Result<&str> {
         self.text(name)?
             .filter(|text| !text.is_empty())
             .ok_or_else(|| missing(name))
     }
 
-    pub(super) fn take_text(&mut self, name: &str) -> Result<Option<String>> {
+    pub(crate) fn take_text(&mut self, name: &str) -> Result<Option<String>> {
         let value = self.0.remove(name).filter(|value| !value.is_null());
         value.map(|value| into_text(name, value)).transpose()
     }
 
-    pub(super) fn integer(&self, name: &str, range: RangeInclusive<u32>) -> Result<Option<u32>> {
+    pub(crate) fn integer(&self, name: &str, range: RangeInclusive<u32>) -> Result<Option<u32>> {
         let number = match self.0.get(name) {
             None | Some(Value::Null) => return Ok(None),
             Some(Value::String(text)) => text.parse().ok(),
@@ -76,20 +76,20 @@ impl Params {
         }
     }
 
-    pub(super) fn text_list(&mut self, name: &str) -> Result<Vec<String>> {
+    pub(crate) fn text_list(&mut self, name: &str) -> Result<Vec<String>> {
         self.list(name)?
             .into_iter()
             .map(|item| into_text(name, item))
             .collect()
     }
 
-    pub(super) fn map(&mut self, name: &str) -> Result<Map<String, Value>> {
+    pub(crate) fn map(&mut self, name: &str) -> Result<Map<String, Value>> {
         let map = self.take_collection(name).map(|value| Self::of(name, value));
         Ok(map.transpose()?.unwrap_or_default().0)
     }
 
     /// Numbers and booleans count as their text, because untyped SDKs pass them through.
-    pub(super) fn text_map(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
+    pub(crate) fn text_map(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
         let entries = self.map(name)?.into_iter().map(|(key, value)| match value {
             Value::Number(_) | Value::Bool(_) => Ok((key, value.to_string())),
             _ => Ok((key, into_text(name, value)?)),
@@ -113,7 +113,7 @@ pub(super) fn is_identifier(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
-pub(super) fn out_of_range(name: &str, range: &RangeInclusive<u32>) -> String {
+pub(crate) fn out_of_range(name: &str, range: &RangeInclusive<u32>) -> String {
     format!(
         "{name} must be an integer from {} to {}",
         range.start(),

@@ -1,4 +1,4 @@
-//! Recognizing SQS requests, and the framing of each protocol.
+//! Recognizing requests for Amazon's services, and the framing of each protocol.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::error::{Code, Error, Result};
 use super::params::Params;
+use super::service::Service;
 use super::{form, xml};
 use crate::json::or_empty_object;
 
@@ -26,7 +27,7 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
-    /// `None` unless this is an SQS request.
+    /// `None` unless this is a request for one of the services.
     pub(crate) fn of(request: &Request) -> Option<Self> {
         let is_post = request.method() == Method::POST;
         let content_type = || {
@@ -61,7 +62,7 @@ impl Protocol {
     }
 
     /// Corrects the choice for a JSON request that is labelled as a form, as `curl -d` does by default.
-    pub(super) fn for_body(self, parts: &Parts, body: &Bytes) -> Self {
+    pub(crate) fn for_body(self, parts: &Parts, body: &Bytes) -> Self {
         let is_json = || match body.trim_ascii_start().first() {
             Some(first) => *first == b'{',
             None => parts.uri.query().is_none(),
@@ -74,7 +75,7 @@ impl Protocol {
     }
 
     /// The action's name and its parameters.
-    pub(super) fn decode(self, parts: &Parts, body: &Bytes) -> Result<(String, Params)> {
+    pub(crate) fn decode(self, service: Service, parts: &Parts, body: &Bytes) -> Result<(String, Params)> {
         match self {
             Self::Json => {
                 let name = header_text(&parts.headers, TARGET.as_str())
@@ -86,19 +87,23 @@ impl Protocol {
                 ))
             }
             Self::Query => {
-                let mut params = form::parse(&[parts.uri.query().unwrap_or_default().as_bytes(), body])?;
+                let mut params =
+                    form::parse(service, &[parts.uri.query().unwrap_or_default().as_bytes(), body])?;
                 Ok((params.take_text("Action")?.unwrap_or_default(), params))
             }
         }
     }
 
-    pub(super) fn success(self, action: &str, mut output: Value) -> Response {
+    pub(crate) fn success(self, service: Service, action: &str, mut output: Value) -> Response {
         let id = request_id();
-        omit_empty(&mut output);
+        if service == Service::Sqs {
+            omit_empty(&mut output);
+        }
         let body = match self {
             Self::Json if output.is_null() => b"{}".to_vec(),
             Self::Json => serde_json::to_vec(&output).expect("writing to memory cannot fail"),
             Self::Query => xml::document(
+                service,
                 action,
                 [
                     (&format!("{action}Result"), output),
@@ -109,7 +114,7 @@ impl Protocol {
         self.response(&id, body)
     }
 
-    pub(super) fn failure(self, error: &Error) -> Response {
+    pub(crate) fn failure(self, service: Service, error: &Error) -> Response {
         let Error { code, message } = error;
         let id = request_id();
         let fault = if code.status().is_client_error() {
@@ -125,13 +130,13 @@ impl Protocol {
                     .into_bytes()
             }
             Self::Query => {
-                let detail = json!({"Type": fault, "Code": code.as_str(), "Message": message});
-                xml::document("Error", [("Error", detail), ("RequestId", json!(&*id))])
+                let detail = json!({"Type": fault, "Code": service.spell(*code), "Message": message});
+                xml::document(service, "Error", [("Error", detail), ("RequestId", json!(&*id))])
             }
         };
         let mut response = self.response(&id, body);
         *response.status_mut() = code.status();
-        let query_error = format!("{};{fault}", code.as_str())
+        let query_error = format!("{};{fault}", service.spell(*code))
             .try_into()
             .expect("codes are ASCII");
         response.headers_mut().insert("x-amzn-query-error", query_error);

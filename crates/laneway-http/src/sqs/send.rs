@@ -3,18 +3,11 @@
 use laneway_node::messages::{NewMessage, Queue, QueueRef};
 use serde_json::Value;
 
-use super::batch;
+use super::batch::{self, any_lacks};
 use super::call::Call;
-use super::content::{self, DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX};
+use super::content::{self, DEDUP_ID, DELAY_SECONDS_MAX, GROUP_ID, MESSAGE_BYTES_MAX};
 use super::error::{Code, Result, invalid, missing};
 use super::params::Params;
-use super::protocol::header_text;
-
-const GROUP_ID: &str = "MessageGroupId";
-const DEDUP_ID: &str = "MessageDeduplicationId";
-
-/// The longest `AWSTraceHeader` that a message can have.
-const TRACE_HEADER_BYTES_MAX: usize = 1_024;
 
 pub(super) async fn one(call: &Call, params: Params) -> Result<Value> {
     let (name, queue) = call.cached_queue(&params).await?;
@@ -58,9 +51,7 @@ async fn send(
         ));
     }
     let trace_parent = call.gateway.trace_parent(&call.parts.headers);
-    // Proxies and SDKs add this header unasked, so an unusable one must not fail the send.
-    let trace_header = header_text(&call.parts.headers, "x-amzn-trace-id")
-        .filter(|text| (1..=TRACE_HEADER_BYTES_MAX).contains(&text.len()));
+    let trace_header = call.trace_header();
     let sender = call.caller.subject();
     let (mut messages, mut results) = (Vec::with_capacity(entries.len()), Vec::new());
     for entry in entries {
@@ -142,16 +133,6 @@ pub(super) fn parse(mut params: Params, is_fifo: bool) -> Result<(NewMessage, Va
     ))
 }
 
-fn any_lacks(entries: &[Params], name: &str) -> bool {
-    entries.iter().any(|entry| entry.required(name).is_err())
-}
-
 fn check_size(entries: &[Params], code: Code) -> Result<()> {
-    let bytes: usize = entries.iter().map(content::declared_bytes).sum();
-    if bytes > MESSAGE_BYTES_MAX as usize {
-        return Err(code.with(format!(
-            "bodies and attributes have {bytes} bytes, and the limit is {MESSAGE_BYTES_MAX}"
-        )));
-    }
-    Ok(())
+    content::check_size(entries, "MessageBody", MESSAGE_BYTES_MAX, code)
 }

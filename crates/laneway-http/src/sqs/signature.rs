@@ -14,6 +14,7 @@ use url::form_urlencoded;
 
 use super::error::{Code, Result};
 use super::protocol::header_text;
+use super::service::Service;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
@@ -30,8 +31,9 @@ const PRESIGNED_FIELDS: [&str; 6] = [
 ];
 
 /// A request's signature, not yet verified.
-pub(super) struct Signature {
-    pub(super) key_id: String,
+pub(crate) struct Signature {
+    pub(crate) key_id: String,
+    pub(crate) service: Service,
     region: String,
     time: SystemTime,
     /// Set in a presigned URL.
@@ -41,7 +43,7 @@ pub(super) struct Signature {
 }
 
 impl Signature {
-    pub(super) fn parse(parts: &Parts) -> Result<Self> {
+    pub(crate) fn parse(parts: &Parts) -> Result<Self> {
         let query: Vec<_> =
             form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).collect();
         let authorization =
@@ -63,13 +65,13 @@ impl Signature {
             );
         }
         Self::from_fields(&fields, authorization.is_none()).ok_or_else(|| {
-            Code::SignatureDoesNotMatch.with("the signature needs a credential scoped to sqs, X-Amz-Date, a signed host header and, in a URL, an X-Amz-Expires of at most 7 days")
+            Code::SignatureDoesNotMatch.with("the signature needs a credential scoped to sqs, sns or sts, X-Amz-Date, a signed host header and, in a URL, an X-Amz-Expires of at most 7 days")
         })
     }
 
     fn from_fields(fields: &BTreeMap<&str, &str>, is_presigned: bool) -> Option<Self> {
         let credential: Vec<_> = fields.get("Credential")?.splitn(5, '/').collect();
-        let [key_id, day, region, "sqs", "aws4_request"] = credential[..] else {
+        let [key_id, day, region, service, "aws4_request"] = credential[..] else {
             return None;
         };
         let date = fields
@@ -91,6 +93,7 @@ impl Signature {
         };
         let signature = Self {
             key_id: key_id.to_owned(),
+            service: Service::ALL.into_iter().find(|known| known.name() == service)?,
             region: region.to_owned(),
             time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.try_into().ok()?),
             expires: expires.map(Duration::from_secs),
@@ -104,7 +107,7 @@ impl Signature {
         signature.signed_headers.contains("host").then_some(signature)
     }
 
-    pub(super) fn check_time(&self, now: SystemTime) -> Result<()> {
+    pub(crate) fn check_time(&self, now: SystemTime) -> Result<()> {
         if self.time > now + SKEW_MAX || now > self.time + self.expires.unwrap_or(SKEW_MAX) {
             return Err(Code::SignatureDoesNotMatch
                 .with("Signature expired or not yet current: check the client's clock"));
@@ -112,7 +115,13 @@ impl Signature {
         Ok(())
     }
 
-    pub(super) fn verify(&self, secret: &str, parts: &Parts, body: &[u8]) -> Result<()> {
+    pub(crate) fn verify(&self, service: Service, secret: &str, parts: &Parts, body: &[u8]) -> Result<()> {
+        if service != self.service {
+            return Err(Code::SignatureDoesNotMatch.with(format!(
+                "this action needs a credential scoped to {}",
+                service.name()
+            )));
+        }
         // Whoever holds a presigned URL could otherwise add this header to run another action.
         let adds_action = self.expires.is_some()
             && parts.headers.contains_key("x-amz-target")
@@ -151,7 +160,7 @@ impl Signature {
         let params = SigningParams::builder()
             .identity(&identity)
             .region(&self.region)
-            .name("sqs")
+            .name(self.service.name())
             .time(self.time)
             .settings(settings);
         Some(sign(request, &params.build().ok()?.into()).ok()?.into_parts().1)
@@ -183,9 +192,13 @@ mod tests {
             .unwrap()
             .into_parts();
         let signature = Signature::parse(&parts).unwrap();
-        signature.verify("secret", &parts, b"{}").unwrap();
-        signature.verify("other", &parts, b"{}").unwrap_err();
-        signature.verify("secret", &parts, b"{ }").unwrap_err();
+        signature.verify(Service::Sqs, "secret", &parts, b"{}").unwrap();
+        signature
+            .verify(Service::Sqs, "other", &parts, b"{}")
+            .unwrap_err();
+        signature
+            .verify(Service::Sqs, "secret", &parts, b"{ }")
+            .unwrap_err();
         for (seconds, is_valid) in [(900, true), (901, false)] {
             let skew = Duration::from_secs(seconds);
             assert_eq!(signature.check_time(signature.time + skew).is_ok(), is_valid);

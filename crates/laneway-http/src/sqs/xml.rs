@@ -4,24 +4,24 @@ use std::io;
 
 use quick_xml::escape::escape;
 use quick_xml::events::BytesText;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::content::replace_forbidden;
-
-const NAMESPACE: &str = "http://queue.amazonaws.com/doc/2012-11-05/";
+use super::service::Service;
 
 type Writer = quick_xml::Writer<Vec<u8>>;
 
 /// The element `<action>Response` with these children. Null ones are omitted.
-pub(super) fn document(action: &str, children: [(&str, Value); 2]) -> Vec<u8> {
+pub(super) fn document(service: Service, action: &str, children: [(&str, Value); 2]) -> Vec<u8> {
     let mut writer = Writer::new(br#"<?xml version="1.0" encoding="UTF-8"?>"#.to_vec());
     writer
         .create_element(format!("{action}Response"))
-        .with_attribute(("xmlns", NAMESPACE))
+        .with_attribute(("xmlns", service.namespace()))
         .write_inner_content(|writer| {
-            children
-                .iter()
-                .try_for_each(|(name, value)| element(writer, action, name, value))
+            children.iter().try_for_each(|(name, value)| match service {
+                Service::Sqs => element(writer, action, name, value),
+                Service::Sns | Service::Sts => wrapped_element(writer, name, value),
+            })
         })
         .expect("writing to memory cannot fail");
     writer.into_inner()
@@ -63,6 +63,32 @@ fn element(writer: &mut Writer, action: &str, name: &str, value: &Value) -> io::
                     .try_for_each(|(name, value)| element(writer, action, name, value))
             })
             .map(drop),
+    }
+}
+
+/// SNS wraps each item of a list in `member`, and each of a map in `entry`.
+fn wrapped_element(writer: &mut Writer, name: &str, value: &Value) -> io::Result<()> {
+    let children = |writer: &mut Writer| match value {
+        Value::Array(items) => items
+            .iter()
+            .try_for_each(|item| wrapped_element(writer, "member", item)),
+        Value::Object(entries) if name == "Attributes" => {
+            let mut entries = entries.iter().filter(|(_, value)| !value.is_null());
+            entries.try_for_each(|(key, value)| {
+                wrapped_element(writer, "entry", &json!({"key": key, "value": value}))
+            })
+        }
+        _ => {
+            let mut members = value.as_object().into_iter().flatten();
+            members.try_for_each(|(name, value)| wrapped_element(writer, name, value))
+        }
+    };
+    match value {
+        Value::Array(_) | Value::Object(_) => writer
+            .create_element(name)
+            .write_inner_content(children)
+            .map(drop),
+        scalar => element(writer, "", name, scalar),
     }
 }
 

@@ -1,8 +1,8 @@
 //! The SQS contract. Every case runs in both protocols; `script` describes the format of the `.txt` tables.
 
-mod access;
-mod client;
-mod script;
+pub(crate) mod access;
+pub(crate) mod client;
+pub(crate) mod script;
 mod wire;
 
 use laneway_http::{HttpOptions, HttpSettings};

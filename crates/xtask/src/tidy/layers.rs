@@ -38,7 +38,13 @@ const CRATES: &[(&str, Layers)] = &[
     ),
     (
         "crates/laneway-http/src",
-        &[&["gateway"], &["queen", "queues", "sqs", "admin"], &["server"]],
+        &[
+            &["gateway"],
+            &["queen", "queues", "sqs", "admin"],
+            &["sns"],
+            &["aws"],
+            &["server"],
+        ],
     ),
 ];
 

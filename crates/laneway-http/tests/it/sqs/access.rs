@@ -22,7 +22,7 @@ const TASKS: &str = "StartMessageMoveTask|ListMessageMoveTasks|CancelMessageMove
 const ON_QUEUE: &str =
     r#"q {"SourceArn":"arn:aws:sqs:r:1:q","TaskHandle":"q:019fb305-4c95-7000-8400-000000000007"}"#;
 
-async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> Key {
+pub(crate) async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> Key {
     let spec = KeySpec {
         name: role.into(),
         project: project.into(),
@@ -41,10 +41,11 @@ async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> K
     }
 }
 
-async fn start_with_keys() -> (Broker, Node) {
+pub(crate) async fn start_with_keys() -> (Broker, Node) {
     let (mut secrets, mut settings) = (NodeSettings::default(), HttpSettings::default());
     secrets.master_key = Some(MasterKey::new([7; 32]));
     settings.api_keys = true;
+    settings.webhook_addresses.allow("127.0.0.1").unwrap();
     start(secrets, HttpOptions::default(), settings).await
 }
 

@@ -13,28 +13,38 @@ use crate::broker::Broker;
 use crate::client::Answer;
 
 #[derive(Clone)]
-pub(super) struct Sqs<'a> {
+pub(crate) struct Sqs<'a> {
     pub(super) broker: &'a Broker,
     pub(super) is_json: bool,
-    pub(super) key: Option<Key>,
+    pub(crate) key: Option<Key>,
     /// Further header lines.
     pub(super) headers: &'a str,
 }
 
 #[derive(Clone)]
-pub(super) struct Key {
-    pub(super) id: String,
-    pub(super) secret: String,
+pub(crate) struct Key {
+    pub(crate) id: String,
+    pub(crate) secret: String,
     pub(super) time: SystemTime,
 }
 
 impl Key {
     pub(super) fn sign(&self, target: &str, body: &str, settings: SigningSettings) -> SigningInstructions {
+        self.sign_for("sqs", target, body, settings)
+    }
+
+    pub(crate) fn sign_for(
+        &self,
+        service: &str,
+        target: &str,
+        body: &str,
+        settings: SigningSettings,
+    ) -> SigningInstructions {
         let identity = Credentials::new(&self.id, &self.secret, None, None, "test").into();
         let params = SigningParams::builder()
             .identity(&identity)
             .region("eu-west-9")
-            .name("sqs")
+            .name(service)
             .time(self.time)
             .settings(settings);
         let body = SignableBody::Bytes(body.as_bytes());
@@ -47,7 +57,7 @@ impl Key {
 }
 
 impl<'a> Sqs<'a> {
-    pub(super) fn both(broker: &'a Broker) -> [Self; 2] {
+    pub(crate) fn both(broker: &'a Broker) -> [Self; 2] {
         [true, false].map(|is_json| Self {
             broker,
             is_json,
@@ -159,7 +169,7 @@ impl<'a> Sqs<'a> {
 }
 
 /// The code, with `+` for its long prefix, and its status unless that is 400.
-fn error(status: u16, code: &str, message: &Value) -> Value {
+pub(crate) fn error(status: u16, code: &str, message: &Value) -> Value {
     assert_ne!(message.as_str().unwrap(), "");
     format!("{} {status}", code.replace("AWS.SimpleQueueService.", "+"))
         .trim_end_matches(" 400")

@@ -16,49 +16,64 @@ type Captures = BTreeMap<String, Value>;
 
 impl Sqs<'_> {
     pub(super) async fn run(&self, table: &str) {
-        let mut captures = Captures::new();
-        for line in table
-            .replace("\n  ", " ")
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        {
-            for line in alternatives(line) {
-                self.run_line(&line, &mut captures).await;
-            }
-        }
+        // Shown if the test fails.
+        println!("JSON: {}", self.is_json);
+        run(table, async |action, queue, input| {
+            self.call_on(action, queue, input).await
+        })
+        .await;
     }
 
-    async fn run_line(&self, line: &str, captures: &mut Captures) {
-        let mut text = line.trim_start_matches("until ").to_owned();
-        for (name, value) in &*captures {
-            text = text.replace(&format!("\"${name}\""), &value.to_string());
+    pub(crate) async fn call_on(&self, action: &str, queue: Option<&str>, mut input: Value) -> Value {
+        if let Some(queue) = queue {
+            let by_name = matches!(action, "CreateQueue" | "GetQueueUrl");
+            input[if by_name { "QueueName" } else { "QueueUrl" }] = queue.into();
         }
-        let (request, expected) = text.split_once(" => ").unwrap_or((&text, "{}"));
-        let [action, queue, input] = request.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-            panic!("{line}")
-        };
-        let mut input: Value = serde_json::from_str(&repeat(input)).expect(line);
-        if queue != "-" {
-            input[if matches!(action, "CreateQueue" | "GetQueueUrl") {
-                "QueueName"
-            } else {
-                "QueueUrl"
-            }] = repeat(queue).into();
+        self.call(action, &input).await
+    }
+}
+
+/// `call` gets each line's action, queue and input.
+pub(crate) async fn run(table: &str, call: impl AsyncFn(&str, Option<&str>, Value) -> Value) {
+    let mut captures = Captures::new();
+    for line in table
+        .replace("\n  ", " ")
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        for line in alternatives(line) {
+            run_line(&line, &mut captures, &call).await;
         }
-        let expected = serde_json::from_str(&repeat(expected)).unwrap_or_else(|_| json!(expected));
-        let deadline = Instant::now() + Duration::from_secs(90);
-        loop {
-            let output = self.call(action, &input).await;
-            if matches(&expected, &output, captures) {
-                return;
-            }
-            assert!(
-                line.starts_with("until ") && Instant::now() < deadline,
-                "{line}\ngave {output} (JSON: {})",
-                self.is_json
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn run_line(
+    line: &str,
+    captures: &mut Captures,
+    call: &impl AsyncFn(&str, Option<&str>, Value) -> Value,
+) {
+    let mut text = line.trim_start_matches("until ").to_owned();
+    for (name, value) in &*captures {
+        text = text.replace(&format!("\"${name}\""), &value.to_string());
+    }
+    let (request, expected) = text.split_once(" => ").unwrap_or((&text, "{}"));
+    let [action, queue, input] = request.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+        panic!("{line}")
+    };
+    let input: Value = serde_json::from_str(&repeat(input)).expect(line);
+    let queue = (queue != "-").then(|| repeat(queue));
+    let expected = serde_json::from_str(&repeat(expected)).unwrap_or_else(|_| json!(expected));
+    let deadline = Instant::now() + Duration::from_secs(90);
+    loop {
+        let output = call(action, queue.as_deref(), input.clone()).await;
+        if matches(&expected, &output, captures) {
+            return;
         }
+        assert!(
+            line.starts_with("until ") && Instant::now() < deadline,
+            "{line}\ngave {output}"
+        );
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
