@@ -51,11 +51,15 @@ export async function outages(cluster, tab) {
     for (const view of [
       'overview', 'queues', 'dead-letters', 'letters?kind=lane&queue=orders', 'letters?kind=message&queue=emails-dlq', 'queue?kind=realm&queue=default',
       ...tabsOf('orders', ['lanes', 'messages', 'stuck', 'groups', 'settings']),
-      ...tabsOf('shipments', ['messages', 'stuck', 'settings']),
+      ...tabsOf('shipments', ['messages', 'stuck', 'jobs', 'settings']),
       ...tabsOf('notifications', ['webhooks']),
     ]) {
       await tab.open(view);
       await tab.sees(new RegExp(`Partitions? ${lost.join(', ')} (is|are) down`), '#partial');
+    }
+    for (const view of ['schedules', 'topics']) {
+      await tab.open(view);
+      await tab.sees(`No ${view}`);
     }
   });
 

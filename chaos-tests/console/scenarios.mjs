@@ -5,6 +5,7 @@ import assert from 'node:assert/strict';
 import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
+import { jobs } from './jobs.mjs';
 import { outages } from './outages.mjs';
 import { stateStore } from './state.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
@@ -142,6 +143,7 @@ await blockedGroups(cluster, tab);
 await parkedLanes(cluster, tab);
 await webhooks(cluster, tab);
 await stateStore(cluster, tab);
+await jobs(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

@@ -112,7 +112,7 @@ async function send(call, body = JSON.stringify(call.body ?? {})) {
   // Some routes report inside a successful response that they did nothing.
   const item = (result.messages ?? result)[0];
   if (item?.error) throw new Error(item.error.message ?? item.error);
-  if (item?.duplicate) throw new Error('The queue ignored this message as a duplicate');
+  if (item?.duplicate || result.duplicate) throw new Error('The queue ignored this message as a duplicate');
   if (result.done === false) throw new Error('Nothing was done, because the message’s state has changed');
   if (result.done === 0) throw new Error('Nothing was done, because the dead letter is in flight, or it or its source is gone');
   if ([result.results?.[0]?.applied, result.results?.[0]?.ok, result.deleted].includes(false)) {

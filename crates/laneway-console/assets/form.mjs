@@ -42,9 +42,18 @@ export function bodyOf(form, base) {
       JSON.parse(field.value);
       [json, value] = [field.value, placeholder];
     }
-    valueAt(body, path.slice(0, -1))[path[path.length - 1]] = value;
+    parentOf(body, path)[path[path.length - 1]] = value;
   }
   return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
+}
+
+/**
+ * The object that holds the field at `path`. It is created only now, so that empty fields leave no empty object.
+ * @param {any} object
+ * @param {string[]} path
+ */
+function parentOf(object, path) {
+  return path.slice(0, -1).reduce((parent, name) => (parent[name] ??= {}), object);
 }
 
 /** @param {string} name Its parts are percent-encoded, so that one can contain a dot. */

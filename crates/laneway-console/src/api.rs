@@ -93,7 +93,7 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         .map_err(|error| failure(500, &error.to_string()))
 }
 
-/// Payloads and KV values stay JSON text, because parsing would round their numbers and reject deep nesting.
+/// Payloads, KV values and topic filters stay JSON text, because parsing would round their numbers and reject deep nesting.
 fn convert(raw: &RawValue) -> serde_json::Result<Value> {
     let text = raw.get();
     match text.as_bytes().first() {
@@ -105,8 +105,12 @@ fn convert(raw: &RawValue) -> serde_json::Result<Value> {
             let mut fields = Vec::new();
             let object: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
             let is_kv_row = object.contains_key("key") && object.contains_key("version");
+            let has_filter = object.contains_key("filterScope");
             for (name, raw) in object {
-                let is_payload = name == "payload" || name == "data" || (is_kv_row && name == "value");
+                let is_payload = name == "payload"
+                    || name == "data"
+                    || (is_kv_row && name == "value")
+                    || (has_filter && name == "filter");
                 fields.push((
                     name,
                     if is_payload {

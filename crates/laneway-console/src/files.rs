@@ -23,6 +23,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "assets/theme.css",
     "templates/actions.html",
     "templates/actions/heads.html",
+    "templates/actions/jobs.html",
     "templates/actions/letters.html",
     "templates/attention.html",
     "templates/cluster.html",
@@ -38,6 +39,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/queue/actions.html",
     "templates/queue/charts.html",
     "templates/queue/groups.html",
+    "templates/queue/jobs.html",
     "templates/queue/lanes.html",
     "templates/queue/messages.html",
     "templates/queue/settings.html",
@@ -46,6 +48,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/queue/webhooks.html",
     "templates/queues.html",
     "templates/rebalancing.html",
+    "templates/schedules.html",
     "templates/sign-in.html",
     "templates/state.html",
     "templates/state/keys.html",
@@ -55,6 +58,8 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/state/streams.html",
     "templates/state/timers.html",
     "templates/tasks.html",
+    "templates/topic.html",
+    "templates/topics.html",
     "templates/ui.html",
 ];
 

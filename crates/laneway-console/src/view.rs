@@ -14,10 +14,13 @@ use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context
 use crate::api::{Api, ApiResponse, Failure};
 use crate::{chart, files, format};
 
-const VIEWS: [&str; 8] = [
+const VIEWS: [&str; 11] = [
     "overview",
     "queues",
     "queue",
+    "topics",
+    "topic",
+    "schedules",
     "dead-letters",
     "letters",
     "state",

@@ -1,0 +1,76 @@
+// Job controls, schedules and topics.
+
+import assert from 'node:assert/strict';
+
+import { MARKUP } from './browser.mjs';
+import { until } from './cluster.mjs';
+
+/**
+ * @param {import('./cluster.mjs').Cluster} cluster
+ * @param {import('./browser.mjs').Tab} tab
+ */
+export async function jobs(cluster, tab) {
+  const path = '/v1/queues/name:reports';
+  await cluster.api('/v1/queues', { name: 'reports', visibilityTimeout: 3600 });
+
+  await tab.scenario('a message says why it waits, and can be moved and cancelled', async () => {
+    await cluster.api(`${path}/messages`, { messages: [{ body: 'later', delay: 86_400, priority: 7, uniqueKey: MARKUP, ttl: 3600 }] });
+    await tab.open('queue?queue=reports');
+    for (const text of ['It is not due yet', MARKUP]) await tab.sees(text);
+    await tab.audit('scheduled');
+    await tab.confirm('Reschedule', 'another time', { Time: new Date(Date.now() + 100.5 * 86_400_000).toISOString().slice(0, 16) });
+    await tab.sees(/^in (99|10\d)d/);
+    await tab.confirm('Cancel message', 'This cannot be undone');
+    await tab.sees('The queue is empty');
+  });
+
+  await tab.scenario('a limit is set, throttles and is removed', async () => {
+    await tab.click('link', 'Jobs');
+    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '1', 'Each group: deliveries': '50', 'Each group: per seconds': '60' });
+    assert.deepEqual((await cluster.api(path)).limits, { maxInFlight: 1, perKey: { rate: { count: 50, per: 60 } } });
+    await cluster.api(`${path}/messages`, { messages: [9, 9, 0].map((priority) => ({ body: `priority ${priority}`, priority })) });
+    await until(async () => (await cluster.api(`${path}/receive`, {})).messages.length);
+    await tab.sees('Messages wait for the in-flight limit');
+    await tab.audit('jobs');
+    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '', 'Each group: deliveries': '', 'Each group: per seconds': '' });
+    assert.equal((await cluster.api(path)).limits, null);
+
+    await tab.open('queue?kind=lane&queue=payments&tab=groups');
+    await tab.confirm('Set rate', 'billing', { Messages: '20' });
+    await tab.sees('At most 20 per 1s');
+    await tab.audit('group-rate');
+    await tab.click('button', 'Remove rate');
+    assert.deepEqual((await cluster.api('/api/v1/resources/group-rates')).rates, []);
+  });
+
+  await tab.scenario('a schedule runs, pauses with its message intact, and is deleted', async () => {
+    const message = { body: `${MARKUP}\u202e`, attributes: { data: 'x' }, priority: 2 };
+    await cluster.api('/v1/schedules/nightly', { cron: '0 0 29 2 *', timeZone: 'Europe/Berlin', queue: 'reports', message }, 'PUT');
+    await tab.click('link', 'Schedules');
+    await tab.audit('schedules');
+    await tab.click('button', 'Run now');
+    assert.equal((await cluster.api(path)).approximate.visible, 3);
+    await tab.confirm('Pause', 'Pause nightly');
+    const paused = await cluster.api('/v1/schedules/nightly');
+    assert.deepEqual([paused.paused, paused.timeZone, paused.message], [true, 'Europe/Berlin', message]);
+    await tab.confirm('Delete', 'nightly');
+    await tab.sees('No schedules');
+  });
+
+  await tab.scenario('a topic shows a failing subscription, takes a test message and is deleted', async () => {
+    await cluster.api('/v1/topics', { name: 'events' });
+    await cluster.api('/v1/topics/events/subscriptions', { queue: 'reports', filter: { data: [MARKUP] } });
+    await cluster.api('/v1/topics/events/subscriptions', { queue: 'gone' });
+    await tab.click('link', 'Topics');
+    await tab.audit('topics');
+    await tab.click('link', 'events');
+    await tab.confirm('Publish message', 'Publish a test message', { Attributes: JSON.stringify({ data: MARKUP }) });
+    await until(async () => (await cluster.api(path)).approximate.visible === 4);
+    await tab.sees(MARKUP);
+    await tab.page.locator('tr', { hasText: 'gone' }).locator('.error-text').waitFor();
+    await tab.audit('topic');
+    await tab.confirm('Unsubscribe', 'reports');
+    await tab.confirm('Delete topic', 'with its 1 subscription');
+    await tab.sees('No topics');
+  });
+}
