@@ -77,6 +77,10 @@ pub enum AuditAction {
     Receive,
     SetQuotas,
     ChangeCluster,
+    /// Creating, changing or manually running a schedule.
+    Schedule,
+    /// Setting or removing the rate of a consumer group.
+    ChangeRate,
 }
 
 impl AuditAction {
@@ -93,6 +97,8 @@ impl AuditAction {
         Self::Receive,
         Self::SetQuotas,
         Self::ChangeCluster,
+        Self::Schedule,
+        Self::ChangeRate,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -109,6 +115,8 @@ impl AuditAction {
             Self::Receive => "receive",
             Self::SetQuotas => "quota.set",
             Self::ChangeCluster => "cluster.change",
+            Self::Schedule => "schedule",
+            Self::ChangeRate => "rate.change",
         }
     }
 
@@ -122,9 +130,13 @@ impl AuditAction {
         match self {
             Self::Peek | Self::Fetch | Self::Receive => AuditClass::Reads,
             Self::Redrive | Self::CancelRedrive => AuditClass::Redrives,
-            Self::Purge | Self::Delete | Self::Subscribe | Self::SetQuotas | Self::ChangeCluster => {
-                AuditClass::Changes
-            }
+            Self::Purge
+            | Self::Delete
+            | Self::Subscribe
+            | Self::SetQuotas
+            | Self::ChangeCluster
+            | Self::Schedule
+            | Self::ChangeRate => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

@@ -1,5 +1,6 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Unchanged};
 pub use laneway_replica::internal::PipelineFaults;
 
 pub use crate::backup::restore::restore_on;
@@ -14,7 +15,10 @@ pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckP
 pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::page::Page;
+pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::traces::TraceReader;
+pub use crate::messages::job::{Job, Unique};
+pub use crate::messages::job_status::{JobCounts, JobState, Wait};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::routing::Routing;
@@ -23,6 +27,13 @@ pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 pub use crate::unsettled::Unsettled;
+
+/// Messages that are sent at set times.
+pub mod schedules {
+    pub use crate::schedules::{
+        Change, Content, Definition, Delivered, Missed, Schedule, Schedules, Times, Totals,
+    };
+}
 
 /// KV entries, locks, timers and streams.
 pub mod state {

@@ -26,6 +26,7 @@ pub(crate) mod pop;
 pub(crate) mod purge;
 mod push;
 pub(crate) mod queues;
+pub(crate) mod rates;
 pub(crate) mod read;
 mod resolve;
 pub(crate) mod seek;
@@ -42,7 +43,7 @@ pub use claim_guard::PopReply;
 
 use std::sync::Arc;
 
-use futures_util::future::{FutureExt, join};
+use futures_util::future::{FutureExt, join3};
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_replica::Replicas;
@@ -68,6 +69,7 @@ pub(crate) struct Lanes {
     pub(crate) quotas: Arc<Quotas>,
     sources: Arc<pop::SourceCache>,
     state: Arc<state::Shared>,
+    rates: Arc<rates::Shared>,
 }
 
 impl Lanes {
@@ -85,15 +87,17 @@ impl Lanes {
             quotas,
             sources: Arc::default(),
             state: Arc::default(),
+            rates: Arc::default(),
         }
     }
 
-    /// Starts the background tasks that finish abandoned transactions and fire timers.
+    /// Starts the background tasks that finish abandoned transactions, fire timers and track leadership for rates.
     pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
         let lanes = self.clone();
         vec![self.replicas.spawn_per_partition(move |partition| {
             let overdue = overdue::finish_overdue_transactions(lanes.clone(), Arc::clone(&partition));
-            join(overdue, state::fire_timers(lanes.clone(), partition)).map(drop)
+            let terms = lanes.clone().track_terms(Arc::clone(&partition));
+            join3(overdue, state::fire_timers(lanes.clone(), partition), terms).map(drop)
         })]
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use laneway_node::internal::state::StateSummary;
-use laneway_node::internal::{MessageQueueReport, QuotaUsage, Unsettled, is_missing};
+use laneway_node::internal::{GroupRate, MessageQueueReport, QuotaUsage, Unsettled, is_missing};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
 use crate::exposition::{Page, Value};
@@ -166,6 +166,17 @@ pub(super) fn group(page: &mut Page, group: &GroupInfo, unsettled: Option<Unsett
     ]);
 }
 
+pub(super) fn group_rates(page: &mut Page, rates: &[GroupRate]) {
+    let help = "Time in which the group's rate held pops back; only for groups that have a rate.";
+    for rate in rates {
+        if let Some(micros) = rate.throttled_us {
+            let labels = [("queue", &*rate.queue), ("group", &*rate.group)];
+            let seconds = Value::Float(Duration::from_micros(micros).as_secs_f64());
+            page.add("group_throttled_seconds_total", help, &labels, seconds);
+        }
+    }
+}
+
 #[rustfmt::skip]
 pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
     let (queue, counts) = (&report.queue, &report.counts);
@@ -221,6 +232,16 @@ pub(super) fn timer_totals(page: &mut Page, node: &Node) {
     page.add_all(&[], &[
         ("timers_fired_total", fired, "Timers that this node fired."),
         ("timers_postponed_total", postponed, "Attempts of this node to fire a timer that failed and will be repeated."),
+    ]);
+}
+
+#[rustfmt::skip]
+pub(super) fn schedule_totals(page: &mut Page, node: &Node) {
+    let totals = node.schedules().totals();
+    page.add_all(&[], &[
+        ("schedule_runs_total", totals.runs, "Runs of schedules that this node sent, without manual ones."),
+        ("schedule_failures_total", totals.failures, "Attempts of this node to run a schedule that failed."),
+        ("schedules_failing", totals.failing, "Schedules whose last attempt failed; 0 unless this node leads the catalog."),
     ]);
 }
 

@@ -13,6 +13,7 @@ use super::{kind_name, load, page, scope, unsettled};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
+use crate::queen::group_rates::Rates;
 use crate::queues::call::Call;
 
 const ATTENTION_AGE_MS: u64 = 60_000;
@@ -21,7 +22,7 @@ const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
 
-const PERMISSIONS: [(&str, Permission); 13] = [
+const PERMISSIONS: [(&str, Permission); 15] = [
     ("send", Permission::Send),
     ("peek", Permission::Peek),
     ("update", Permission::QueuesUpdate),
@@ -33,6 +34,8 @@ const PERMISSIONS: [(&str, Permission); 13] = [
     ("manageSubscriptions", Permission::SubscriptionsManage),
     ("monitor", Permission::Monitor),
     ("delete", Permission::QueuesDelete),
+    ("listSchedules", Permission::SchedulesList),
+    ("manageSchedules", Permission::SchedulesManage),
     ("readState", Permission::StateRead),
     ("writeState", Permission::StateWrite),
 ];
@@ -131,10 +134,13 @@ pub(crate) async fn groups(gateway: Gateway, request: Request) -> Result<Respons
         .ok_or_else(|| ApiError::bad_request("queue is required"))?;
     let mut groups = call.gateway.node.inspector().group_reports(Some(queue)).await?;
     groups.sort_by_key(|(group, _)| Reverse(group.lag));
+    let rates = Rates::read(&call.gateway, Some(queue)).await;
     let mut body = wire::GroupReports::default();
     body.total = groups.len();
     for (group, figures) in page(&call, groups)? {
         let mut row = wire::GroupReport::default();
+        let limit = rates.add_to((), queue, &group.row.name);
+        (row.rate, row.throttled) = (limit.rate, limit.throttled);
         row.lag = wire::GroupLag {
             name: group.row.name,
             lag: group.lag,

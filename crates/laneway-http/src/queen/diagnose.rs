@@ -5,8 +5,10 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::controls::{LaneQuery, LaneReport, LaneState};
 use laneway_wire::controls as wire;
+use laneway_wire::group_rates::{RatedLanePage, WithRate};
 
 use super::controls::queue_of;
+use super::group_rates::Rates;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::query::Query;
@@ -35,11 +37,14 @@ pub(crate) async fn lanes(gateway: Gateway, request: Request) -> Result<Response
         limit,
     };
     let page = gateway.node.lane_controls().diagnose(&queue, query).await?;
-    let page = wire::LanePage {
-        total: page.total,
-        lanes: page.lanes.into_iter().map(to_wire).collect(),
+    let rates = Rates::read(&gateway, Some(&queue)).await;
+    let with_rate = |report: LaneReport| match report.group.clone() {
+        Some(group) => rates.add_to(to_wire(report), &queue, &group),
+        None => WithRate::new(to_wire(report), None, false),
     };
-    Ok(json::response(StatusCode::OK, &page))
+    let mut body = RatedLanePage::default();
+    (body.total, body.lanes) = (page.total, page.lanes.into_iter().map(with_rate).collect());
+    Ok(json::response(StatusCode::OK, &body))
 }
 
 fn state(word: &str) -> Result<LaneState, ApiError> {

@@ -2,6 +2,7 @@
 //! `DELETE /api/v1/consumer-groups/:group/queues/:queue`, `POST /api/v1/consumer-groups/:group/subscription`
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -10,12 +11,14 @@ use axum::response::Response;
 use laneway_core::settings::{GroupStart, QUEUE_MODE_GROUP};
 use laneway_core::time::WallTime;
 use laneway_node::{GroupInfo, GroupLane, budget};
+use laneway_wire::group_rates::WithRate;
 use laneway_wire::limits::SECONDS_MAX;
 use laneway_wire::{
-    DeleteGroupResponse, GroupDetail, GroupOnLane, GroupOnQueue, GroupRow, LaggingRow, SubscriptionRequest,
+    DeleteGroupResponse, GroupOnLane, GroupOnQueue, GroupRow, LaggingRow, SubscriptionRequest,
     SubscriptionResponse,
 };
 
+use super::group_rates::Rates;
 use super::queue::{STORAGE, warn_if_truncated};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -33,7 +36,11 @@ const LAG_SECONDS_DEFAULT: u64 = 3600;
 pub(crate) async fn list(gateway: Gateway, _: Request) -> Result<Response, ApiError> {
     let _memory = budget::reserve_for_listing().await?;
     let groups = gateway.node.groups(None, false).await?;
-    let rows: Vec<GroupRow<'_>> = groups.iter().map(row).collect();
+    let rates = Rates::read(&gateway, None).await;
+    let rows: Vec<_> = groups
+        .iter()
+        .map(|group| rates.add_to(row(group), &group.queue, &group.row.name))
+        .collect();
     Ok(json::response(StatusCode::OK, &rows))
 }
 
@@ -49,7 +56,8 @@ pub(crate) async fn one(gateway: Gateway, request: Request) -> Result<Response, 
         );
         return Err(ApiError::not_found(message));
     }
-    Ok(json::response(StatusCode::OK, &detail(&groups)))
+    let rates = Rates::read(&gateway, None).await;
+    Ok(json::response(StatusCode::OK, &detail(&groups, &rates)))
 }
 
 pub(crate) async fn lagging(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -189,7 +197,7 @@ fn row(group: &GroupInfo) -> GroupRow<'_> {
     }
 }
 
-fn detail(groups: &[GroupInfo]) -> GroupDetail<'_> {
+fn detail<'a>(groups: &'a [GroupInfo], rates: &Rates) -> BTreeMap<&'a str, WithRate<GroupOnQueue<'a>>> {
     groups
         .iter()
         .map(|group| {
@@ -198,7 +206,10 @@ fn detail(groups: &[GroupInfo]) -> GroupDetail<'_> {
                 kind: kind(group),
                 partitions: group.lanes.iter().map(|lane| on_lane(lane, group.now)).collect(),
             };
-            (Cow::Borrowed(group.queue.as_str()), on_queue)
+            (
+                group.queue.as_str(),
+                rates.add_to(on_queue, &group.queue, &group.row.name),
+            )
         })
         .collect()
 }

@@ -35,10 +35,11 @@ const CHECKED_BY_HANDLER: [&str; 20] = [
 ];
 
 /// Routes that `?queue=` limits to one queue.
-const FILTERED_BY_QUERY: [&str; 4] = [
+const FILTERED_BY_QUERY: [&str; 5] = [
     "/api/v1/messages",
     "/api/v1/dlq",
     "/api/v1/dlq/tasks",
+    "/api/v1/resources/group-rates",
     "/api/v1/resources/partitions",
 ];
 

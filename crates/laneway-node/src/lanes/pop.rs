@@ -5,6 +5,7 @@ mod room;
 mod round;
 mod settle;
 mod sources;
+mod throttled;
 mod with_acks;
 
 use std::pin::pin;
@@ -104,14 +105,16 @@ impl Lanes {
         let mut stop_waiting = pin!(stop_waiting);
         let mut parking_slot = None;
         let mut may_refresh = true;
+        let mut grant = None;
         loop {
             let wait_until = deadline.filter(|deadline| Instant::now() < *deadline);
             let mut round = Round::new(self, &request, &sources, timeout);
+            round.grants.extend(grant.take());
             round.claim_ready(&waiter).await;
             if wait_until.is_none() {
                 round.ask_leaders().await;
             }
-            if let Some(reply) = round.take_reply()? {
+            if let Some(reply) = round.take_reply().await? {
                 return Ok(reply);
             }
             match wait_until {
@@ -124,10 +127,15 @@ impl Lanes {
                     if parking_slot.is_none() {
                         parking_slot = Some(self.waiters.parking_slot()?);
                     }
+                    let (is_throttled, throttled) = (!round.throttled.is_empty(), &round.throttled);
+                    // Boxed, so that it does not enlarge every waiting pop.
+                    let tokens =
+                        async { Box::pin(self.wait_while_throttled(&request, &sources, throttled)).await };
                     tokio::select! {
                         biased;
                         () = &mut stop_waiting => return Ok(empty_reply(&request, &sources.queues)),
-                        () = self.wait_for_change(&waiter, &sources) => {}
+                        () = self.wait_for_change(&waiter, &sources), if !is_throttled => {}
+                        granted = tokens, if is_throttled => grant = granted,
                         () = tokio::time::sleep_until(deadline) => {}
                     }
                 }

@@ -85,6 +85,13 @@ verbs! {
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
         68: messages::redrive_step::Step => messages,
+        69: messages::dispatch::Dispatch => messages,
+        70: messages::dispatch::Survey => replicas,
+        71: messages::lease::GrantedLease => replicas,
+        72: messages::find::FindTag => replicas,
+        73: messages::scheduled::ChangeMessage => replicas,
+        74: messages::job_status::CountJobs => replicas,
+        75: messages::job_status::ExplainJobs => replicas,
         80: registry::Revision => replicas,
         100: lanes::backlog::MeasureBacklog => replicas,
         101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,
@@ -144,6 +151,8 @@ verbs! {
         243: lanes::state::streams::ClaimIdle => replicas,
         244: lanes::state::streams::DropState => replicas,
         245: lanes::state::listing::CountState => replicas,
+        246: lanes::rates::leader::UseTokens => lanes,
+        247: lanes::rates::leader::ReadThrottling => lanes,
     }
     at_node {
         15: cluster::Founded => cluster.founded,
@@ -193,6 +202,7 @@ impl GroupVerb for routing::Confirm {}
 impl GroupVerb for routing::catalog::AwaitCatalog {}
 
 // These use only the memory of the leader's node.
+impl GroupVerb for messages::dispatch::Dispatch {}
 impl GroupVerb for messages::peek::AdmitPeek {}
 impl GroupVerb for messages::redrive_coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}

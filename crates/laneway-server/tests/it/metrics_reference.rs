@@ -52,6 +52,11 @@ fn scrape() -> [(&'static str, String); 2] {
             .bearer_auth(cluster.read("admin.token").trim())
     };
     for (route, body) in [
+        ("/v1/queues", r#"{"name":"slow","limits":{"maxInFlight":1}}"#),
+        (
+            "/v1/queues/slow/messages",
+            r#"{"messages":[{"body":"a","priority":1}]}"#,
+        ),
         ("/v1/topics", r#"{"name":"t"}"#),
         ("/v1/topics/t/subscriptions", r#"{"queue":"missing"}"#),
         ("/v1/topics/t/messages", r#"{"messages":[{"body":"a"}]}"#),

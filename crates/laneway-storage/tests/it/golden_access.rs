@@ -37,6 +37,7 @@ fn access_commands_and_rows_are_golden() {
 fn access_commands_and_rows_of_level_3_are_golden() {
     let commands = [AccessCommand::LimitPerProject].into_iter();
     check(commands.chain(records(&AuditAction::ALL[8..12])).collect(), 2);
+    check(records(&AuditAction::ALL[12..14]).collect(), 3);
 }
 
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {

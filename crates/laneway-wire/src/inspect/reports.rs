@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{GroupLag, Load, QueueSummary, TimelinePoint};
+use crate::queues::Rate;
 
 /// The figures that show a lack of progress. Both are null below feature level 3.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -108,6 +109,12 @@ pub struct GroupReport {
     pub lag: GroupLag,
     #[serde(flatten)]
     pub unsettled: Unsettled,
+    /// In messages. Absent if the group has no rate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
+    /// The rate is holding pops back. Absent if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub throttled: bool,
 }
 
 /// The consumer groups of a lane queue.

@@ -3,10 +3,11 @@
 use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::controls::{
-    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LanePage, PurgeLanesRequest,
-    PurgeLanesResponse, TaskRequest,
+    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, PurgeLanesRequest, PurgeLanesResponse,
+    TaskRequest,
 };
-use crate::queues::WithOnExhausted;
+use crate::group_rates::{GroupRate, GroupRates, RatedLanePage};
+use crate::queues::{Rate, WithOnExhausted};
 
 const LANES: &[Parameter] = &[
     ("search", Text, "Part of the lane's name, in any letter case."),
@@ -30,7 +31,15 @@ macro_rules! controls_routes { ($expand:ident) => { $expand! {
     post "/api/v1/resources/queues/{queue}/purge" => queen::controls::purge, Purge, "queues",
         doc("Delete the messages of a queue or lane").body::<PurgeLanesRequest>().json::<PurgeLanesResponse>();
     get "/api/v1/resources/queues/{queue}/lanes" => queen::diagnose::lanes, QueuesList, "queues",
-        doc("List lanes with their leases and last errors").query(LANES).json::<LanePage>();
+        doc("List lanes with their leases and last errors").query(LANES).json::<RatedLanePage>();
+    get "/api/v1/resources/group-rates" => queen::group_rates::list, QueuesList, "groups",
+        doc("List the rates of consumer groups").query(&[("queue", Text, "Only this queue.")]).json::<GroupRates>();
+    get "/api/v1/consumer-groups/{group}/queues/{queue}/rate" => queen::group_rates::get, QueuesList, "groups",
+        doc("Get a consumer group's rate").json::<GroupRate>();
+    put "/api/v1/consumer-groups/{group}/queues/{queue}/rate" => queen::group_rates::set, QueuesUpdate, "groups",
+        doc("Set a consumer group's rate, in messages").body::<Rate>().json::<GroupRate>();
+    delete "/api/v1/consumer-groups/{group}/queues/{queue}/rate" => queen::group_rates::remove, QueuesUpdate, "groups",
+        doc("Remove a consumer group's rate").json::<GroupRate>();
     post "/api/v1/resources/queues/{queue}/dlq/replay" => queen::bulk::replay, RedrivesStart, "replay",
         doc("Start a bulk replay; a dry run gets 200").body::<TaskRequest>().created::<DeadLetterTask>();
     post "/api/v1/resources/queues/{queue}/dlq/discard" => queen::bulk::discard, Purge, "dead_letters",

@@ -14,9 +14,11 @@ const PATHS: &[&str] = &[
     "/api/v1/consumer-groups",
     "/api/v1/consumer-groups/lagging",
     KEYED_BY_QUEUE,
+    "/api/v1/consumer-groups/{group}/queues/{queue}/rate",
     "/api/v1/dlq",
     "/api/v1/dlq/tasks",
     "/api/v1/messages",
+    "/api/v1/resources/group-rates",
     "/api/v1/resources/kv/list",
     "/api/v1/resources/kv/namespaces",
     "/api/v1/resources/namespaces",
@@ -54,6 +56,8 @@ const PATHS: &[&str] = &[
     "/v1/queues/{id}/subscriptions",
     "/v1/queues/{id}/subscriptions/{subscription}",
     "/v1/quotas",
+    "/v1/schedules",
+    "/v1/schedules/{name}",
 ];
 
 impl Operation {

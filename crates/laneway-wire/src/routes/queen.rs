@@ -1,13 +1,16 @@
 //! Routes of the Queen API.
 
+use std::collections::BTreeMap;
+
 use super::Kind::{Boolean, Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::ReplayOptions;
+use crate::group_rates::WithRate;
 use crate::pop::PopWithAcks;
 use crate::{
     AckBatchRequest, AckRequest, AckResult, Analytics, ChangedRequest, ChangedResponse, ConfigureRequest,
     ConfigureResponse, DeadLetterList, DeleteDeadLettersResponse, DeleteGroupResponse, DeleteQueueResponse,
-    Depth, ExtendRequest, ExtendResponse, FetchRequest, FetchResponse, GroupDetail, GroupRow, LaggingRow,
+    Depth, ExtendRequest, ExtendResponse, FetchRequest, FetchResponse, GroupOnQueue, GroupRow, LaggingRow,
     LaneList, MaintenanceRequest, MaintenanceResponse, MessageDetail, MessageList, NamespaceList, Overview,
     PopResponse, PurgeDeadLettersResponse, PushRequest, PushResult, QueueDetail, QueueList, QueueStatus,
     QueueStatusList, RefreshResponse, ReplayResponse, SeekRequest, SeekResponse, StatusFigures,
@@ -157,12 +160,12 @@ macro_rules! queen_routes { ($expand:ident) => { $expand! {
     post "/api/v1/stats/refresh" => queen::queue::refresh, Cluster, "queues",
         doc("No effect: counters are always current").json::<RefreshResponse<'_>>();
     get "/api/v1/consumer-groups" => queen::group::list, QueuesList, "groups",
-        doc("List consumer groups with their lag").json::<Vec<GroupRow<'_>>>();
+        doc("List consumer groups with their lag").json::<Vec<WithRate<GroupRow<'_>>>>();
     get "/api/v1/consumer-groups/lagging" => queen::group::lagging, QueuesList, "groups",
         doc("List lanes on which a consumer group lags")
             .query(&[("minLagSeconds", Number, "Minimum lag. Default 3600.")]).json::<Vec<LaggingRow<'_>>>();
     get "/api/v1/consumer-groups/{group}" => queen::group::one, QueuesList, "groups",
-        doc("Get a consumer group by queue and lane").json::<GroupDetail<'_>>();
+        doc("Get a consumer group by queue and lane").json::<BTreeMap<String, WithRate<GroupOnQueue<'_>>>>();
     delete "/api/v1/consumer-groups/{group}" => queen::group::delete, QueuesDelete, "groups",
         doc("Delete a consumer group from all queues")
             .query(DELETION).json::<DeleteGroupResponse>().alias("/api/v1/consumer-groups/lagging");

@@ -32,7 +32,7 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    pub(super) fn new(request: &PopRequest, queue: &PopQueue) -> Self {
+    pub(super) fn new(request: &PopRequest, queue: &PopQueue, messages: u32) -> Self {
         let lanes = match request.lanes {
             _ if named_lane(&request.source).is_some() => 1,
             PopLanes::UpTo(lanes) => lanes.clamp(1, POP_LANES_MAX),
@@ -46,7 +46,7 @@ impl Capacity {
             lease_id: (lanes > 1 && !leaves_others).then(shared),
             lanes,
             leaves_others,
-            messages: request.batch,
+            messages,
             bytes_used: 0,
         }
     }

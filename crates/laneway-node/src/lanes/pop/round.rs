@@ -16,6 +16,7 @@ use super::room::Capacity;
 use super::sources::Sources;
 use super::{LeaderTimeout, empty_reply, named_lane};
 use crate::api::{ErrorClass, ErrorCode, PopRequest, RequestError};
+use crate::lanes::rates::{Grant, Permit};
 use crate::lanes::{Lanes, PopReply};
 use crate::routing::{Route, RouteError, Target, after_another_attempt};
 use crate::waiting::{Probe, Waiter};
@@ -39,6 +40,10 @@ pub(super) struct Round<'a> {
     positions: Vec<Position>,
     /// The newest catalog version that a leader reported.
     pub(super) catalog_version: CatalogVersion,
+    /// The tokens reserved on queues where the group has a rate.
+    pub(super) grants: Vec<Grant>,
+    /// The queues on which the group's rate allows nothing now.
+    pub(super) throttled: BTreeSet<QueueId>,
 }
 
 /// The messages claimed so far.
@@ -67,6 +72,8 @@ impl<'a> Round<'a> {
             outdated_version: None,
             positions: Vec::new(),
             catalog_version: sources.version,
+            grants: Vec::new(),
+            throttled: BTreeSet::new(),
         }
     }
 
@@ -101,6 +108,8 @@ impl<'a> Round<'a> {
                 // Other consumers are taking the rest, so respond with what is claimed.
                 Some(false) if self.batch.is_some() => return ticket.finish(false),
                 Some(false) => ticket.finish(false),
+                // The work stays on the board for the pop that gets the next tokens.
+                None if self.throttled.contains(&ticket.queue) => {}
                 None => ticket.fail(),
             }
         }
@@ -196,17 +205,48 @@ impl<'a> Round<'a> {
     }
 
     fn wants(&self, source: (QueueId, PartitionId)) -> bool {
-        self.batch.as_ref().is_none_or(|batch| batch.queue == source.0) && !self.done.contains(&source)
+        self.batch.as_ref().is_none_or(|batch| batch.queue == source.0)
+            && !self.done.contains(&source)
+            && !self.throttled.contains(&source.0)
     }
 
-    /// Claims from one partition. Returns whether it got messages, or `None` after an error.
+    /// How many messages the pop may take from `queue`. `None` if the group's rate allows none.
+    async fn allowance(&mut self, queue: QueueId) -> Option<u32> {
+        if let Some(grant) = self.grants.iter().find(|grant| grant.queue() == queue) {
+            return Some(grant.tokens);
+        }
+        // Other queues may have work while the partition of this one's bucket elects a leader.
+        let leader_by = |now| match self.sources.interest.only_queue() {
+            Some(_) => self.timeout.leader_by(now),
+            None => now,
+        };
+        match self.lanes.permit(queue, self.request, false, leader_by).await {
+            Ok(Permit::Unlimited) => return Some(self.request.batch),
+            Ok(Permit::Granted(grant)) => {
+                self.grants.push(grant);
+                return self.grants.last().map(|grant| grant.tokens);
+            }
+            Ok(Permit::Throttled { .. }) => {}
+            Err(error) => self.record_error(error.into()),
+        }
+        self.throttled.insert(queue);
+        None
+    }
+
+    /// Claims from one partition. Returns whether it got messages, or `None` after an error or if it is throttled.
     async fn claim(&mut self, queue: QueueId, target: Target, confirmed: bool) -> Option<bool> {
         let queue = self.sources.queue(queue)?;
-        let mut batch = self.batch.take().unwrap_or_else(|| Batch {
-            queue: queue.id,
-            capacity: Capacity::new(self.request, queue),
-            reply: empty_reply(self.request, std::slice::from_ref(queue)),
-        });
+        let mut batch = match self.batch.take() {
+            Some(batch) => batch,
+            None => {
+                let messages = self.allowance(queue.id).await?;
+                Batch {
+                    queue: queue.id,
+                    capacity: Capacity::new(self.request, queue, messages),
+                    reply: empty_reply(self.request, std::slice::from_ref(queue)),
+                }
+            }
+        };
         let mut claim = batch
             .capacity
             .claim(&self.lanes.replicas, self.request, queue, target.partition());
@@ -246,11 +286,23 @@ impl<'a> Round<'a> {
     }
 
     /// The claimed messages, if any. They take precedence over an error, which the next pop will meet again.
-    pub(super) fn take_reply(&mut self) -> Result<Option<PopReply>, RequestError> {
-        match self.batch.take() {
-            Some(batch) => Ok(Some(batch.reply)),
-            None => self.fatal.take().map_or(Ok(None), Err),
+    ///
+    /// If the group's rate no longer allows them, they are released, which costs them no attempt.
+    pub(super) async fn take_reply(&mut self) -> Result<Option<PopReply>, RequestError> {
+        let mut grants = std::mem::take(&mut self.grants).into_iter();
+        if let Some(Batch { queue, reply, .. }) = self.batch.take() {
+            let Some(grant) = grants.find(|grant| grant.queue() == queue) else {
+                return Ok(Some(reply));
+            };
+            let messages = reply.lanes.iter().map(|lane| lane.messages.len()).sum();
+            match Box::pin(grant.spend(messages)).await {
+                Ok(true) => return Ok(Some(reply)),
+                Ok(false) => {}
+                Err(error) => self.record_error(error.into()),
+            }
+            self.throttled.insert(queue);
         }
+        self.fatal.take().map_or(Ok(None), Err)
     }
 
     /// The reply when [`Self::ask_leaders`] found nothing. After a transient error it is that error, because there may be
@@ -259,7 +311,9 @@ impl<'a> Round<'a> {
         if let Some(error) = self.transient {
             return Err(error);
         }
-        self.positions.into_iter().for_each(note);
+        if self.throttled.is_empty() {
+            self.positions.into_iter().for_each(note);
+        }
         Ok(empty_reply(self.request, &self.sources.queues))
     }
 }

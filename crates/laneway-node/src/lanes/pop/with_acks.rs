@@ -49,7 +49,7 @@ impl Lanes {
         let mut round = Round::new(self, request, &sources, timeout);
         round.claim_ready(&waiter).await;
         round.claim_if_empty(slots).await;
-        let mut reply = round.take_reply()?;
+        let mut reply = round.take_reply().await?;
         if let Some(reply) = &mut reply {
             self.decrypt_lanes(reply)?;
         }
