@@ -101,6 +101,12 @@ impl Keyring {
             .ok_or_else(|| internal("cannot encrypt: the system provides no random numbers"))
     }
 
+    /// Whether there is a key to encrypt with, and `payload` is not encrypted with it.
+    pub(crate) fn would_seal_anew(&self, payload: &[u8]) -> bool {
+        let used = KeyId::of_sealed(payload).filter(|_| is_sealed(payload));
+        self.read().active.is_some_and(|active| Some(active) != used)
+    }
+
     /// Decrypts the payloads that are sealed. One that cannot be ends the messages: what comes before it is kept.
     ///
     /// Errors: `Internal` when that is the first one, for want of its key or because it is damaged.

@@ -44,6 +44,7 @@ mod quotas;
 pub mod registry;
 pub mod relay;
 mod routing;
+mod schedules;
 mod standing;
 mod stuck;
 pub mod triage;

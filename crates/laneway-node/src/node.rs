@@ -40,6 +40,7 @@ use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
 use crate::registry::Registry;
 use crate::relay::Relay;
 use crate::routing::Router;
+use crate::schedules::Schedules;
 use crate::waiting::Waiters;
 
 pub use start::{Recovered, StartError};
@@ -63,6 +64,7 @@ pub(crate) struct Inner {
     growth: Arc<Growth>,
     keyring: Arc<Keyring>,
     pub(crate) messages: Arc<Messages>,
+    schedules: Schedules,
     /// Where replicas keep them, if they do.
     journals: Option<Arc<dyn Vfs>>,
     started: Instant,
@@ -139,6 +141,12 @@ impl Node {
         StateStore(&self.inner.lanes)
     }
 
+    /// Messages that are sent at set times.
+    #[doc(hidden)]
+    pub fn schedules(&self) -> &Schedules {
+        &self.inner.schedules
+    }
+
     /// Grows the partition count.
     pub fn growth(&self) -> &Growth {
         &self.inner.growth
@@ -179,6 +187,7 @@ impl Node {
         tasks.extend(inner.lanes.spawn_tasks());
         tasks.extend(self.lane_controls().spawn_tasks());
         tasks.extend(inner.messages.spawn_tasks());
+        tasks.push(tokio::spawn(inner.schedules.clone().run()));
         tasks.push(tokio::spawn(Arc::clone(&inner.dead_letters).coordinate()));
         tasks.push(tokio::spawn(Arc::clone(&inner.growth).coordinate()));
         tasks.extend(inner.cluster.spawn_tasks());

@@ -23,7 +23,7 @@ pub struct Caller {
     /// False if the node requires no credentials.
     pub authenticated: bool,
     /// Any of send, peek, update, purge, replay, listRedrives, cancelRedrives, listSubscriptions, manageSubscriptions, monitor, delete,
-    /// readState and writeState.
+    /// listSchedules, manageSchedules, readState and writeState.
     pub permissions: Vec<String>,
 }
 

@@ -53,11 +53,14 @@ pub enum Permission {
     StateRead,
     /// Change them.
     StateWrite,
+    SchedulesList,
+    /// Change, delete and run schedules. Changing and running also need [`Self::Send`].
+    SchedulesManage,
 }
 
 impl Permission {
     /// What can be granted without a role. `Keys` could create an admin key, and `Cluster` could download a backup.
-    pub(super) const SINGLE: [Self; 19] = [
+    pub(super) const SINGLE: [Self; 21] = [
         Self::QueuesCreate,
         Self::QueuesUpdate,
         Self::QueuesDelete,
@@ -77,6 +80,8 @@ impl Permission {
         Self::QuotasRead,
         Self::StateRead,
         Self::StateWrite,
+        Self::SchedulesList,
+        Self::SchedulesManage,
     ];
 
     /// Its name in keys, tokens and errors. Unlike that of a role, it contains a dot.
@@ -104,6 +109,8 @@ impl Permission {
             Self::QuotasRead => "quotas.read",
             Self::StateRead => "state.read",
             Self::StateWrite => "state.write",
+            Self::SchedulesList => "queues.schedules.list",
+            Self::SchedulesManage => "queues.schedules.manage",
         }
     }
 
@@ -128,6 +135,7 @@ impl Permission {
                     | Peek
                     | RedrivesList
                     | SubscriptionsList
+                    | SchedulesList
                     | Monitor
                     | Audit
                     | QuotasRead

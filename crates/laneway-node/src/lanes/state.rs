@@ -33,6 +33,9 @@ use crate::budget;
 use crate::encryption::is_sealed;
 use crate::routing::unreadable;
 
+/// The KV namespace of the progress of schedules. It sorts before every namespace that a client can name.
+pub(crate) const SCHEDULES_NAMESPACE: &str = ".schedules";
+
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
 /// What the state store keeps per node.

@@ -321,6 +321,7 @@ impl Foundation {
             Arc::clone(&router),
             Arc::clone(&waiters),
             Arc::clone(&quotas),
+            Arc::clone(&keyring),
         ));
         let lanes = Arc::new(Lanes::new(
             Arc::clone(&router),
@@ -336,6 +337,7 @@ impl Foundation {
             relay: Relay::new(Arc::clone(&router)),
             keyring,
             dead_letters: Arc::clone(&inspector.dead_letters),
+            schedules: crate::schedules::Schedules::new(Arc::clone(&lanes), Arc::clone(&messages)),
             inspector,
             messages,
             lanes,

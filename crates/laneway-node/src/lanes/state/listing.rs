@@ -13,7 +13,7 @@ use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
 use super::values::Read;
-use super::{Fetch, Found, Response, StateStore};
+use super::{Fetch, Found, Response, SCHEDULES_NAMESPACE, StateStore};
 use crate::api::RequestError;
 use crate::budget;
 use crate::routing::AtLeader;
@@ -147,6 +147,7 @@ impl<'a> StateStore<'a> {
 
     /// The namespaces, or the queues that have timers.
     pub fn scopes(self, kind: Kind, after: Option<&str>, limit: usize) -> Response<'a, Listing<Scope>> {
+        let after = after.max((kind == Kind::Kv).then_some(SCHEDULES_NAMESPACE));
         self.list_scopes(ListScopes {
             prefix: kind.prefix().to_owned(),
             after: after.map(str::to_owned),

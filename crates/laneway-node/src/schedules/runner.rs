@@ -1,0 +1,281 @@
+//! Runs the schedules while this node leads the catalog. Each has its own task, so one that fails delays no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::registry::tables::SCHEDULES;
+use laneway_replica::clock::Clock;
+use laneway_storage::codec;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::delivery::Target;
+use super::progress::Progress;
+use super::{Missed, Schedules, Stored, Timing, wall_time};
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::pacing::POLL;
+
+/// A longer delay is an outage, after which `missed` applies. A shorter one, such as a failover, skips no run.
+const LATE_SECONDS_MAX: u64 = 10;
+
+const MISSED_RUNS_MAX: usize = 1_000;
+
+/// Tasks sleep on the monotonic clock. They are woken when the wall clock has moved this far against it.
+const CLOCK_DRIFT_US_MAX: u128 = 100_000;
+
+/// How long a schedule's content can stay without the encryption that it should have.
+const SLEEP_MAX: Duration = Duration::from_secs(600);
+
+/// The pause between attempts grows to this, or to the next constant times the number of failing schedules.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_PER_FAILING: Duration = Duration::from_millis(10);
+
+/// Errors that a failover causes are reported only from this attempt on.
+const ATTEMPTS_BEFORE_REPORT: u32 = 4;
+
+const ERROR_BYTES_MAX: usize = 300;
+
+impl Schedules {
+    /// Runs until the task is aborted.
+    pub(crate) async fn run(self) {
+        // The start of a node without peers ends an outage, however short that was.
+        let serving_since = match self.lanes.router.peers {
+            Some(_) => 0,
+            None => self.now_seconds(),
+        };
+        // A task stops when its sender is dropped. Aborting it could leave a transaction prepared.
+        let (mut wakers, mut tasks) = (BTreeMap::<u128, watch::Sender<()>>::new(), JoinSet::new());
+        let (mut seen, mut synced) = (None, (self.now(), Instant::now()));
+        loop {
+            sleep(POLL).await;
+            while tasks.try_join_next().is_some() {}
+            if !self.lanes.replicas.leads(PartitionId::CATALOG) {
+                (wakers, seen) = (BTreeMap::new(), None);
+                continue;
+            }
+            let revision = self.registry.revision(SCHEDULES);
+            let mut changed = seen.and_then(|seen| self.registry.changes(SCHEDULES, seen, revision));
+            seen = Some(revision);
+            let expected_us = u128::from(synced.0.0) + synced.1.elapsed().as_micros();
+            if expected_us.abs_diff(self.now().0.into()) > CLOCK_DRIFT_US_MAX {
+                (changed, synced) = (None, (self.now(), Instant::now()));
+            }
+            let keys: BTreeSet<u128> = match changed {
+                Some(keys) => keys.into_iter().collect(),
+                None => {
+                    let stored = self.registry.entries(SCHEDULES).into_iter().map(|(key, _)| key);
+                    stored.chain(wakers.keys().copied()).collect()
+                }
+            };
+            for key in keys {
+                if self.registry.get(SCHEDULES, key).is_none() {
+                    wakers.remove(&key);
+                } else if wakers.get(&key).is_none_or(|waker| waker.send(()).is_err()) {
+                    let (waker, woken) = watch::channel(());
+                    wakers.insert(key, waker);
+                    tasks.spawn(Driver::new(self.clone(), key, serving_since).run(woken));
+                }
+            }
+        }
+    }
+}
+
+/// Runs one schedule.
+pub(super) struct Driver {
+    schedules: Schedules,
+    key: u128,
+    /// A run that was due before this second has been missed.
+    serving_since: u64,
+    /// The definition in use, and the revision of its entry.
+    current: Option<(Stored, u64)>,
+    /// `None` if it must be read.
+    progress: Option<Progress>,
+    /// Attempts that have failed in a row.
+    failures: u32,
+    is_failing: bool,
+}
+
+impl Driver {
+    pub(super) fn new(schedules: Schedules, key: u128, serving_since: u64) -> Self {
+        Self {
+            schedules,
+            key,
+            serving_since,
+            current: None,
+            progress: None,
+            failures: 0,
+            is_failing: false,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut woken: watch::Receiver<()>) {
+        loop {
+            let is_stopped = woken.has_changed().is_err();
+            // Boxed, so that an idle schedule holds little memory.
+            let refreshed = Box::pin(self.refresh()).await;
+            if is_stopped {
+                return;
+            }
+            let result = match refreshed {
+                Ok(()) => Box::pin(self.step(&woken)).await,
+                Err(error) => Err(error),
+            };
+            let pause = match result {
+                Ok(pause) => pause,
+                Err(error) => Box::pin(self.on_failure(error)).await,
+            };
+            if !pause.is_zero() {
+                let _ = timeout(pause, woken.changed()).await;
+            }
+        }
+    }
+
+    /// Reads the definition, and removes what the previous one leaves behind. If that fails, a few bytes stay.
+    async fn refresh(&mut self) -> Result<(), RequestError> {
+        let schedules = &self.schedules;
+        let new = match schedules.registry.get(SCHEDULES, self.key) {
+            Some(entry) if self.revision() == Some(entry.revision) => return Ok(()),
+            Some(entry) => Some((Stored::of(&entry)?, entry.revision)),
+            None => None,
+        };
+        let Some((old, _)) = std::mem::replace(&mut self.current, new) else {
+            return Ok(());
+        };
+        let same = self.current.as_ref().filter(|(new, _)| new.id == old.id);
+        if same.is_none_or(|(new, _)| new.definition.queue != old.definition.queue)
+            && let Ok(Target::Messages(queue)) = schedules.target(&old).await
+        {
+            schedules.messages.forget_source(&queue, old.id).await;
+        }
+        if same.is_none() {
+            self.progress = None;
+            if let Err(error) = schedules.delete_progress(old.id).await {
+                tracing::debug!(schedule = old.name, %error, "the progress of a deleted schedule stays");
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what is due, and returns how long to sleep.
+    async fn step(&mut self, woken: &watch::Receiver<()>) -> Result<Duration, RequestError> {
+        let (schedules, Some((stored, revision))) = (self.schedules.clone(), self.current.clone()) else {
+            return Ok(SLEEP_MAX);
+        };
+        if let Some(content) = schedules.reseal(&stored).await {
+            let value = codec::encode(&Stored { content, ..stored });
+            schedules.write(self.key, Some(value.into()), revision).await?;
+            return Ok(Duration::ZERO);
+        }
+        if stored.definition.paused {
+            self.set_failing(false);
+            return Ok(SLEEP_MAX);
+        }
+        let Some(mut progress) = self.progress.take() else {
+            let progress = schedules.read_progress(stored.id).await?;
+            // Progress is deleted after its definition. Without this, a deposed leader could start a deleted schedule over.
+            schedules.registry.sync(SCHEDULES).await?;
+            self.progress = Some(progress);
+            return Ok(Duration::ZERO);
+        };
+        if !schedules.lanes.replicas.clock.is_settled() {
+            let message = "the clocks of the nodes have not been compared, or disagree";
+            return Err(RequestError::of(
+                ErrorClass::Unavailable,
+                ErrorCode::Retry,
+                message,
+            ));
+        }
+        let timing = Timing::new(&stored.definition, stored.since)?;
+        let (from, now) = (progress.through.max(stored.since), schedules.now());
+        let next = timing.next(from).unwrap_or(u64::MAX);
+        if wall_time(next) > now {
+            self.failures = 0;
+            self.set_failing(progress.error_of(&stored).is_some());
+            self.progress = Some(progress);
+            return Ok(Duration::from_micros(wall_time(next).0 - now.0).min(SLEEP_MAX));
+        }
+        let now = now.0 / 1_000_000;
+        let was_outage = next < self.serving_since || now - next > LATE_SECONDS_MAX;
+        let count = match stored.definition.missed {
+            Missed::Latest if was_outage => 1,
+            Missed::None if was_outage => {
+                progress.through = now;
+                self.progress = schedules.write_progress(stored.id, progress, None).await?;
+                return Ok(Duration::ZERO);
+            }
+            _ => MISSED_RUNS_MAX,
+        };
+        for second in timing.last(count, from, now) {
+            let entry = schedules.registry.get(SCHEDULES, self.key);
+            if entry.is_none_or(|entry| entry.revision != revision) || woken.has_changed().is_err() {
+                break;
+            }
+            match schedules
+                .send_scheduled(&stored, second, progress.version)
+                .await?
+            {
+                Some(written) => progress = written,
+                None => return Ok(Duration::ZERO),
+            }
+            schedules.counters.runs.fetch_add(1, Ordering::Relaxed);
+            self.failures = 0;
+            self.set_failing(false);
+        }
+        self.progress = Some(progress);
+        Ok(Duration::ZERO)
+    }
+
+    /// Reports a failed attempt, and returns how long to wait before the next.
+    async fn on_failure(&mut self, error: RequestError) -> Duration {
+        self.schedules.counters.failures.fetch_add(1, Ordering::Relaxed);
+        self.failures = self.failures.saturating_add(1);
+        let is_transient = matches!(error.class, ErrorClass::Unavailable | ErrorClass::OutcomeUnknown);
+        if !is_transient || self.failures >= ATTEMPTS_BEFORE_REPORT {
+            if let Some((stored, _)) = &self.current {
+                let (project, schedule) = (&stored.project, &stored.name);
+                if !self.is_failing {
+                    tracing::warn!(project, schedule, %error, "a schedule cannot run and will be retried");
+                }
+                if let Err(error) = self.record(stored, &error.message).await {
+                    tracing::debug!(project, schedule, %error, "the error of a schedule is not recorded yet");
+                }
+            }
+            self.set_failing(true);
+        }
+        let failing = self.schedules.totals().failing.try_into().unwrap_or(u32::MAX);
+        let limit = BACKOFF_MAX.max(BACKOFF_PER_FAILING * failing);
+        (Duration::from_millis(50) * (1 << self.failures.min(16))).min(limit)
+    }
+
+    async fn record(&self, stored: &Stored, error: &str) -> Result<(), RequestError> {
+        let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+        let mut progress = self.schedules.read_progress(stored.id).await?;
+        if progress.error_of(stored) != Some(error) {
+            progress.error = Some((stored.updated, error.to_owned()));
+            self.schedules.write_progress(stored.id, progress, None).await?;
+        }
+        Ok(())
+    }
+
+    fn revision(&self) -> Option<u64> {
+        self.current.as_ref().map(|(_, revision)| *revision)
+    }
+
+    fn set_failing(&mut self, is_failing: bool) {
+        let counter = &self.schedules.counters.failing;
+        match (std::mem::replace(&mut self.is_failing, is_failing), is_failing) {
+            (false, true) => drop(counter.fetch_add(1, Ordering::Relaxed)),
+            (true, false) => drop(counter.fetch_sub(1, Ordering::Relaxed)),
+            _ => {}
+        }
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.set_failing(false);
+    }
+}

@@ -1,0 +1,398 @@
+use std::time::Duration;
+
+use laneway_core::ids::{Offset, PartitionId};
+use laneway_replica::seams::Seams;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::super::runner::Driver;
+use super::*;
+use crate::internal::Annotations;
+use crate::internal::test_util::{Cluster, eventually, grow, options};
+use crate::messages::{
+    NewQueue, QueuePatch, QueueRef, QueueType, ReceiveRequest, SettleAction, SettleRequest,
+};
+use crate::{ConfigureRequest, FetchRead, FetchRequest, Node};
+
+/// A wall clock that stands still until the test sets it, in seconds.
+#[derive(Debug)]
+struct HandClock {
+    second: AtomicU64,
+    first: u64,
+    started: Instant,
+}
+
+impl Clock for HandClock {
+    fn monotonic_us(&self) -> u64 {
+        let skipped = self.wall_us() - wall_time(self.first).0;
+        u64::try_from(self.started.elapsed().as_micros()).unwrap() + skipped
+    }
+
+    fn wall_us(&self) -> u64 {
+        wall_time(self.second.load(Ordering::Relaxed)).0
+    }
+}
+
+struct Fixture {
+    node: Node,
+    clock: Arc<HandClock>,
+    dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    async fn start(time: &str) -> Self {
+        let clock = Arc::new(HandClock {
+            second: second(time).into(),
+            first: second(time),
+            started: Instant::now(),
+        });
+        let fixture = Self::start_in(tempfile::tempdir().unwrap(), clock).await;
+        create_queues(&fixture.node).await;
+        fixture
+    }
+
+    async fn start_in(dir: tempfile::TempDir, clock: Arc<HandClock>) -> Self {
+        let (mut options, mut seams) = (options(dir.path()), Seams::machine());
+        (options.partitions, seams.clock) = (4, clock.clone());
+        let (node, _) = Node::start_on(options, seams).await.unwrap();
+        Self { node, clock, dir }
+    }
+
+    /// Restarts the node after it has been down until `second`.
+    async fn restart(self, second: u64) -> Self {
+        self.node.shutdown().await;
+        self.set(second);
+        drop(self.node);
+        Self::start_in(self.dir, self.clock).await
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.second.load(Ordering::Relaxed)
+    }
+
+    fn set(&self, second: u64) {
+        self.clock.second.store(second, Ordering::Relaxed);
+    }
+}
+
+/// The standard queue `q`, the FIFO queue `fifo` and the lane queue `lanes`.
+async fn create_queues(node: &Node) {
+    create_queue(node, "q", QueueType::Standard).await;
+    create_queue(node, "fifo", QueueType::Fifo).await;
+    let request = ConfigureRequest {
+        queue: "lanes".into(),
+        patch: Default::default(),
+        merge: true,
+    };
+    node.configure(request).await.unwrap();
+}
+
+async fn create_queue(node: &Node, name: &str, queue_type: QueueType) {
+    let new = NewQueue {
+        name: name.into(),
+        queue_type,
+        settings: QueuePatch {
+            content_based_dedup: Some(queue_type == QueueType::Fifo),
+            ..QueuePatch::default()
+        },
+        ..NewQueue::default()
+    };
+    node.message_queues().create_queue(new, None).await.unwrap();
+}
+
+/// A schedule that runs every second. The queue gives it its name.
+fn each_second(queue: &str) -> Definition {
+    Definition {
+        queue: queue.into(),
+        lane: (queue == "lanes").then(|| "a".into()),
+        group_id: (queue == "fifo").then(|| "g".into()),
+        ..definition(Times::EverySeconds(1))
+    }
+}
+
+fn anybody(_: &Definition) -> Result<(), RequestError> {
+    Ok(())
+}
+
+async fn put(node: &Node, definition: Definition) -> (Schedule, Change) {
+    let (name, content) = (definition.queue.clone(), Content::default());
+    let put = node.schedules().put(("", &name), definition, &content, anybody);
+    Box::pin(put).await.unwrap()
+}
+
+async fn until(node: &Node, name: &str, holds: impl Fn(&Schedule) -> bool) -> Schedule {
+    eventually(async || {
+        node.schedules()
+            .get(("", name), anybody)
+            .await
+            .ok()
+            .filter(&holds)
+    })
+    .await
+}
+
+/// Waits for the run at `second` or a later one.
+async fn until_run(node: &Node, name: &str, second: u64) -> Schedule {
+    until(node, name, |schedule| {
+        schedule.last_run >= Some(wall_time(second))
+    })
+    .await
+}
+
+/// The scheduled times of a queue's messages, sorted. Those of a message queue are removed.
+async fn runs(node: &Node, name: &str) -> Vec<u64> {
+    let mut times = Vec::new();
+    if name == "lanes" {
+        let read = FetchRead {
+            queue: name.into(),
+            lane: "a".into(),
+            from: Offset(0),
+            bytes_max: 1 << 20,
+        };
+        let request = FetchRequest {
+            reads: vec![read],
+            wait: Duration::ZERO,
+            bytes_min: 0,
+        };
+        for message in &node.fetch(request, async {}).await.unwrap()[0].messages {
+            let headers = Annotations::read(message.producer.as_deref()).headers.unwrap();
+            let headers: serde_json::Value = serde_json::from_str(headers).unwrap();
+            times.push(second(headers["laneway.scheduledAt"].as_str().unwrap()));
+        }
+        return times;
+    }
+    let (messages, queue) = (node.message_queues(), QueueRef::new("", name));
+    let request = ReceiveRequest {
+        messages_max: 100,
+        ..ReceiveRequest::default()
+    };
+    let queues = [messages.queue(&queue).await.unwrap()];
+    while messages.counts(&queues).await.unwrap()[0].visible > 0 {
+        let mut acks = Vec::new();
+        for received in messages.receive(&queue, request, None).await.unwrap() {
+            let mut attributes = received.message.attributes.iter();
+            let time = attributes.find(|attribute| attribute.name == "laneway.scheduledAt");
+            times.push(second(str::from_utf8(&time.unwrap().value).unwrap()));
+            acks.push((received.receipt.to_string(), SettleAction::Ack));
+        }
+        if !acks.is_empty() {
+            let request = SettleRequest {
+                receipts: acks,
+                lenient: false,
+            };
+            messages.settle(&queue, request, None).await.unwrap();
+        }
+    }
+    times.sort_unstable();
+    times
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_daylight_saving_changes_give_one_run_a_day() {
+    for expected in [
+        [
+            "2027-03-27T02:30+01",
+            "2027-03-28T03:00+02",
+            "2027-03-29T02:30+02",
+        ],
+        [
+            "2027-10-30T02:30+02",
+            "2027-10-31T02:30+02",
+            "2027-11-01T02:30+01",
+        ],
+    ] {
+        let fixture = Fixture::start(&expected[0].replace("T02", "T01")).await;
+        let (node, expected) = (&fixture.node, expected.map(second));
+        let (created, _) = put(node, cron("30 2 * * *", "Europe/Berlin")).await;
+        assert_eq!(created.next_runs[..3], expected.map(wall_time));
+        put(
+            node,
+            Definition {
+                missed: Missed::Latest,
+                ..each_second("lanes")
+            },
+        )
+        .await;
+        for run in expected {
+            // The other schedule shows that the runner has seen this time.
+            fixture.set(run - 1);
+            until_run(node, "lanes", run - 1).await;
+            assert_eq!(runs(node, "q").await, [0; 0]);
+            fixture.set(run);
+            until_run(node, "q", run).await;
+            assert_eq!(runs(node, "q").await, [run]);
+        }
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missed_decides_what_follows_an_outage() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let start = fixture.now();
+    for (queue, missed) in [
+        ("q", Missed::All),
+        ("fifo", Missed::Latest),
+        ("lanes", Missed::None),
+    ] {
+        put(
+            &fixture.node,
+            Definition {
+                missed,
+                ..each_second(queue)
+            },
+        )
+        .await;
+    }
+    // A short delay is no outage.
+    fixture.set(start + 5);
+    for queue in ["q", "fifo", "lanes"] {
+        until_run(&fixture.node, queue, start + 5).await;
+        assert_eq!(
+            runs(&fixture.node, queue).await,
+            Vec::from_iter(start + 1..=start + 5)
+        );
+    }
+    let end = start + 1_500;
+    let fixture = fixture.restart(end).await;
+    let node = &fixture.node;
+    for queue in ["q", "fifo"] {
+        until_run(node, queue, end).await;
+    }
+    assert_eq!(runs(node, "q").await, Vec::from_iter(end - 999..=end));
+    assert_eq!(runs(node, "fifo").await, [end]);
+    let id = node.schedules().find("", "lanes").await.unwrap().0.id;
+    eventually(async || (node.schedules().read_progress(id).await.ok()?.through == end).then_some(())).await;
+    assert_eq!(
+        until_run(node, "lanes", 0).await.last_run,
+        Some(wall_time(start + 5))
+    );
+    fixture.set(end + 1);
+    until_run(node, "lanes", end + 1).await;
+    assert_eq!(runs(node, "lanes").await[5..], [end + 1]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn several_runners_and_a_repeat_after_a_day_store_each_run_once() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (node, start, (waker, woken)) = (&fixture.node, fixture.now(), watch::channel(()));
+    let schedules = node.schedules();
+    for queue in ["q", "fifo", "lanes"] {
+        let times = Times::Cron("1-50 0 0 1 1 *".into());
+        put(
+            node,
+            Definition {
+                times,
+                ..each_second(queue)
+            },
+        )
+        .await;
+    }
+    fixture.set(start + 50);
+    for queue in ["q", "fifo", "lanes"].repeat(3) {
+        tokio::spawn(Driver::new(schedules.clone(), key_of("", queue), 0).run(woken.clone()));
+    }
+    for queue in ["q", "fifo", "lanes"] {
+        until_run(node, queue, start + 50).await;
+    }
+    drop(waker);
+    fixture.set(start + 86_400);
+    for queue in ["q", "fifo", "lanes"] {
+        // A runner that stalled before its first run, and knows no progress.
+        let (stored, _) = schedules.find("", queue).await.unwrap();
+        for second in [start + 1, start + 50] {
+            assert_eq!(schedules.send_scheduled(&stored, second, 0).await, Ok(None));
+        }
+        assert_eq!(runs(node, queue).await, Vec::from_iter(start + 1..=start + 50));
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pause_is_no_outage_and_deleting_leaves_no_progress() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (node, start) = (&fixture.node, fixture.now());
+    put(node, each_second("q")).await;
+    fixture.set(start + 1);
+    until_run(node, "q", start + 1).await;
+    let revision = node.registry().revision(SCHEDULES);
+    assert_eq!(put(node, each_second("q")).await.1, Change::Nothing);
+    assert_eq!(node.registry().revision(SCHEDULES), revision);
+
+    let (paused, change) = put(
+        node,
+        Definition {
+            paused: true,
+            ..each_second("q")
+        },
+    )
+    .await;
+    assert_eq!((paused.next_runs.len(), change), (0, Change::Replaced));
+    fixture.set(start + 100);
+    put(node, each_second("q")).await;
+    fixture.set(start + 101);
+    until_run(node, "q", start + 101).await;
+    assert_eq!(runs(node, "q").await, [start + 1, start + 101]);
+
+    node.schedules().delete(("", "q"), anybody).await.unwrap();
+    eventually(async || (node.state().summary().await.ok()?.counts.keys == 0).then_some(())).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failing_schedule_keeps_its_error_delays_no_other_and_catches_up() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (node, start) = (&fixture.node, fixture.now());
+    put(node, each_second("q")).await;
+    put(node, each_second("fifo")).await;
+    let queue = QueueRef::new("", "q");
+    node.message_queues().delete_queue(&queue, false).await.unwrap();
+    fixture.set(start + 3);
+    until_run(node, "fifo", start + 3).await;
+    eventually(async || (node.schedules().totals().failing == 1).then_some(())).await;
+    let (stored, _) = node.schedules().find("", "q").await.unwrap();
+    let progress = node.schedules().read_progress(stored.id).await.unwrap();
+    assert_eq!(progress.error_of(&stored), Some("queue \"q\" does not exist"));
+
+    create_queue(node, "q", QueueType::Standard).await;
+    assert_eq!(until_run(node, "q", start + 3).await.last_error, None);
+    assert_eq!(runs(node, "q").await, Vec::from_iter(start + 1..=start + 3));
+    assert_eq!(node.schedules().totals().failing, 0);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_run_is_sent_once_through_a_split_and_failovers() {
+    let mut cluster = Cluster::start_of(3, |options| options.partitions = 2).await;
+    let node = cluster.node(0);
+    eventually(async || node.finalize_upgrade().await.ok()).await;
+    create_queues(node).await;
+    let mut firsts = Vec::new();
+    for queue in ["q", "fifo", "lanes"] {
+        firsts.push((
+            queue,
+            put(node, each_second(queue)).await.0.created.0 / 1_000_000 + 1,
+        ));
+    }
+    until_run(node, "q", firsts[0].1).await;
+    grow(node, 4).await;
+    for _ in 0..2 {
+        let leads = |at: &usize| cluster.node(*at).inner.replicas.leads(PartitionId::CATALOG);
+        let leader = eventually(async || (0..3).find(leads)).await;
+        cluster.stop_node(leader).await;
+        let other = cluster.node((leader + 1) % 3);
+        until_run(other, "lanes", other.schedules().now_seconds() + 1).await;
+        cluster.start_node(leader).await;
+        cluster.ready().await;
+    }
+    let node = cluster.node(0);
+    let end = node.schedules().now_seconds();
+    for (queue, first) in firsts {
+        until_run(node, queue, end).await;
+        let mut found = runs(node, queue).await;
+        found.retain(|run| *run <= end);
+        assert_eq!(found, Vec::from_iter(first..=end), "{queue}");
+    }
+    cluster.stop().await;
+}
