@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 54] = [
+const FILES: [&str; 58] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -25,6 +25,8 @@ const FILES: [&str; 54] = [
     "recovery-entry-1.bin",
     "state-entry-1.bin",
     "state-rows-1.bin",
+    "jobs-entry-1.bin",
+    "jobs-rows-1.bin",
     "catalog-repair-entry-1.bin",
     "catalog-parking-entry-1.bin",
     "catalog-parking-rows-1.bin",
@@ -33,7 +35,9 @@ const FILES: [&str; 54] = [
     "split-entry-1.bin",
     "split-rows-1.bin",
     "catalog-access-entry-2.bin",
+    "catalog-access-entry-3.bin",
     "catalog-access-rows-2.bin",
+    "catalog-access-rows-3.bin",
     "entry-nack-v2.bin",
     "checkpoint-v1.bin",
     "dedup-v1.bin",
