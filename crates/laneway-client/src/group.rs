@@ -1,5 +1,7 @@
 //! Consumer groups.
 
+use laneway_wire::group_rates::{GroupRate, GroupRates};
+use laneway_wire::queues::Rate;
 use laneway_wire::{DeleteGroupResponse, GroupDetail, GroupRow, SeekRequest, SeekResponse};
 
 use crate::path::push_segment;
@@ -32,6 +34,30 @@ impl Client {
             push_segment(&mut path, lane);
         }
         self.post(&(path + "/seek"), to).await
+    }
+
+    /// Limits the messages that a group pops from a queue, in the whole cluster. `None` removes the limit.
+    pub async fn set_group_rate(
+        &self,
+        group: &str,
+        queue: &str,
+        rate: Option<Rate>,
+    ) -> Result<GroupRate, ClientError> {
+        let path = group_path(group, Some(queue)) + "/rate";
+        match rate {
+            Some(rate) => self.put(&path, &rate).await,
+            None => self.delete(&path).await,
+        }
+    }
+
+    /// A group's rate on a queue, and whether it is holding pops back.
+    pub async fn group_rate(&self, group: &str, queue: &str) -> Result<GroupRate, ClientError> {
+        self.get(&(group_path(group, Some(queue)) + "/rate")).await
+    }
+
+    /// The rates of all groups that have one.
+    pub async fn group_rates(&self) -> Result<GroupRates, ClientError> {
+        self.get("/api/v1/resources/group-rates").await
     }
 
     /// Deletes a group from one queue, or from all.

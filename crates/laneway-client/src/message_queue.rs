@@ -1,7 +1,8 @@
 //! Message queues (`/v1`).
 
+mod details;
+mod jobs;
 mod messages;
-mod parking;
 mod redrives;
 mod subscriptions;
 

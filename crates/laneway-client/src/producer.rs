@@ -7,10 +7,10 @@ mod routes;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use laneway_wire::limits::LANE_DEFAULT;
-use laneway_wire::queues::Attributes;
+use laneway_wire::queues::{Attributes, OnDuplicate};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -23,6 +23,9 @@ use batch::Item;
 
 /// The least that a message counts in the buffer, which thereby also limits the number of messages.
 const MESSAGE_BYTES_MIN: usize = 1024;
+
+/// The end of the year 9999, after which RFC 3339 has no times.
+const UNIX_TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 /// The settings of a [`Producer`].
 #[derive(Clone, Debug)]
@@ -50,7 +53,25 @@ pub struct NewMessage {
     lane: Option<String>,
     dedup_id: Option<String>,
     attributes: Attributes,
-    delay_seconds: Option<u32>,
+    controls: Controls,
+}
+
+/// The job controls of a message, as a request has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Controls {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delay: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deliver_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unique_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_duplicate: Option<OnDuplicate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<u32>,
 }
 
 impl NewMessage {
@@ -66,11 +87,11 @@ impl NewMessage {
             lane: None,
             dedup_id: None,
             attributes: Attributes::new(),
-            delay_seconds: None,
+            controls: Controls::default(),
         }
     }
 
-    /// Sets the lane, or the group in a FIFO queue.
+    /// Sets the lane, the group in a FIFO queue, or the key of a standard queue's limits per key.
     #[must_use]
     pub fn lane(mut self, lane: impl Into<String>) -> Self {
         self.lane = Some(lane.into());
@@ -91,11 +112,54 @@ impl NewMessage {
         self
     }
 
-    /// Delays the first delivery, in whole seconds, rounded up. Only standard queues can.
+    /// Delays the first delivery, in whole seconds, rounded up, by up to 366 days. Only message queues can.
     #[must_use]
     pub fn delay(mut self, delay: Duration) -> Self {
-        self.delay_seconds = Some(crate::handle::whole_seconds(delay));
+        self.controls.delay = Some(crate::handle::whole_seconds(delay));
         self
+    }
+
+    /// Sets the time of the first delivery, instead of a delay. A past time means now. Only message queues can.
+    #[must_use]
+    pub fn deliver_at(mut self, time: SystemTime) -> Self {
+        let time = time.clamp(UNIX_EPOCH, UNIX_EPOCH + UNIX_TIME_MAX);
+        self.controls.deliver_at = Some(humantime::format_rfc3339_nanos(time).to_string());
+        self
+    }
+
+    /// Sets the priority in a standard queue: 0, the default, to 9, which is delivered first.
+    #[must_use]
+    pub fn priority(mut self, priority: u8) -> Self {
+        self.controls.priority = Some(priority);
+        self
+    }
+
+    /// Makes this a duplicate while a message with the same key is waiting or in flight in the standard queue.
+    #[must_use]
+    pub fn unique_key(mut self, key: impl Into<String>) -> Self {
+        self.controls.unique_key = Some(key.into());
+        self
+    }
+
+    /// Says whether a duplicate of a [`Self::unique_key`] is ignored, which is the default, or replaces the waiting message.
+    #[must_use]
+    pub fn on_duplicate(mut self, action: OnDuplicate) -> Self {
+        self.controls.on_duplicate = Some(action);
+        self
+    }
+
+    /// Lets the message expire this long after it is due, in whole seconds, rounded up. Only message queues can.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.controls.ttl = Some(crate::handle::whole_seconds(ttl));
+        self
+    }
+
+    /// Messages with the same key are stored in order, so that the last replacement of a unique message wins.
+    fn order_key(&self) -> Option<&String> {
+        let replaces = self.controls.on_duplicate == Some(OnDuplicate::Replace);
+        let unique_key = self.controls.unique_key.as_ref().filter(|_| replaces);
+        unique_key.or(self.lane.as_ref())
     }
 
     fn bytes(&self) -> usize {
@@ -103,7 +167,10 @@ impl NewMessage {
             .attributes
             .iter()
             .map(|(name, value)| name.len() + value.len());
-        let names = self.lane.iter().chain(&self.dedup_id).map(String::len);
+        let names = [&self.lane, &self.dedup_id, &self.controls.unique_key]
+            .into_iter()
+            .flatten()
+            .map(String::len);
         self.body.get().len() + attributes.chain(names).sum::<usize>()
     }
 }
@@ -116,7 +183,7 @@ pub struct Sent {
     pub id: String,
     /// Its offset in the lane, or its sequence number in a message queue.
     pub offset: u64,
-    /// The broker already had a message with this dedup id or content, and `id` is that one's.
+    /// The broker already had a message with this dedup id, content or unique key, and `id` is that one's.
     pub duplicate: bool,
 }
 
@@ -161,9 +228,9 @@ impl Producer {
     /// Returns when the message is in the buffer, which fixes its order. Waits while the buffer is full.
     pub async fn enqueue(&self, mut message: NewMessage) -> Result<PendingSend, LanewayError> {
         if self.kind == Kind::Lane {
-            if !message.attributes.is_empty() || message.delay_seconds.is_some() {
+            if !message.attributes.is_empty() || message.controls != Controls::default() {
                 return Err(LanewayError::invalid(
-                    "a lane queue's messages have no attributes and no delay",
+                    "a lane queue's messages have no attributes, no delay and no other job controls",
                 ));
             }
             // The broker reads all three as one lane, so they must share one order.

@@ -161,6 +161,14 @@ impl Client {
         decode(self.send(Method::POST, path, Some(body), extra).await?)
     }
 
+    pub(crate) async fn put<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        decode(self.send(Method::PUT, path, Some(body), Duration::ZERO).await?)
+    }
+
     pub(crate) async fn patch<T: DeserializeOwned>(
         &self,
         path: &str,

@@ -65,6 +65,10 @@ impl MessageQueue {
         limit: u32,
         cursor: Option<&str>,
     ) -> Result<PeekPage, ClientError> {
+        self.client.get(&self.peek_path(state, limit, cursor)).await
+    }
+
+    pub(super) fn peek_path(&self, state: Option<MessageState>, limit: u32, cursor: Option<&str>) -> String {
         let mut path = self.path(&["messages"]);
         push_query(&mut path, "limit", &limit.to_string());
         if let Some(state) = state {
@@ -73,6 +77,6 @@ impl MessageQueue {
         if let Some(cursor) = cursor {
             push_query(&mut path, "cursor", cursor);
         }
-        self.client.get(&path).await
+        path
     }
 }

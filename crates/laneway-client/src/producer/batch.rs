@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{NewMessage, Sent};
+use super::{Controls, NewMessage, Sent};
 use crate::failover::unique_id;
 use crate::handle::Kind;
 use crate::{Client, LanewayError, Queue};
@@ -164,7 +164,7 @@ impl Batch {
         let messages = self.items.iter().map(|Item { message, .. }| SendMessage {
             body: message.body.get(),
             attributes: &message.attributes,
-            delay: message.delay_seconds,
+            controls: &message.controls,
             group_id: message.lane.as_deref(),
             dedup_id: message.dedup_id.as_deref(),
         });
@@ -211,8 +211,8 @@ struct SendMessage<'a> {
     body: &'a str,
     #[serde(skip_serializing_if = "Attributes::is_empty")]
     attributes: &'a Attributes,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delay: Option<u32>,
+    #[serde(flatten)]
+    controls: &'a Controls,
     #[serde(skip_serializing_if = "Option::is_none")]
     group_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]

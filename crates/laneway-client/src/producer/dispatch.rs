@@ -31,7 +31,7 @@ const RETRYING_MAX: usize = 32;
 /// How often the task yields to senders that are about to run, before it forms requests.
 const YIELDS_MAX: usize = 3;
 
-/// The lane or FIFO group. Messages without one have no order.
+/// The lane, FIFO group or unique key. Messages without one have no order.
 type Key = Option<String>;
 
 enum Event {
@@ -113,7 +113,7 @@ pub(super) async fn run(queue: Queue, mut items: UnboundedReceiver<Item>) {
 
 impl Dispatcher {
     fn add(&mut self, item: Item) {
-        match self.lanes.entry(item.message.lane.clone()) {
+        match self.lanes.entry(item.message.order_key().cloned()) {
             Entry::Occupied(lane) => lane.into_mut().push_back(item),
             Entry::Vacant(lane) => {
                 let key = lane.key().clone();
