@@ -13,7 +13,7 @@ use crate::config::overrides::Overrides;
 use crate::config::tyo::TyoSetup;
 use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup, Sources};
 use crate::ctl::{self, CtlArgs};
-use crate::dev::{self, DEV_NODES_MAX, DevNodes};
+use crate::dev::{self, Apply, DEV_NODES_MAX, DevNodes, Startup};
 use crate::flags;
 use crate::init::{self, CertArgs, InitArgs};
 use crate::logging::{self, LogFormat};
@@ -86,9 +86,12 @@ struct DevArgs {
     /// ACK timeout of tyo-mq subscriptions that set none.
     #[arg(long, value_name = "DURATION", default_value = "30s", requires = "tyo_listen", value_parser = flags::ack_timeout_ms)]
     tyo_ack_timeout: u64,
-    /// Run sample producers and workers, some of which fail, on queues named demo-*.
+    /// Run sample producers and workers, some of which fail, on queues, a topic and a schedule named demo-*.
     #[arg(long)]
     demo: bool,
+    /// Apply a file of definitions, as `ctl apply` does, before /readyz is 200.
+    #[arg(long, value_name = "FILE", value_parser = flags::path())]
+    apply: Option<PathBuf>,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -103,6 +106,9 @@ struct ServeArgs {
     /// Stops when standard input ends, so that the node does not outlive the process at the other end.
     #[arg(long, hide = true)]
     until_input_ends: bool,
+    /// /readyz fails while this file exists. `laneway dev --nodes --apply` passes it to its nodes.
+    #[arg(long, hide = true)]
+    not_ready_while: Option<PathBuf>,
     #[command(flatten)]
     log: LogArgs,
 }
@@ -122,12 +128,20 @@ pub fn run(cli: Cli) -> Result<()> {
     crate::failpoint::arm_from_environment()?;
     let _flush = logging::output::FlushOnDrop;
     match cli.command {
-        Command::Dev(args) => dev(args),
+        Command::Dev(args) => {
+            let startup = Startup {
+                apply: args.apply.as_deref().map(Apply::load).transpose()?,
+                demo: args.demo,
+            };
+            dev(args, &startup)?;
+            startup.apply.map_or(Ok(()), |apply| apply.outcome())
+        }
         Command::Init(args) => init::init(&args),
         Command::Cert(args) => init::cert(&args),
         Command::Serve(args) => {
             logging::install(args.log.log_format)?;
-            let setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
+            let mut setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
+            setup.http.not_ready_while = args.not_ready_while;
             logging::set_level(&setup.log_level)?;
             run::run_setup(setup, args.until_input_ends)
         }
@@ -154,7 +168,7 @@ pub fn run(cli: Cli) -> Result<()> {
     }
 }
 
-fn dev(args: DevArgs) -> Result<()> {
+fn dev(args: DevArgs, startup: &Startup) -> Result<()> {
     let DevArgs {
         nodes,
         replicas,
@@ -163,8 +177,8 @@ fn dev(args: DevArgs) -> Result<()> {
         listen,
         tyo_listen,
         tyo_ack_timeout,
-        demo,
         log: LogArgs { log_format },
+        ..
     } = args;
     let tyo = TyoSetup::dev(tyo_listen, tyo_ack_timeout)?;
     if let Some(nodes) = nodes {
@@ -175,13 +189,14 @@ fn dev(args: DevArgs) -> Result<()> {
             partitions,
             log_format,
         };
-        return dev::run_with(&options, replicas, tyo.as_ref(), demo);
+        return dev::run_with(&options, replicas, tyo.as_ref(), startup);
     }
     dev::refuse_data_of_several(&data)?;
     logging::install(log_format)?;
-    let setup = Config::dev(data, partitions.unwrap_or(0), listen).into();
+    let mut setup = Setup::from(Config::dev(data, partitions.unwrap_or(0), listen));
+    setup.http.not_ready_while = startup.not_ready_while();
     run::run_and_notify(Setup { tyo, ..setup }, false, &|address| {
-        dev::welcome(vec![address], demo)
+        dev::welcome(vec![address], startup)
     })
 }
 

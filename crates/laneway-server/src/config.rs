@@ -14,6 +14,7 @@ use laneway_node::{NodeLimits, NodeOptions, RaftOptions, StorageOptions};
 use check::{Checker, quoted};
 pub(crate) use keys::{DevKey, MASTER_KEY_FILE, read_master_key};
 pub use keys::{ENCRYPTION_KEY_FILE, own_key};
+pub(crate) use parse::{decode, in_plain_words};
 pub use parse::{parse_cluster, parse_node};
 pub use raw::{
     RawCluster, RawClusterLimits, RawClusterNode, RawGroupStart, RawHttp, RawNode, RawNodeLimits, RawRaft,

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use laneway_client::{Client, ClientError};
 use serde::Serialize;
 
+pub(crate) use apply::{Definitions, apply_at_start};
 use cluster::ClusterCommand;
 use debug::DebugCommand;
 #[doc(hidden)]
@@ -17,6 +18,7 @@ pub use terminal::exit_code;
 
 mod access;
 mod ack;
+mod apply;
 mod backup;
 mod bench;
 mod cluster;
@@ -36,11 +38,13 @@ mod push;
 mod queues;
 mod quotas;
 mod retry;
+mod schedules;
 mod state;
 mod status;
 mod table;
 mod tail;
 mod terminal;
+mod topics;
 mod trust;
 mod tyo;
 mod upgrade;
@@ -105,6 +109,19 @@ enum CtlCommand {
     /// Manage queues, and send and receive messages.
     #[command(subcommand, visible_alias = "queue")]
     Queues(queues::QueueCommand),
+    /// Manage schedules, which send a message at set times.
+    #[command(subcommand, alias = "schedule")]
+    Schedules(schedules::ScheduleCommand),
+    /// Manage topics, and publish to them.
+    #[command(subcommand, alias = "topic")]
+    Topics(topics::TopicCommand),
+    /// Create and update the queues, topics and schedules that a file defines.
+    #[command(
+        after_help = "Examples:\n  laneway ctl export > laneway.toml\n  laneway ctl apply -f laneway.toml --dry-run"
+    )]
+    Apply(apply::ApplyArgs),
+    /// Print the project's queues, topics and schedules as a file for `apply`, without secrets.
+    Export(apply::ExportArgs),
     /// List and free stuck lanes and blocked FIFO groups.
     #[command(subcommand, alias = "lanes")]
     Lane(lane::LaneCommand),
@@ -159,6 +176,8 @@ impl CtlCommand {
             Self::Queues(command) => command.question(client).await?,
             Self::Group(command) => command.question(client).await?,
             Self::Dlq(command) => command.question(client).await,
+            Self::Schedules(command) => command.question(),
+            Self::Topics(command) => command.question(),
             Self::Tyo(command) => command.question(),
             Self::Cluster(command) => command.question(client).await?,
             Self::Keys(access::KeysCommand::Revoke { key }) => Some(format!("Revoke the key {key:?}?")),
@@ -176,10 +195,10 @@ impl CtlCommand {
             | Self::Bench(_)
             | Self::Context(_) => false,
             Self::Push(_) | Self::Pop(_) | Self::Ack(_) => true,
-            Self::Group(command) => matches!(
-                command,
-                group::GroupCommand::Seek { .. } | group::GroupCommand::Delete { .. }
-            ),
+            Self::Group(command) => command.changes(),
+            Self::Schedules(command) => command.changes(),
+            Self::Topics(command) => command.changes(),
+            Self::Apply(command) => !command.dry_run,
             Self::Lane(command) => command.changes(),
             Self::Message(_) => true,
             Self::Dlq(command) => command.changes(),
@@ -189,7 +208,7 @@ impl CtlCommand {
             Self::Stream(command) => command.changes(),
             Self::Keys(command) => !matches!(command, access::KeysCommand::List),
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
-            Self::Audit(_) | Self::Backup(_) | Self::Overview(_) => false,
+            Self::Audit(_) | Self::Backup(_) | Self::Export(_) | Self::Overview(_) => false,
             Self::Tyo(command) => command.changes(),
             Self::Cluster(command) => command.changes(),
         }
@@ -259,9 +278,14 @@ fn advised(error: anyhow::Error, args: &CtlArgs) -> anyhow::Error {
         Some(ClientError::Refused(refusal)) if refusal.status == 401 => {
             anyhow!("{error}; pass a token with --token or LANEWAY_TOKEN, or use --master-key-file")
         }
-        _ if format!("{error:#}").contains(terminal::is_unsafe) => {
-            anyhow!(terminal::escaped(&format!("{error:#}")))
-        }
+        _ => printable(error),
+    }
+}
+
+/// The error without characters that could command a terminal.
+pub(crate) fn printable(error: anyhow::Error) -> anyhow::Error {
+    match format!("{error:#}") {
+        text if text.contains(terminal::is_unsafe) => anyhow!(terminal::escaped(&text)),
         _ => error,
     }
 }
@@ -273,7 +297,9 @@ async fn answer(args: &CtlArgs) -> Result<String> {
     let connection = args.connection.resolve(args.context.as_deref())?;
     let (ca_file, timeout) = (connection.ca_file.as_deref(), Duration::from_secs(args.timeout));
     let client = connection.client()?.with_answer_wait(timeout);
-    let (mut client, missing) = partial::allow(client, !args.command.changes());
+    // A partial export or plan would be a wrong one.
+    let needs_all = matches!(args.command, CtlCommand::Apply(_) | CtlCommand::Export(_));
+    let (mut client, missing) = partial::allow(client, !args.command.changes() && !needs_all);
     // For a new key, the project is one of its fields.
     if let Some(project) = &args.project
         && !matches!(args.command, CtlCommand::Keys(access::KeysCommand::Create { .. }))
@@ -293,6 +319,10 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Ready { node } => status::ready(&client, *node, json).await,
         CtlCommand::Overview(command) => command.run(&client, json).await,
         CtlCommand::Queues(command) => command.run(&client, json).await,
+        CtlCommand::Schedules(command) => command.run(&client, json).await,
+        CtlCommand::Topics(command) => command.run(&client, json).await,
+        CtlCommand::Apply(command) => Box::pin(command.run(&client, json, args.yes)).await,
+        CtlCommand::Export(command) => command.run(&client, json).await,
         CtlCommand::Push(command) => command.run(&client, json).await,
         CtlCommand::Pop(command) => command.run(&client, json).await,
         CtlCommand::Ack(command) => command.run(&client, json).await,
@@ -325,6 +355,16 @@ fn shown<T: Serialize>(json: bool, answer: &T, text: impl Fn(&T) -> String) -> R
     } else {
         Ok(text(answer))
     }
+}
+
+/// Reports a deletion, to which the API responds with no body. `field` is `id` or `name`.
+fn deleted(json: bool, field: &str, value: &str) -> Result<String> {
+    let report = serde_json::json!({ field: value, "deleted": true });
+    shown(json, &report, |_| format!("{value} is deleted\n"))
+}
+
+fn duration(seconds: u32) -> String {
+    humantime::format_duration(Duration::from_secs(seconds.into())).to_string()
 }
 
 /// A cluster's id for people: it has one once it is founded.

@@ -10,6 +10,7 @@ use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -22,10 +23,12 @@ use tokio::time::{Instant, timeout};
 use crate::config::tyo::TyoSetup;
 use crate::logging::{LogFormat, output};
 use crate::run::{OPEN_FILES_WANTED, Signals, raise_open_files, watch_hangups};
+pub(crate) use apply::Apply;
 use lines::{Prefix, forward};
 pub(crate) use plan::refuse_data_of_several;
 use plan::{Plan, PlannedNode};
 
+mod apply;
 mod demo;
 mod lines;
 mod plan;
@@ -55,6 +58,20 @@ pub struct DevNodes {
     pub partitions: Option<u16>,
     /// Form of the nodes' log lines.
     pub log_format: LogFormat,
+}
+
+/// What `laneway dev` does with its nodes once they listen.
+#[derive(Default)]
+pub(crate) struct Startup {
+    pub(crate) apply: Option<Arc<Apply>>,
+    pub(crate) demo: bool,
+}
+
+impl Startup {
+    /// The file whose existence keeps the nodes from being ready.
+    pub(crate) fn not_ready_while(&self) -> Option<PathBuf> {
+        self.apply.as_ref().map(|apply| apply.marker())
+    }
 }
 
 /// What the nodes' keepers are to do.
@@ -90,14 +107,14 @@ impl Stopping {
 ///
 /// Errors: one line that says why nothing was started and what to do.
 pub fn run(options: &DevNodes) -> Result<()> {
-    run_with(options, None, None, false)
+    run_with(options, None, None, &Startup::default())
 }
 
 pub(crate) fn run_with(
     options: &DevNodes,
     replicas: Option<u16>,
     tyo: Option<&TyoSetup>,
-    demo: bool,
+    startup: &Startup,
 ) -> Result<()> {
     raise_open_files(OPEN_FILES_WANTED);
     anyhow::ensure!(
@@ -113,11 +130,11 @@ pub(crate) fn run_with(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
         .context("cannot start the runtime")?
-        .block_on(supervise(plan, options.log_format, notes, demo))
+        .block_on(supervise(plan, options.log_format, notes, startup))
 }
 
-/// Prints the console's link, and starts the demo on the current runtime if it was asked for.
-pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, demo: bool) {
+/// Prints the console's link, and starts what was asked for on the current runtime.
+pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, startup: &Startup) {
     for node in nodes.iter_mut().filter(|node| node.ip().is_unspecified()) {
         node.set_ip(if node.is_ipv4() {
             Ipv4Addr::LOCALHOST.into()
@@ -127,13 +144,16 @@ pub(crate) fn welcome(mut nodes: Vec<SocketAddr>, demo: bool) {
     }
     if let Some(first) = nodes.first() {
         say(format_args!("console: http://{first}/console/"));
+        if let Some(apply) = &startup.apply {
+            tokio::spawn(Arc::clone(apply).run(*first));
+        }
     }
-    if demo {
+    if startup.demo {
         tokio::spawn(demo::run(nodes));
     }
 }
 
-async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: bool) -> Result<()> {
+async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, startup: &Startup) -> Result<()> {
     let addresses = plan.nodes.iter().map(|node| node.http).collect();
     // Before there is anything to stop.
     let mut signals = Signals::watch(false)?;
@@ -148,6 +168,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: 
             workers,
             node,
             log_format,
+            not_ready_while: startup.not_ready_while(),
             phases: phases.clone(),
             hangups: watch_hangups()?,
         };
@@ -159,7 +180,7 @@ async fn supervise(plan: Plan, log_format: LogFormat, notes: Vec<String>, demo: 
     for note in notes {
         say(note);
     }
-    welcome(addresses, demo);
+    welcome(addresses, startup);
     let count = keepers.len();
     say(format_args!("{count} node(s) started; Ctrl-C stops them"));
     let mut stopping = Stopping::default();
@@ -192,6 +213,7 @@ struct Keeper {
     workers: usize,
     node: PlannedNode,
     log_format: LogFormat,
+    not_ready_while: Option<PathBuf>,
     phases: watch::Receiver<Phase>,
     /// The parent's SIGHUPs, which are forwarded to the node.
     hangups: tokio::signal::unix::Signal,
@@ -236,6 +258,9 @@ impl Keeper {
             // Ctrl-C is for the parent, which then stops each.
             .process_group(0)
             .kill_on_drop(true);
+        if let Some(marker) = &self.not_ready_while {
+            command.arg("--not-ready-while").arg(marker);
+        }
         if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
             command.env("TOKIO_WORKER_THREADS", self.workers.to_string());
         }

@@ -89,7 +89,7 @@ pub(super) fn read(path: &Path, remedy: &str) -> Result<String, ConfigError> {
 }
 
 /// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
-fn decode(bytes: &[u8]) -> Option<String> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, []) = bytes.as_chunks() else {
             return None;
@@ -222,7 +222,7 @@ fn error_after(path: &Path, before: &str, message: String) -> ConfigError {
 }
 
 /// The parser's message on one line, with ranges in place of Rust type names.
-pub(super) fn in_plain_words(message: &str) -> String {
+pub(crate) fn in_plain_words(message: &str) -> String {
     let mut message = message.lines().collect::<Vec<_>>().join(", ");
     let types = [
         ("u16", u64::from(u16::MAX)),

@@ -7,9 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
+use laneway_client::wire::group_rates::GroupRate;
+use laneway_client::wire::queues::Rate;
 use laneway_client::wire::{GroupDetail, GroupRow, SeekRequest, input};
 
-use super::queues::reject_message_queue;
+use super::queues::{Limit, rate_or_off, rate_text, reject_message_queue};
 use super::shown;
 use super::table::Table;
 
@@ -84,6 +86,20 @@ pub(super) enum GroupCommand {
         #[arg(long, value_name = "POSITION")]
         to: Position,
     },
+    /// Show or set the rate at which a group gets a queue's messages, in the whole cluster.
+    #[command(
+        after_help = "Examples:\n  laneway ctl group rate billing 100/s --queue orders\n  laneway ctl group rate"
+    )]
+    Rate {
+        /// Group name; __QUEUE_MODE__ is the default group. Without one, all rates are listed.
+        group: Option<String>,
+        /// The new rate, such as 100/s or 5/10m, or off.
+        #[arg(requires = "queue", value_parser = rate_or_off)]
+        rate: Option<Limit<Rate>>,
+        /// Queue name.
+        #[arg(long)]
+        queue: Option<String>,
+    },
     /// Delete a group's cursors. Its dead letters stay.
     #[command(after_help = "Example:\n  laneway ctl group delete billing --queue orders")]
     Delete {
@@ -96,9 +112,16 @@ pub(super) enum GroupCommand {
 }
 
 impl GroupCommand {
+    pub(super) fn changes(&self) -> bool {
+        matches!(
+            self,
+            Self::Seek { .. } | Self::Delete { .. } | Self::Rate { rate: Some(_), .. }
+        )
+    }
+
     pub(super) async fn question(&self, client: &Client) -> Result<Option<String>> {
         let (verb, group, queue) = match self {
-            Self::List { .. } | Self::Lag { .. } => return Ok(None),
+            Self::List { .. } | Self::Lag { .. } | Self::Rate { .. } => return Ok(None),
             Self::Seek { group, queue, .. } => ("Move", group, Some(queue.as_str())),
             Self::Delete { group, queue } => ("Delete", group, queue.as_deref()),
         };
@@ -115,7 +138,10 @@ impl GroupCommand {
 
     pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
         let queue = match self {
-            Self::List { queue } | Self::Lag { queue, .. } | Self::Delete { queue, .. } => queue.as_ref(),
+            Self::List { queue }
+            | Self::Lag { queue, .. }
+            | Self::Rate { queue, .. }
+            | Self::Delete { queue, .. } => queue.as_ref(),
             Self::Seek { queue, .. } => Some(queue),
         };
         if let Some(queue) = queue {
@@ -159,6 +185,9 @@ impl GroupCommand {
                     |sought| format!("moved {} cursor(s)\n", sought.updated),
                 )
             }
+            Self::Rate { group, rate, queue } => {
+                rates(client, group.as_deref(), queue.as_deref(), *rate, json).await
+            }
             Self::Delete { group, queue } => shown(
                 json,
                 &client.delete_group(group, queue.as_deref()).await?,
@@ -166,6 +195,42 @@ impl GroupCommand {
             ),
         }
     }
+}
+
+/// Sets or shows one rate, or lists those that match.
+async fn rates(
+    client: &Client,
+    group: Option<&str>,
+    queue: Option<&str>,
+    new: Option<Limit<Rate>>,
+    json: bool,
+) -> Result<String> {
+    let text = |rates: &[GroupRate]| {
+        let mut table = Table::new(["GROUP", "QUEUE", "RATE", "THROTTLED"]);
+        for one in rates {
+            let rate = one.rate.map_or_else(|| "off".to_owned(), rate_text);
+            table.whole_row([
+                one.consumer_group.clone(),
+                one.queue.clone(),
+                rate,
+                one.throttled.to_string(),
+            ]);
+        }
+        table.to_string()
+    };
+    let one = match (group.zip(queue), new) {
+        (Some((group, queue)), Some(rate)) => client.set_group_rate(group, queue, rate).await?,
+        (Some((group, queue)), None) => client.group_rate(group, queue).await?,
+        (None, _) => {
+            let mut rates = client.group_rates().await?.rates;
+            rates.retain(|one| {
+                group.is_none_or(|group| group == one.consumer_group)
+                    && queue.is_none_or(|queue| queue == one.queue)
+            });
+            return shown(json, &rates, |rates| text(rates));
+        }
+    };
+    shown(json, &one, |one| text(std::slice::from_ref(one)))
 }
 
 async fn rows(client: &Client, group: Option<&str>, queue: Option<&str>) -> Result<Vec<GroupRow<'static>>> {

@@ -3,6 +3,7 @@
 mod diagnose;
 mod lane_options;
 mod lanes;
+mod limits;
 mod lookup;
 mod messages;
 mod redrive;
@@ -14,12 +15,14 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
 use laneway_client::wire::controls::PurgeLanesRequest;
-use laneway_client::wire::queues::{QueueRequest, QueueType, WithOnExhausted};
+use laneway_client::wire::queues::QueueType;
 
+pub(super) use self::limits::{Limit, rate_or_off, rate_text};
 use self::lookup::{AnyQueue, Kind, reject_lane_queue};
 pub(super) use self::lookup::{lane_id, only_message_queue, reject_message_queue, require_lanes};
 use self::messages::MessageCommand;
 use self::redrive::RedriveCommand;
+pub(super) use self::send::{Bodies, attribute};
 use self::settings::Settings;
 use self::subscriptions::SubscriptionCommand;
 use super::shown;
@@ -79,7 +82,7 @@ pub(super) enum QueueCommand {
     },
     /// Send messages to a message queue.
     #[command(
-        after_help = "Examples:\n  laneway ctl queues send jobs hello\n  laneway ctl queues send jobs < lines.txt"
+        after_help = "Examples:\n  laneway ctl queues send jobs hello\n  laneway ctl queues send jobs < lines.txt\n  laneway ctl queues send jobs reminder --delay 3d --priority 5 --unique-key user-7"
     )]
     Send(send::SendArgs),
     #[command(flatten)]
@@ -135,6 +138,7 @@ impl QueueCommand {
                     which.name
                 ))
             }
+            Self::Message(MessageCommand::Cancel(_)) => Some("Delete this message?".to_owned()),
             Self::Subscriptions(SubscriptionCommand::Delete(_)) => {
                 Some("Delete this subscription?".to_owned())
             }
@@ -169,12 +173,8 @@ impl QueueCommand {
                     ensure!(queue_type.is_none(), Exit::Usage("--type is for message queues"));
                     return lanes::configure(client, name, settings, json).await;
                 }
-                let request = QueueRequest {
-                    name: Some(name.clone()),
-                    kind: *queue_type,
-                    ..settings.request(None)?
-                };
-                let request = WithOnExhausted::new(request, settings.on_exhausted);
+                let mut request = settings.spec(None)?;
+                (request.settings.name, request.settings.kind) = (Some(name.clone()), *queue_type);
                 let queue = client.create_message_queue_with(&request).await?;
                 if kind.is_none() && queue_type.is_none() {
                     note(&format!(
@@ -208,8 +208,10 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
         client.controls(&which.name).await?;
         return lanes::configure(client, &which.name, settings, json).await;
     };
-    let request = WithOnExhausted::new(settings.request(Some(&queue))?, settings.on_exhausted);
-    let updated = client.message_queue(&queue.id).update_with(&request).await?;
+    let queue = client.message_queue(&queue.id);
+    let updated = queue
+        .update_with(&settings.spec(Some(&queue.details().await?))?)
+        .await?;
     settings::show(client, &updated, json).await
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use laneway_client::wire::queues::{Nack, ReceiveRequest, SendMessage};
+use laneway_client::wire::schedules::ScheduleSpec;
+use laneway_client::wire::topics::PublishMessage;
 use laneway_client::wire::{AckStatus, ConfigureRequest, Message};
 use laneway_client::{Ack, Client, ClientError, Pop, Push, Start};
 use serde_json::{Value, from_value, json};
@@ -15,6 +17,12 @@ const ORDERS: &str = "demo-orders";
 const THUMBNAILS: &str = "demo-thumbnails";
 const EMAILS: &str = "demo-emails";
 const DEAD_EMAILS: &str = "demo-emails-dead";
+/// Gets bursts from the topic that exceed its rate.
+const LABELS: &str = "demo-labels";
+/// Gets the topic's express shipments and the schedule's messages.
+const REPORTS: &str = "demo-reports";
+const SHIPMENTS: &str = "demo-shipments";
+const DIGEST: &str = "demo-digest";
 
 const CUSTOMERS: [&str; 12] = [
     "alder", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak", "pine", "rowan", "willow",
@@ -31,6 +39,10 @@ enum Role {
     Resizer,
     /// Consumes a message queue with a dead-letter queue.
     Mailer,
+    /// Publishes to the topic.
+    Warehouse,
+    /// Acknowledges all that it gets from a message queue.
+    Reader(&'static str),
 }
 
 /// Runs until the runtime stops.
@@ -40,13 +52,13 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         .filter_map(|node| Client::new(&node.to_string()).ok())
         .collect();
     for client in clients.iter().cycle() {
-        match create_queues(client).await {
+        match create_all(client).await {
             Ok(()) => break,
             Err(error) => pause_after(&error).await,
         }
     }
     super::say(format_args!(
-        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS} and {EMAILS}"
+        "demo: producers and workers are running on {ORDERS}, {THUMBNAILS}, {EMAILS} and the throttled {LABELS}, with the topic {SHIPMENTS} and the schedule {DIGEST}"
     ));
     for role in [
         Role::Shop,
@@ -55,6 +67,9 @@ pub(super) async fn run(nodes: Vec<SocketAddr>) {
         Role::Analytics,
         Role::Resizer,
         Role::Mailer,
+        Role::Warehouse,
+        Role::Reader(LABELS),
+        Role::Reader(REPORTS),
     ] {
         tokio::spawn(role.play(clients.clone()));
     }
@@ -65,7 +80,7 @@ async fn pause_after(error: &anyhow::Error) {
     sleep(Duration::from_millis(250)).await;
 }
 
-async fn create_queues(client: &Client) -> Result<()> {
+async fn create_all(client: &Client) -> Result<()> {
     for (queue, lease_seconds) in [(ORDERS, 30), (THUMBNAILS, 5)] {
         let options = json!({"leaseTime": lease_seconds, "retentionEnabled": true, "retentionSeconds": 3600});
         let request = json!({"queue": queue, "options": options}).to_string();
@@ -83,14 +98,40 @@ async fn create_queues(client: &Client) -> Result<()> {
     for queue in [
         json!({"name": DEAD_EMAILS}),
         json!({"name": EMAILS, "redrive": redrive}),
+        json!({"name": LABELS, "retention": 3600, "limits": {"rate": {"count": 2, "per": 1}}}),
+        json!({"name": REPORTS, "retention": 3600}),
     ] {
-        match client.create_message_queue(&from_value(queue)?).await {
-            // The user changed it during an earlier run.
-            Err(ClientError::Refused(refusal)) if refusal.status == 409 => {}
-            created => drop(created?),
-        }
+        unless_changed(client.create_message_queue_with(&from_value(queue)?).await)?;
+    }
+    unless_changed(
+        client
+            .create_topic(&from_value(json!({"name": SHIPMENTS}))?)
+            .await,
+    )?;
+    for subscription in [
+        json!({"queue": LABELS, "raw": true}),
+        json!({"queue": REPORTS, "filter": {"service": ["express"]}}),
+    ] {
+        unless_changed(
+            client
+                .topic(SHIPMENTS)
+                .subscribe(&from_value(subscription)?)
+                .await,
+        )?;
+    }
+    if client.schedule(DIGEST).await.is_err() {
+        let digest = ScheduleSpec::cron("*/10 * * * * *", REPORTS, r#"{"report":"sales"}"#);
+        client.put_schedule(DIGEST, &digest).await?;
     }
     Ok(())
+}
+
+/// A conflict means that the user changed the resource during an earlier run.
+fn unless_changed<T>(created: Result<T, ClientError>) -> Result<(), ClientError> {
+    match created {
+        Err(ClientError::Refused(refusal)) if refusal.status == 409 => Ok(()),
+        created => created.map(drop),
+    }
 }
 
 impl Role {
@@ -108,7 +149,9 @@ impl Role {
                     8000,
                 ),
                 Self::Resizer => (work(client, THUMBNAILS, "resizer", 1, resize).await, 100),
-                Self::Mailer => (mail(client).await, 500),
+                Self::Mailer => (consume(client, EMAILS).await, 500),
+                Self::Warehouse => (ship(client, round).await, 30_000),
+                Self::Reader(queue) => (consume(client, queue).await, 50),
             };
             match result {
                 Ok(()) => sleep(Duration::from_millis(pause_ms)).await,
@@ -149,6 +192,20 @@ async fn sell(client: &Client, round: usize) -> Result<()> {
             ..SendMessage::default()
         }])
         .await?;
+    Ok(())
+}
+
+/// The labels take 25 seconds at their rate, so their queue is throttled most of the time and still empties.
+async fn ship(client: &Client, round: usize) -> Result<()> {
+    let shipments = (0..50).map(|parcel| {
+        let mut message = PublishMessage::new(json!({"parcel": round * 50 + parcel}).to_string());
+        let service = if parcel % 10 == 0 { "express" } else { "ground" };
+        message
+            .attributes
+            .insert("service".to_owned(), service.to_owned());
+        message
+    });
+    client.topic(SHIPMENTS).publish(shipments.collect()).await?;
     Ok(())
 }
 
@@ -201,8 +258,9 @@ fn resize(message: &Message) -> Option<Ack> {
     (faults(message)["corrupt"] != true).then(|| done(message))
 }
 
-async fn mail(client: &Client) -> Result<()> {
-    let queue = client.message_queue(EMAILS);
+/// Handles one batch of a message queue. Only emails to invalid domains fail.
+async fn consume(client: &Client, queue: &str) -> Result<()> {
+    let queue = client.message_queue(queue);
     let request = ReceiveRequest {
         max_messages: Some(10),
         wait_time: Some(5),

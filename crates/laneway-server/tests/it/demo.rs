@@ -25,4 +25,8 @@ async fn demo_workers_fail_messages_in_both_kinds_of_queue() {
         .await;
     http.until(200, "SMTP 550", "GET /v1/queues/demo-emails-dead/messages")
         .await;
+    http.until(200, r#""throttledBy":["rate"]"#, "GET /v1/queues/demo-labels")
+        .await;
+    http.until(200, r#""lastRunAt":"2"#, "GET /v1/schedules/demo-digest")
+        .await;
 }

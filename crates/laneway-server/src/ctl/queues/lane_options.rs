@@ -25,9 +25,6 @@ pub(super) struct LaneOptions {
     /// Whether --retention and --completed-retention apply [default: true if one of them is given].
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     retention_enabled: Option<bool>,
-    /// Encrypt new payloads.
-    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
-    encryption: Option<bool>,
     /// Keep messages that have used their retries as dead letters. Otherwise they are dropped.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letters: Option<bool>,
@@ -80,7 +77,6 @@ impl LaneOptions {
             window_buffer: int(self.window_buffer),
             completed_retention_seconds: int(self.completed_retention),
             retention_enabled: given(enables_retention).or(shared.retention_enabled),
-            encryption_enabled: given(self.encryption),
             dead_letter_queue: given(self.dead_letters),
             dlq_after_max_retries: given(self.dead_letters),
             namespace: text(&self.namespace),

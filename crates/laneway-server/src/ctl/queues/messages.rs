@@ -4,11 +4,13 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::queues::{
-    Attributes, MessageState, Nack, PeekPage, ReceiveRequest, ReceiveResponse, SettleResponse,
+    Attributes, MessageState, Nack, PeekedJobPage, ReceiveRequest, ReceiveResponse, RescheduleRequest,
+    SettleResponse,
 };
 
+use super::send::Due;
 use crate::ctl::table::{Table, masked};
-use crate::ctl::{fail_after_printing, shown, terminal};
+use crate::ctl::{deleted, fail_after_printing, shown, terminal};
 use crate::flags;
 
 #[derive(Debug, Subcommand)]
@@ -30,7 +32,17 @@ pub(crate) enum MessageCommand {
     },
     /// Return received messages without counting the receive.
     Release(Receipts),
-    /// List messages in the order sent, without receiving them.
+    /// Delete a message that is not in flight.
+    Cancel(MessageRef),
+    /// Move a message that is not in flight to another time.
+    #[command(mut_group("due", |group| group.required(true)))]
+    Reschedule {
+        #[command(flatten)]
+        which: MessageRef,
+        #[command(flatten)]
+        due: Due,
+    },
+    /// List messages and what they are waiting for, without receiving them.
     Peek {
         /// Queue name or id.
         queue: String,
@@ -73,6 +85,14 @@ pub(crate) struct Receipts {
     receipts: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct MessageRef {
+    /// Queue name or id.
+    queue: String,
+    /// Message id, from `send` or `peek`.
+    id: String,
+}
+
 impl MessageCommand {
     /// The queue, and what to do if that is a lane queue.
     pub(super) fn for_lane_queue(&self) -> (&str, &'static str) {
@@ -81,6 +101,8 @@ impl MessageCommand {
             Self::Ack(which) => (&which.queue, "use laneway ctl ack"),
             Self::Nack { which, .. } => (&which.queue, "use laneway ctl ack --status failed"),
             Self::Release(which) => (&which.queue, "use laneway ctl ack --status retry"),
+            Self::Cancel(which) => (&which.queue, "use laneway ctl timer cancel, or message delete"),
+            Self::Reschedule { which, .. } => (&which.queue, "use laneway ctl timer schedule"),
             Self::Peek { queue, .. } => (queue, "use laneway ctl tail --no-follow"),
         }
     }
@@ -96,9 +118,24 @@ impl MessageCommand {
             } => {
                 let page = client
                     .message_queue(queue)
-                    .peek(*state, *limit, cursor.as_deref())
+                    .peek_jobs(*state, *limit, cursor.as_deref())
                     .await?;
                 return shown(json, &page, peeked);
+            }
+            Self::Cancel(MessageRef { queue, id }) => {
+                client.message_queue(queue).cancel(id).await?;
+                return deleted(json, "id", id);
+            }
+            Self::Reschedule { which, due } => {
+                let mut to = RescheduleRequest::default();
+                (to.delay, to.deliver_at) = (due.delay, due.deliver_at.clone());
+                let moved = client
+                    .message_queue(&which.queue)
+                    .reschedule(&which.id, &to)
+                    .await?;
+                return shown(json, &moved, |moved| {
+                    format!("{} is due at {}\n", moved.message_id, moved.deliver_at)
+                });
             }
             Self::Ack(which) => {
                 client
@@ -197,9 +234,21 @@ fn dead_letter_reason(attributes: &Attributes) -> Option<&String> {
     })
 }
 
-fn peeked(page: &PeekPage) -> String {
-    let mut table = Table::new(["ID", "SENT AT", "STATE", "RECEIVES", "GROUP", "ERROR", "BODY"]);
-    for message in &page.messages {
+fn peeked(page: &PeekedJobPage) -> String {
+    let mut table = Table::new([
+        "ID",
+        "SENT AT",
+        "STATE",
+        "RECEIVES",
+        "GROUP",
+        "PRIORITY",
+        "WAITING FOR",
+        "ERROR",
+        "BODY",
+    ]);
+    for job in &page.messages {
+        let message = &job.message;
+        let waiting_for = job.waiting_for.map_or("", |cause| cause.as_str());
         let reason = dead_letter_reason(&message.attributes);
         table.row([
             message.message_id.clone(),
@@ -207,6 +256,10 @@ fn peeked(page: &PeekPage) -> String {
             message.state.as_str().to_owned(),
             message.receive_count.to_string(),
             message.group_id.clone().unwrap_or_default(),
+            job.priority.to_string(),
+            job.deliver_at
+                .as_ref()
+                .map_or_else(|| waiting_for.to_owned(), |at| format!("{waiting_for} {at}")),
             message
                 .last_error
                 .as_ref()

@@ -1,7 +1,5 @@
 //! A queue's settings, as flags and as text.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::BoolishValueParser;
@@ -9,16 +7,17 @@ use laneway_client::Client;
 use laneway_client::wire::controls::ControlsPatch;
 use laneway_client::wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
 use laneway_client::wire::queues::{
-    Backoff, DedupScope, OnExhausted, Queue, QueueRequest, QueueType, RedrivePolicy, RetryPolicy,
-    WithOnExhausted,
+    Backoff, DedupScope, OnExhausted, Queue, QueueDetails, QueueRequest, QueueSpec, QueueType, RedrivePolicy,
+    RetryPolicy,
 };
 use laneway_client::wire::{Given, Int, QueueOptionsPatch};
 
 use super::lane_options::LaneOptions;
+use super::limits::{self, Limits};
 use super::lookup;
-use crate::ctl::shown;
 use crate::ctl::table::Table;
 use crate::ctl::terminal::Exit;
+use crate::ctl::{duration, shown};
 use crate::flags;
 
 const RECEIVES_MAX_DEFAULT: u32 = 5;
@@ -79,6 +78,14 @@ pub(crate) struct Settings {
     /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its retries.
     #[arg(long, value_name = "ACTION")]
     pub(super) on_exhausted: Option<OnExhausted>,
+    /// Message queue: move expired messages to the --dlq instead of dropping them.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    dead_letter_on_expiry: Option<bool>,
+    /// Encrypt the messages that are stored from now on.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    encryption: Option<bool>,
+    #[command(flatten)]
+    limits: Limits,
     #[command(flatten)]
     pub(super) lane_options: LaneOptions,
 }
@@ -111,6 +118,11 @@ impl Settings {
                 "--max-message-bytes, --content-dedup, --dedup-scope and --backoff are for message queues"
             ));
         }
+        if !self.limits.is_empty() || self.dead_letter_on_expiry.is_some() {
+            bail!(Exit::Usage(
+                "the limits and --dead-letter-on-expiry are for message queues; a lane queue has laneway ctl group rate and --max-wait-time"
+            ));
+        }
         // The controls go in a second request. If the broker rejected that, the options would already have changed.
         if self.retry_delay.max(self.max_retry_delay) > Some(RETRY_BACKOFF_MS_MAX)
             || self.lease_expiry_limit > Some(LEASE_EXPIRY_LIMIT_MAX)
@@ -127,6 +139,7 @@ impl Settings {
             delayed_processing: given(self.delay),
             retention_seconds: given(self.retention),
             retention_enabled: self.retention.map_or(Given::Absent, |_| Given::Value(true)),
+            encryption_enabled: self.encryption.map_or(Given::Absent, Given::Value),
             ..QueueOptionsPatch::default()
         };
         let controls = ControlsPatch {
@@ -138,8 +151,16 @@ impl Settings {
         Ok((self.lane_options.add_to(options), controls))
     }
 
+    pub(super) fn spec(&self, current: Option<&QueueDetails>) -> Result<QueueSpec> {
+        let mut spec = QueueSpec::from(self.request(current.map(|queue| &queue.settings))?);
+        spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
+        (spec.on_exhausted, spec.encryption_enabled) = (self.on_exhausted, self.encryption);
+        spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
+        Ok(spec)
+    }
+
     /// The API replaces a policy as a whole, so parts that no flag names come from `current`.
-    pub(super) fn request(&self, current: Option<&Queue>) -> Result<QueueRequest> {
+    fn request(&self, current: Option<&Queue>) -> Result<QueueRequest> {
         if self.implies_lanes() {
             bail!(Exit::Usage(
                 "--retry-limit, --lease-expiry-limit and the lane queue options of --help are for lane queues; a message queue has --max-receives"
@@ -198,7 +219,7 @@ impl Settings {
     }
 }
 
-pub(super) async fn show(client: &Client, details: &WithOnExhausted<Queue>, json: bool) -> Result<String> {
+pub(super) async fn show(client: &Client, details: &QueueDetails, json: bool) -> Result<String> {
     let queue = &details.settings;
     let dlq = match &queue.redrive {
         Some(policy) if !json => {
@@ -209,13 +230,11 @@ pub(super) async fn show(client: &Client, details: &WithOnExhausted<Queue>, json
         }
         _ => "none".to_owned(),
     };
-    shown(json, details, |details| {
-        describe(queue, &dlq, details.on_exhausted)
-    })
+    shown(json, details, |details| describe(details, &dlq))
 }
 
-fn describe(queue: &Queue, dlq: &str, on_exhausted: Option<OnExhausted>) -> String {
-    let duration = |seconds: u32| humantime::format_duration(Duration::from_secs(seconds.into())).to_string();
+fn describe(details: &QueueDetails, dlq: &str) -> String {
+    let queue = &details.settings;
     let mut table = Table::new(["id", &queue.id]);
     let mut row = |name: &str, value: String| table.whole_row([name.to_owned(), value]);
     row("visibility timeout", duration(queue.visibility_timeout));
@@ -239,12 +258,38 @@ fn describe(queue: &Queue, dlq: &str, on_exhausted: Option<OnExhausted>) -> Stri
             ),
         );
     }
-    if let Some(option) = on_exhausted {
+    if let Some(option) = details.on_exhausted {
         row("on exhausted", option.as_str().to_owned());
     }
     if queue.kind == QueueType::Fifo {
         row("content dedup", queue.content_based_deduplication.to_string());
         row("dedup scope", queue.dedup_scope.as_str().to_owned());
+    }
+    for (label, value) in limits::rows(details.limits.unwrap_or_default()) {
+        row(label, value);
+    }
+    let jobs = details.jobs.clone().unwrap_or_default();
+    let throttled_by: Vec<_> = jobs.throttled_by.iter().map(|limit| limit.as_str()).collect();
+    for (label, is_shown, value) in [
+        (
+            "dead-letter on expiry",
+            details.dead_letter_on_expiry,
+            "true".to_owned(),
+        ),
+        ("encryption", details.encryption_enabled, "true".to_owned()),
+        ("throttled by", !throttled_by.is_empty(), throttled_by.join(", ")),
+        ("sent for later", jobs.scheduled > 0, jobs.scheduled.to_string()),
+        ("expired", jobs.expired > 0, jobs.expired.to_string()),
+    ] {
+        if is_shown {
+            row(label, value);
+        }
+    }
+    if jobs.priorities.iter().any(|counts| counts.priority > 0) {
+        for counts in &jobs.priorities {
+            let value = format!("{} visible, {} in flight", counts.visible, counts.in_flight);
+            row(&format!("priority {}", counts.priority), value);
+        }
     }
     format!("{}\n{table}", lookup::table(std::slice::from_ref(queue)))
 }

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use laneway_client::Client;
 use laneway_client::wire::queues::{SubscriptionDetails, SubscriptionPatch, SubscriptionSpec};
 
-use crate::ctl::shown;
 use crate::ctl::table::Table;
+use crate::ctl::{deleted, shown};
 use crate::flags;
 
 #[derive(Debug, Subcommand)]
@@ -122,8 +122,7 @@ impl SubscriptionCommand {
             }
             Self::Delete(SubscriptionRef { queue, id }) => {
                 client.message_queue(queue).unsubscribe(id).await?;
-                let deleted = serde_json::json!({ "id": id, "deleted": true });
-                return shown(json, &deleted, |_| format!("{id} is deleted\n"));
+                return deleted(json, "id", id);
             }
         };
         shown(json, &subscription, |one| table(std::slice::from_ref(one)))

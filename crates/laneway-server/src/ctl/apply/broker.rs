@@ -1,0 +1,282 @@
+//! Reads a broker's resources in the shape of a file, and carries out changes.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use anyhow::{Result, anyhow, ensure};
+use laneway_client::wire::{ConfigureRequest, QueueOptionsPatch, QueueRow};
+use laneway_client::{Client, ClientError};
+use laneway_node::messages::DEFAULT_PROJECT;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::definitions::{CONTROLS, Definitions, Fields, Key, Kind, fields_of, take};
+use super::plan::{Action, Change};
+use super::secrets::HIDDEN;
+
+/// The fields of responses that are not settings.
+#[rustfmt::skip]
+const READ_ONLY: [&str; 15] = [
+    "id", "createdAt", "updatedAt", "approximate", "jobs", "queueId", "signed", "subscriptions",
+    "topic", "pending", "backlog", "lastError", "lastErrorAt", "lastRunAt", "nextRuns",
+];
+
+#[derive(Default)]
+pub(super) struct Live {
+    pub(super) resources: BTreeMap<Key, Resource>,
+    /// Further subscriptions to the same URL, which a file cannot have.
+    pub(super) duplicates: Vec<(Key, Resource)>,
+    /// The names of message queues by their ids.
+    names: BTreeMap<String, String>,
+}
+
+pub(super) struct Resource {
+    /// Without nulls.
+    pub(super) fields: Fields,
+    pub(super) id: String,
+    pub(super) messages: Option<u64>,
+}
+
+/// Reads what applying `definitions` depends on, so that a key needs no other permissions. Without them it reads everything.
+pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, prunes: bool) -> Result<Live> {
+    let all = || {
+        definitions
+            .into_iter()
+            .flat_map(|definitions| definitions.resources.keys())
+    };
+    let needs = |kind: Kind| definitions.is_none() || prunes || all().any(|key| key.kind == kind);
+    let has = |kind: Kind, name: &str| {
+        definitions.is_none_or(|file| file.resources.contains_key(&Key::top_level(kind, name)))
+    };
+    let mut live = Live::default();
+    let queues = client.message_queue_details().await?;
+    live.names = queues
+        .iter()
+        .map(|queue| (queue.settings.id.clone(), queue.settings.name.clone()))
+        .collect();
+    let needs_webhooks = needs(Kind::Webhook);
+    for details in &queues {
+        let queue = &details.settings;
+        let messages = queue
+            .approximate
+            .as_ref()
+            .map(|counts| counts.visible + counts.in_flight + counts.delayed);
+        live.add(Kind::Queue, "", fields_of(details), messages)?;
+        if needs_webhooks && has(Kind::Queue, &queue.name) {
+            live.add_webhooks(client, &queue.name).await?;
+        }
+    }
+    if needs(Kind::LaneQueue) || all().any(|key| key.kind == Kind::Schedule) {
+        let queues = lane_queues(client, all().any(|key| key.kind == Kind::LaneQueue)).await?;
+        live.add_lane_queues(
+            client,
+            queues,
+            |name| has(Kind::LaneQueue, name),
+            needs(Kind::GroupRate),
+        )
+        .await?;
+    }
+    if needs(Kind::Topic) {
+        for topic in client.topics().await? {
+            live.add(Kind::Topic, "", fields_of(&topic), None)?;
+            if topic.subscriptions > 0 && has(Kind::Topic, &topic.name) {
+                for one in client.topic(&topic.name).subscriptions().await? {
+                    live.add(Kind::Subscription, &topic.name, fields_of(&one), one.backlog)?;
+                }
+            }
+        }
+    }
+    if needs(Kind::Schedule) {
+        for schedule in client.schedules().await? {
+            let name = &schedule.name;
+            ensure!(
+                !schedule.message_hidden || !has(Kind::Schedule, name),
+                "this key or node cannot read the message of the schedule {name:?}"
+            );
+            live.add(Kind::Schedule, "", fields_of(&schedule), None)?;
+        }
+    }
+    Ok(live)
+}
+
+async fn lane_queues(client: &Client, are_in_file: bool) -> Result<Vec<QueueRow<'static>>> {
+    match client.queues().await {
+        Err(ClientError::Refused(refusal))
+            if refusal.status == 403 && client.me().await?.project != DEFAULT_PROJECT =>
+        {
+            ensure!(
+                !are_in_file,
+                "the file has laneQueues, which only the default project can have"
+            );
+            Ok(Vec::new())
+        }
+        list => Ok(list?.queues),
+    }
+}
+
+impl Live {
+    /// The API also names a dead-letter queue by its id, or as `name:NAME`.
+    pub(super) fn name_dead_letter_queue(&self, fields: &mut Fields) {
+        let target = fields
+            .get_mut("redrive")
+            .and_then(|policy| policy.get_mut("deadLetterQueue"));
+        if let Some(Value::String(target)) = target {
+            let name = self.names.get(target).map(String::as_str);
+            *target = name
+                .unwrap_or_else(|| target.trim_start_matches("name:"))
+                .to_owned();
+        }
+    }
+
+    fn add(&mut self, kind: Kind, parent: &str, mut fields: Fields, messages: Option<u64>) -> Result<()> {
+        let id = take(&mut fields, &READ_ONLY).remove("id").unwrap_or_default();
+        let id = id.as_str().unwrap_or_default().to_owned();
+        fields.retain(|_, value| !value.is_null());
+        self.name_dead_letter_queue(&mut fields);
+        ensure!(
+            !fields
+                .get("url")
+                .and_then(Value::as_str)
+                .is_some_and(|url| url.ends_with(HIDDEN)),
+            "this key may not manage subscriptions, so it cannot read the URLs of {parent:?}"
+        );
+        let resource = Resource { fields, id, messages };
+        match self
+            .resources
+            .entry(Key::of(kind, parent, &resource.fields).map_err(|problem| anyhow!(problem))?)
+        {
+            Entry::Occupied(first) => self.duplicates.push((first.key().clone(), resource)),
+            Entry::Vacant(entry) => drop(entry.insert(resource)),
+        }
+        Ok(())
+    }
+
+    async fn add_webhooks(&mut self, client: &Client, queue: &str) -> Result<()> {
+        for one in client
+            .message_queue(&by_name(queue))
+            .list_subscription_details()
+            .await?
+        {
+            let mut fields = fields_of(&one.subscription);
+            if one.subscription.signed {
+                fields.insert("secret".to_owned(), HIDDEN.into());
+            }
+            if !one.header_names.is_empty() {
+                let headers = one.header_names.into_iter().map(|name| (name, HIDDEN));
+                fields.insert("headers".to_owned(), headers.collect());
+            }
+            self.add(Kind::Webhook, queue, fields, None)?;
+        }
+        Ok(())
+    }
+
+    async fn add_lane_queues(
+        &mut self,
+        client: &Client,
+        queues: Vec<QueueRow<'_>>,
+        is_wanted: impl Fn(&str) -> bool,
+        needs_rates: bool,
+    ) -> Result<()> {
+        let needs_rates = needs_rates && !queues.is_empty();
+        for queue in queues {
+            let mut fields = fields_of(&queue.options);
+            if is_wanted(&queue.name) {
+                fields.extend(take(
+                    &mut fields_of(&client.control_details(&queue.name).await?),
+                    &CONTROLS,
+                ));
+            }
+            fields.insert("name".to_owned(), queue.name.into());
+            self.add(Kind::LaneQueue, "", fields, Some(queue.messages.total))?;
+        }
+        if needs_rates {
+            for one in client.group_rates().await?.rates {
+                if is_wanted(&one.queue) {
+                    let fields =
+                        fields_of(&serde_json::json!({"name": one.consumer_group, "rate": one.rate}));
+                    self.add(Kind::GroupRate, &one.queue, fields, None)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
+    let (Key { kind, parent, name }, id) = (&change.key, &change.id);
+    let mut fields = change.request.clone();
+    let target = fields
+        .get_mut("redrive")
+        .and_then(|policy| policy.get_mut("deadLetterQueue"));
+    if let Some(Value::String(target)) = target {
+        *target = by_name(target);
+    }
+    match (kind, change.action) {
+        (Kind::Queue, Action::Create) => drop(client.create_message_queue_with(&request(fields)?).await?),
+        (Kind::Queue, Action::Delete) => client.message_queue(id).delete().await?,
+        (Kind::Queue, _) => drop(client.message_queue(id).update_with(&request(fields)?).await?),
+        (Kind::LaneQueue, Action::Delete) => drop(client.delete_queue(name).await?),
+        (Kind::LaneQueue, _) => {
+            let (controls, options) = (take(&mut fields, &CONTROLS), Value::Object(fields));
+            let configure = ConfigureRequest {
+                queue: name.as_str().into(),
+                options: QueueOptionsPatch::deserialize(&options)?,
+                mode: Some("merge".into()),
+                ..ConfigureRequest::default()
+            };
+            client.configure(&configure).await?;
+            if !controls.is_empty() {
+                client.set_controls_with(name, &request(controls)?).await?;
+            }
+        }
+        (Kind::Topic, Action::Create) => drop(client.create_topic(&request(fields)?).await?),
+        (Kind::Topic, Action::Delete) => client.topic(name).delete().await?,
+        (Kind::Topic, _) => drop(client.topic(name).update(&request(fields)?).await?),
+        (Kind::Webhook, action) => {
+            let (queue, paused) = (client.message_queue(&by_name(parent)), fields.remove("paused"));
+            let paused = paused == Some(true.into());
+            if action == Action::Update {
+                queue.pause_subscription(id, paused).await?;
+            } else if action != Action::Delete {
+                // The old webhook stays if the broker rejects the new one.
+                let created = queue.subscribe_with(&request(fields)?).await?;
+                if paused {
+                    queue.pause_subscription(&created.subscription.id, true).await?;
+                }
+            }
+            if matches!(action, Action::Replace | Action::Delete) {
+                queue.unsubscribe(id).await?;
+            }
+        }
+        (Kind::GroupRate, _) => {
+            let rate = serde_json::from_value(fields.remove("rate").unwrap_or_default())?;
+            client.set_group_rate(name, parent, rate).await?;
+        }
+        (Kind::Subscription, Action::Create) => {
+            drop(client.topic(parent).subscribe(&request(fields)?).await?)
+        }
+        (Kind::Subscription, Action::Delete) => client.topic(parent).unsubscribe(id).await?,
+        (Kind::Subscription, _) => drop(
+            client
+                .topic(parent)
+                .update_subscription(id, &request(fields)?)
+                .await?,
+        ),
+        (Kind::Schedule, Action::Delete) => client.delete_schedule(name).await?,
+        (Kind::Schedule, _) => {
+            fields.remove("name");
+            client.put_schedule(name, &request(fields)?).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps a name that looks like an id from being taken for one.
+fn by_name(queue: &str) -> String {
+    format!("name:{queue}")
+}
+
+fn request<T: DeserializeOwned>(fields: Fields) -> serde_json::Result<T> {
+    serde_json::from_value(Value::Object(fields))
+}

@@ -1,0 +1,219 @@
+//! Finds what the broker would reject, before anything is changed. Each message begins with the field that it is about.
+
+use std::collections::BTreeMap;
+
+use croner::parser::{CronParser, Year};
+use jiff::civil::DateTime;
+use jiff::tz::TimeZoneDatabase;
+use laneway_client::wire::limits::{
+    COUNT_MAX, LEASE_EXPIRY_LIMIT_MAX, LEASE_SECONDS_MAX, NAMES_BYTES_MAX, RETRY_BACKOFF_MS_MAX,
+    RETRY_LIMIT_MAX, SECONDS_MAX, SINK_HOLD_SECONDS, WAIT_MS_MAX,
+};
+use laneway_topics::internal::{FilterPolicy, Scope};
+use serde_json::Value;
+
+use super::definitions::{Fields, Key, Kind, field};
+
+const YEAR_SECONDS: u64 = 366 * 86_400;
+
+/// Fields, with their least and greatest value.
+#[rustfmt::skip]
+const RANGES: &[(Kind, &[&str], u64, u64)] = &[
+    (Kind::Queue, &["visibilityTimeout", "retry.delay", "retry.maxDelay"], 0, 43_200),
+    (Kind::Queue, &["retention"], 60, 1_209_600),
+    (Kind::Queue, &["delay"], 0, 900),
+    (Kind::Queue, &["maxMessageBytes"], 1_024, 4 << 20),
+    (Kind::Queue, &["redrive.maxReceiveCount"], 1, 1_000),
+    (Kind::Queue, &["limits.rate.count", "limits.maxInFlight", "limits.perKey.rate.count", "limits.perKey.maxInFlight"], 1, 1_000_000),
+    (Kind::Queue, &["limits.rate.per", "limits.perKey.rate.per"], 1, 86_400),
+    (Kind::LaneQueue, &["leaseTime"], 1, LEASE_SECONDS_MAX),
+    (Kind::LaneQueue, &["retryLimit"], 0, RETRY_LIMIT_MAX as u64),
+    (Kind::LaneQueue, &["retryDelay", "maxSize"], 0, COUNT_MAX),
+    (Kind::LaneQueue, &["retentionSeconds", "completedRetentionSeconds", "dedupWindowSeconds"], 0, SECONDS_MAX),
+    (Kind::LaneQueue, &["ttl", "delayedProcessing", "windowBuffer", "maxWaitTimeSeconds"], 0, SECONDS_MAX),
+    (Kind::LaneQueue, &["minPopWaitTime"], 0, WAIT_MS_MAX),
+    (Kind::LaneQueue, &["retentionSinkHoldMaxSeconds"], SINK_HOLD_SECONDS.0, SINK_HOLD_SECONDS.1),
+    (Kind::LaneQueue, &["retryBackoffMs", "retryBackoffMaxMs"], 0, RETRY_BACKOFF_MS_MAX as u64),
+    (Kind::LaneQueue, &["leaseExpiryLimit"], 0, LEASE_EXPIRY_LIMIT_MAX as u64),
+    (Kind::Topic, &["maxMessageBytes"], 1_024, 1 << 20),
+    (Kind::Webhook, &["maxInFlight"], 1, 1_000),
+    (Kind::Webhook, &["timeout"], 1, 900),
+    (Kind::GroupRate, &["rate.count"], 1, 1_000_000),
+    (Kind::GroupRate, &["rate.per"], 1, 86_400),
+    (Kind::Subscription, &["retry.retries"], 0, 100),
+    (Kind::Subscription, &["retry.delay", "retry.maxDelay"], 1, 3_600),
+    (Kind::Schedule, &["every", "message.ttl"], 1, YEAR_SECONDS),
+    (Kind::Schedule, &["message.priority"], 0, 9),
+];
+
+/// All resources as they will be.
+pub(super) type Outcome = BTreeMap<Key, Fields>;
+
+/// Checks what needs no other resource.
+pub(super) fn alone(key: &Key, fields: &Fields) -> Result<(), String> {
+    for (_, names, min, max) in RANGES.iter().filter(|(kind, ..)| *kind == key.kind) {
+        for name in *names {
+            let value = field(fields, name);
+            if !value.is_null() && !value.as_u64().is_some_and(|value| (*min..=*max).contains(&value)) {
+                return Err(format!("{name} must be between {min} and {max}, not {value}"));
+            }
+        }
+    }
+    let (name, paused) = (key.name.as_str(), field(fields, "paused"));
+    let is_name = |name: &str, bytes_max: usize, punctuation: &str| {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
+        (1..=bytes_max).contains(&name.len()) && name.chars().all(is_allowed)
+    };
+    let problem = match key.kind {
+        Kind::Queue | Kind::Schedule if !is_name(name, 80, "_-.") => {
+            "name must have 1 to 80 of A-Z, a-z, 0-9, '_', '-' and '.'"
+        }
+        Kind::Topic if !is_name(name.strip_suffix(".fifo").unwrap_or(name), 256, "_-") => {
+            "name must have 1 to 256 of A-Z, a-z, 0-9, '_' and '-', and may end in .fifo"
+        }
+        Kind::LaneQueue | Kind::GroupRate
+            if matches!(name, "" | "." | "..") || name.len() > NAMES_BYTES_MAX =>
+        {
+            "name is empty, too long, or only dots"
+        }
+        Kind::Webhook | Kind::Subscription if fields.contains_key("url") && !is_plain_url(name) => {
+            "url must be an http or https URL of at most 2048 bytes, without a user name or password"
+        }
+        Kind::Webhook if !paused.is_null() && !paused.is_boolean() => "paused must be true or false",
+        Kind::Schedule => return schedule(fields),
+        _ => return Ok(()),
+    };
+    Err(problem.to_owned())
+}
+
+fn is_plain_url(text: &str) -> bool {
+    let is_plain = |url: url::Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@');
+    text.len() <= 2_048 && url::Url::parse(text).is_ok_and(is_plain)
+}
+
+fn schedule(fields: &Fields) -> Result<(), String> {
+    if fields.contains_key("cron") == fields.contains_key("every") {
+        return Err("cron or every is required, but not both".to_owned());
+    }
+    if let Some(text) = field(fields, "cron").as_str() {
+        let parser = CronParser::builder()
+            .year(Year::Disallowed)
+            .sloppy_ranges(true)
+            .build();
+        let cron = parser
+            .parse(text)
+            .map_err(|error| format!("cron {text:?} is invalid: {error}"))?;
+        let next = cron.find_next_occurrence(&DateTime::constant(2000, 1, 1, 0, 0, 0, 0), false);
+        next.map_err(|_| "cron never fires: none of its months has such a day")?;
+    }
+    match field(fields, "timeZone").as_str() {
+        Some(zone) if TimeZoneDatabase::bundled().get(zone).is_err() => Err(format!(
+            "timeZone {zone:?} is unknown; use an IANA name such as Europe/Berlin"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The other resources that one names, each with the field that does.
+pub(super) fn references(kind: Kind, fields: &Fields) -> Vec<(&'static str, Key)> {
+    let (target, names): (Kind, &[&str]) = match kind {
+        Kind::Queue => (Kind::Queue, &["redrive.deadLetterQueue"]),
+        Kind::Subscription => (Kind::Queue, &["queue", "deadLetterQueue"]),
+        Kind::Schedule if fields.contains_key("lane") => (Kind::LaneQueue, &["queue"]),
+        Kind::Schedule => (Kind::Queue, &["queue"]),
+        _ => return Vec::new(),
+    };
+    let named = |name: &&'static str| Some((*name, Key::top_level(target, field(fields, name).as_str()?)));
+    names.iter().filter_map(named).collect()
+}
+
+/// The number of dead-letter queues behind a queue, or `None` if they form a cycle.
+pub(super) fn chain_length<'a>(key: &Key, fields_of: impl Fn(&Key) -> Option<&'a Fields>) -> Option<usize> {
+    let mut chain = vec![key.clone()];
+    while let Some(last) = chain.last().filter(|last| last.kind == Kind::Queue)
+        && let Some((_, next)) = fields_of(last).and_then(|fields| references(Kind::Queue, fields).pop())
+    {
+        if chain.contains(&next) {
+            return None;
+        }
+        chain.push(next);
+    }
+    Some(chain.len() - 1)
+}
+
+/// Checks a resource that is created or changed, with the settings that it keeps and the resources that it names.
+pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome) -> Result<(), String> {
+    let fields = &outcome[key];
+    let get = |name: &str| field(fields, name);
+    let has = |name: &str| !get(name).is_null();
+    let was = |name: &str| current.map_or(&Value::Null, |current| field(current, name));
+    let turns = |name: &str, on: Value| *get(name) == on && *was(name) != on;
+    let is_fifo = |fields: &Fields| field(fields, "type") == "fifo";
+    let target = references(key.kind, fields).into_iter().next();
+    let target = target.and_then(|(_, target)| outcome.get(&target));
+    let (parks, expires) = (
+        turns("onExhausted", "park".into()),
+        turns("deadLetterOnExpiry", true.into()),
+    );
+    let deduplicates = get("contentBasedDeduplication") == true;
+    let (fifo, fifo_name) = (is_fifo(fields), key.name.ends_with(".fifo"));
+    let is_for_standard = has("message.priority") || has("message.uniqueKey");
+    let problem = match key.kind {
+        _ if has("retry.maxDelay") && get("retry.maxDelay").as_u64() < get("retry.delay").as_u64() => {
+            "retry.maxDelay must be at least retry.delay"
+        }
+        Kind::Queue if current.is_some() && get("type") != was("type") => "type cannot be changed",
+        Kind::Queue if !fifo && (deduplicates || parks || get("dedupScope") == "queue") => {
+            "type must be fifo for contentBasedDeduplication, dedupScope queue and onExhausted park"
+        }
+        Kind::Queue if (parks || expires) && !has("redrive") => {
+            "redrive is required for deadLetterOnExpiry and onExhausted park"
+        }
+        Kind::Queue if get("onExhausted") == "park" && get("deadLetterOnExpiry") == true => {
+            "deadLetterOnExpiry cannot be combined with onExhausted park"
+        }
+        Kind::Queue if chain_length(key, |key| outcome.get(key)).is_none() => {
+            "redrive.deadLetterQueue leads into a cycle of dead-letter queues"
+        }
+        Kind::Queue if target.is_some_and(|target| is_fifo(target) != fifo) => {
+            "redrive.deadLetterQueue must have the same type as this queue"
+        }
+        Kind::Topic if has("type") && fifo != fifo_name => {
+            "type must be fifo if, and only if, the name ends in .fifo"
+        }
+        Kind::Topic if !fifo_name && (deduplicates || get("dedupScope") == "group") => {
+            "name must end in .fifo for contentBasedDeduplication and dedupScope group"
+        }
+        Kind::Subscription if has("url") && key.parent.ends_with(".fifo") => {
+            "url cannot subscribe to a fifo topic"
+        }
+        Kind::Subscription if has("queue") && has("retry") => "retry applies only to a url",
+        Kind::Subscription if has("queue") && get("queue") == get("deadLetterQueue") => {
+            "deadLetterQueue must differ from queue"
+        }
+        Kind::Subscription
+            if has("queue") && target.is_some_and(is_fifo) && !key.parent.ends_with(".fifo") =>
+        {
+            "queue is a fifo queue, which cannot subscribe to a standard topic"
+        }
+        Kind::Subscription if has("filter") => {
+            let scope = if get("filterScope") == "body" {
+                Scope::Body
+            } else {
+                Scope::Attributes
+            };
+            let policy = FilterPolicy::parse(&get("filter").to_string(), scope);
+            return policy.map(drop).map_err(|problem| format!("filter: {problem}"));
+        }
+        Kind::Schedule
+            if has("lane") && (is_for_standard || has("message.groupId") || has("message.ttl")) =>
+        {
+            "message to a lane queue takes only body and attributes"
+        }
+        Kind::Schedule if target.is_some_and(is_fifo) && (is_for_standard || !has("message.groupId")) => {
+            "message to a fifo queue needs groupId, and takes no priority or uniqueKey"
+        }
+        _ => return Ok(()),
+    };
+    Err(problem.to_owned())
+}

@@ -1,0 +1,281 @@
+//! `laneway ctl apply` and `export`, and `laneway dev --apply`.
+
+use std::path::Path;
+
+use laneway_rig::Process;
+use serde_json::json;
+
+use crate::broker::{WAIT_MAX, laneway};
+use crate::ctl_lanes::Ctl;
+use crate::http::Http;
+
+const FILE: &str = include_str!("../fixtures/definitions.toml");
+
+const WEBHOOK: &str = "
+queues:
+  - name: hooks
+    subscriptions:
+      - url: HTTP://127.0.0.1:9?token=hunter1
+        secret: {env: HOOK_SECRET}
+        headers: {Authorization: {file: token.txt}}
+        paused: true
+";
+
+#[test]
+fn second_run_and_export_change_nothing() {
+    let ctl = Ctl::start();
+    assert!(
+        ctl.run(0, "apply -f - --dry-run", FILE)
+            .ends_with("would make 8 change(s)\n")
+    );
+    assert!(
+        ctl.run(0, "apply -f -", FILE)
+            .ends_with("made 8 of 8 change(s)\n")
+    );
+    assert_eq!(ctl.run(0, "apply -f - --prune", FILE), "no changes\n");
+    let jobs = ctl.json("queue get jobs");
+    assert_eq!(jobs["visibilityTimeout"], 120);
+    assert_eq!(jobs["limits"], json!({"rate": {"count": 100, "per": 1}}));
+    assert_eq!(ctl.json("group rate billing --queue orders")["rate"]["per"], 60);
+    for format in ["toml", "yaml", "json"] {
+        let exported = ctl.ok(&format!("export --format {format}"));
+        assert_eq!(
+            ctl.run(0, "apply -f - --prune", &exported),
+            "no changes\n",
+            "{exported}"
+        );
+    }
+    let copy = Ctl::start();
+    copy.run(0, "apply -f -", &ctl.ok("export"));
+    assert_eq!(copy.ok("export"), ctl.ok("export"));
+
+    let dir = tempfile::tempdir().unwrap();
+    let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [windows.into_bytes(), utf16] {
+        let path = dir.path().join("file.txt");
+        std::fs::write(&path, bytes).unwrap();
+        assert_eq!(ctl.ok(&format!("apply -f {}", path.display())), "no changes\n");
+    }
+}
+
+#[test]
+fn omitted_settings_stay_and_only_prune_deletes() {
+    let ctl = Ctl::start();
+    ctl.run(0, "apply -f -", FILE);
+    ctl.ok("schedules pause nightly");
+    assert_eq!(ctl.run(0, "apply -f -", FILE), "no changes\n");
+    let jobs = "[[queues]]\nname = 'jobs'\nlimits = false\n";
+    assert_eq!(
+        ctl.run(0, "apply -f -", jobs),
+        "~ update queue \"jobs\"\n    limits: {\"rate\":{\"count\":100,\"per\":1}} -> null\nmade 1 of 1 change(s)\n"
+    );
+    assert!(
+        ctl.run(1, "apply -f - --prune --yes", jobs)
+            .contains("--prune would delete it")
+    );
+    assert!(
+        ctl.run(1, "apply -f - --prune --yes", "queues = []")
+            .contains("defines nothing")
+    );
+    ctl.ok("queue send spent x");
+    let (other, before) = ("queues: [{name: other}]", ctl.ok("export"));
+    assert!(
+        ctl.run(2, "apply -f - --prune", other)
+            .contains("queue \"spent\" with 1 message(s)")
+    );
+    assert_eq!(ctl.ok("export"), before);
+    ctl.run(0, "apply -f - --prune --yes", other);
+    let mut left = ctl.json("export");
+    assert_eq!(left["queues"].take().as_array().unwrap().len(), 1);
+    assert_eq!(
+        left,
+        json!({"queues": null, "laneQueues": [], "topics": [], "schedules": []})
+    );
+}
+
+#[test]
+fn errors_name_their_line_and_change_nothing() {
+    let ctl = Ctl::start();
+    for (from, to, expected) in [
+        ("30 2 *", "61 2 *", "line 4: schedule \"nightly\": cron"),
+        (
+            "* * MON-FRI",
+            "30 2 *",
+            "line 4: schedule \"nightly\": cron never fires",
+        ),
+        ("Berlin", "Bonn", "line 5: schedule \"nightly\": timeZone"),
+        (
+            "queue = \"orders",
+            "queue = \"order",
+            "line 12: schedule \"tick\": queue names",
+        ),
+        (
+            "[\"eu\", null]",
+            "\"eu\"",
+            "line 23: subscription \"jobs\" of topic \"events\": filter",
+        ),
+        (
+            "\"2m\"",
+            "\"2 moons\"",
+            "line 28: queue \"jobs\": visibilityTimeout",
+        ),
+        ("\"2m\"", "2m", "line 28"),
+        (
+            "count = 100",
+            "count = 0",
+            "line 32: queue \"jobs\": limits.rate.count must be between",
+        ),
+        (
+            "perKey",
+            "perkey",
+            "line 32: queue \"jobs\": limits.perkey is an unknown field",
+        ),
+        (
+            "name = \"spent\"",
+            "name = \"jobs\"",
+            "line 35: queue \"jobs\" is defined twice",
+        ),
+        (
+            "name = \"spent\"",
+            "name = \"spent\"\ntype = \"fifo\"",
+            "line 29: queue \"jobs\": redrive",
+        ),
+        ("Queue = \"spent\",", "Queue = \"jobs\",", "cycle"),
+        (
+            "leaseTime",
+            "leastTime",
+            "line 39: lane queue \"orders\": leastTime is an unknown field",
+        ),
+    ] {
+        let error = ctl.run(1, "apply -f -", &FILE.replace(from, to));
+        assert!(error.contains(expected), "{to}: {error}");
+    }
+    let mut bomb = "a0: &a0 [x, x]\n".to_owned();
+    for level in 1..40 {
+        bomb += &format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1);
+    }
+    for (file, expected) in [
+        (
+            "queues:\n- name: a\n- name: b\n  retry:\n    delay: 1d\n",
+            "line 5: queue \"b\": retry.delay",
+        ),
+        (
+            "{\"queues\": [\n{\"name\": \"a\",\n\"name\": \"b\"}]}",
+            "line 3: duplicate",
+        ),
+        (&bomb, "limits"),
+        ("# nothing\n", "a file has the lists"),
+        ("schedules:\n- cron: * * * * *", "in quotes"),
+    ] {
+        let error = ctl.run(1, "apply -f -", file);
+        assert!(error.contains(expected), "{file}: {error}");
+    }
+    assert_eq!(ctl.ok("export"), "queues = []\n");
+}
+
+fn dev(dir: &Path, file: &str, options: &[&str]) -> Process {
+    std::fs::write(dir.join("file"), file).unwrap();
+    let mut command = laneway();
+    command.args([
+        "dev",
+        "--listen",
+        "127.0.0.1:0",
+        "--data",
+        "data",
+        "--apply",
+        "file",
+    ]);
+    command
+        .args(options)
+        .current_dir(dir)
+        .env("HOOK_SECRET", "hunter2");
+    Process::spawn(&mut command, &dir.join("log")).unwrap()
+}
+
+async fn ready(dev: &mut Process) -> Http {
+    let link = |dev: &Process| dev.output.skip_to("console: ");
+    let link = dev.wait_until("the link", link).unwrap();
+    let url = link.trim_start_matches("console: ").trim_end_matches("/console/");
+    let address = url.trim_start_matches("http://");
+    crate::broker::eventually(|| std::net::TcpStream::connect(address).ok());
+    let http = Http::new(url, "");
+    http.until(200, "", "GET /readyz").await;
+    http
+}
+
+#[tokio::test]
+async fn dev_is_ready_only_with_its_definitions() {
+    for options in [&[][..], &["--nodes", "1"]] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut node = dev(dir.path(), FILE, options);
+        ready(&mut node).await.expect(200, "GET /v1/schedules/tick").await;
+        node.stop(WAIT_MAX).unwrap();
+
+        let mut node = dev(dir.path(), "queues: [{name: jobs, type: fifo}]", options);
+        assert_eq!(node.wait_for_exit(WAIT_MAX).unwrap().unwrap().code(), Some(1));
+        let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+        assert!(
+            log.contains("line 1: queue \"jobs\": type cannot be changed"),
+            "{log}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn secrets_are_read_only_when_needed_and_never_shown() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("token.txt"), "\u{feff}Bearer hunter3\r\n").unwrap();
+    let mut node = dev(dir.path(), WEBHOOK, &[]);
+    let http = ready(&mut node).await;
+    let ctl = |file: &str, args: &[&str], secret: &str| {
+        std::fs::write(dir.path().join("file"), file).unwrap();
+        let mut command = laneway();
+        command
+            .args(["ctl", "--timeout", "60", "--url", &http.url])
+            .args(args);
+        let output = command
+            .current_dir(&dir)
+            .env("HOOK_SECRET", secret)
+            .output()
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let exported = ctl("", &["export"], "");
+    assert!(
+        !exported.contains("hunter2") && !exported.contains("hunter3"),
+        "{exported}"
+    );
+    let slower = format!("{WEBHOOK}        timeout: 1m\n");
+    for (file, flag, secret, expected) in [
+        (exported, "--prune", "", "no changes"),
+        (slower.clone(), "--yes", "", "line 6"),
+        (
+            slower.replace("secret: {env: HOOK_SECRET}", ""),
+            "--yes",
+            "",
+            "secret is missing",
+        ),
+        (
+            slower.replace("{env: HOOK_SECRET}", "hunter2"),
+            "--yes",
+            "",
+            "env or file",
+        ),
+        (slower.clone(), "--json", "hunter2", "\"replace\""),
+        (slower.clone(), "--yes", "hunter4", "no changes"),
+        (slower, "--rotate-secrets", "hunter4", "~ replace webhook"),
+    ] {
+        let output = ctl(&file, &["apply", "-f", "file", flag], secret);
+        assert!(
+            output.contains(expected) && !output.contains("hunter"),
+            "{file}: {output}"
+        );
+    }
+    let all = http.expect(200, "GET /v1/queues/hooks/subscriptions").await;
+    let [one] = &all["subscriptions"].as_array().unwrap()[..] else {
+        panic!("{all}");
+    };
+    let settings = json!([one["timeout"], one["signed"], one["paused"], one["headerNames"]]);
+    assert_eq!(settings, json!([60, true, true, ["authorization"]]));
+}

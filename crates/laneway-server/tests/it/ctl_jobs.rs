@@ -1,0 +1,126 @@
+//! Job controls, schedules and topics in `laneway ctl` and in the producer.
+
+use std::time::{Duration, SystemTime};
+
+use laneway_client::wire::queues::OnDuplicate;
+use laneway_client::{Client, Cluster, NewMessage};
+use serde_json::json;
+
+use crate::broker::eventually;
+use crate::ctl_lanes::Ctl;
+
+#[test]
+fn message_is_sent_for_later_moved_and_cancelled() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q");
+    let id = ctl.ok("queue send q a --delay 30d --priority 7 --unique-key k --ttl 1h");
+    let id = id.trim();
+    assert_eq!(
+        ctl.ok("queue send q b --unique-key k"),
+        format!("{id} duplicate\n")
+    );
+    assert!(ctl.ok("queue peek q").contains(" time 2"));
+    ctl.run(2, &format!("queue reschedule q {id}"), "");
+    ctl.ok(&format!("queue reschedule q {id} --at 2020-01-01T00:00:00Z"));
+    eventually(|| ctl.ok("queue get q").contains("priority 7").then_some(()));
+    assert_eq!(
+        ctl.json("queue receive q --wait 20s --visibility-timeout 1h")["messages"][0]["body"],
+        "a"
+    );
+    assert!(
+        ctl.run(1, &format!("queue cancel q {id}"), "")
+            .contains("in_flight")
+    );
+    let cancel = format!("queue cancel q {}", ctl.ok("queue send q c --delay 1h").trim());
+    ctl.ok(&cancel);
+    assert!(ctl.run(1, &cancel, "").contains("message_not_found"));
+}
+
+#[test]
+fn limits_change_one_at_a_time() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q --rate 5/10m --key-max-in-flight 2");
+    assert_eq!(
+        ctl.json("queue update q --max-in-flight 3 --rate off")["limits"],
+        json!({"maxInFlight": 3, "perKey": {"maxInFlight": 2}})
+    );
+    assert!(
+        ctl.ok("queue update q --delay 0")
+            .contains("max in flight per key")
+    );
+    assert_eq!(ctl.json("queue update q --no-limits")["limits"], json!(null));
+    ctl.ok("queue create lanes --kind lane");
+    ctl.run(2, "queue update lanes --rate 1/s", "");
+    ctl.ok("group rate billing 100/s --queue lanes");
+    assert!(ctl.ok("group rate").contains("100/1s"));
+    ctl.ok("group rate billing off --queue lanes");
+    assert_eq!(ctl.json("group rate"), json!([]));
+}
+
+#[test]
+fn schedule_and_topic_reach_a_queue() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q");
+    ctl.ok("schedules set s q tick --every 30d");
+    assert_eq!(ctl.json("schedules pause s")["nextRuns"], json!([]));
+    assert!(ctl.ok("schedules resume s").contains("every 30days"));
+    ctl.ok("schedules run s");
+    ctl.ok("schedules delete s");
+    assert_eq!(ctl.json("schedules list"), json!([]));
+
+    ctl.ok("topics create t");
+    assert!(ctl.ok("topics update t --tag a=b").contains("a=b"));
+    let id = ctl.json("topics subscriptions create t q --raw true --filter {\"k\":[\"v\"]}")["id"].take();
+    let id = id.as_str().unwrap();
+    ctl.ok("topics publish t filtered");
+    ctl.run(0, "topics publish t --attribute k=v", "one\r\ntwo\r\n");
+    let bodies = eventually(|| {
+        let page = ctl.json("queue peek q");
+        let all = page["messages"].as_array().unwrap().iter();
+        let mut bodies: Vec<_> = all.map(|one| one["body"].as_str().unwrap().to_owned()).collect();
+        bodies.sort();
+        (bodies.len() >= 3).then_some(bodies)
+    });
+    assert_eq!(bodies, ["one", "tick", "two"]);
+    let updated = ctl.json(&format!("topics subscriptions update t {id} --no-filter"));
+    assert_eq!(json!([updated["filter"], updated["raw"]]), json!([null, true]));
+    ctl.ok(&format!("topics subscriptions delete t {id}"));
+    ctl.ok("topics delete t");
+    assert_eq!(ctl.json("topics list"), json!([]));
+}
+
+#[tokio::test]
+async fn producer_fails_an_invalid_job_alone_and_keeps_the_last_replacement() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q");
+    let client = Client::new(ctl.json("context list")[0]["url"].as_str().unwrap()).unwrap();
+    let producer = Cluster::new([client.clone()])
+        .unwrap()
+        .message_queue("q")
+        .producer();
+    let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+    let mut pending = Vec::new();
+    for n in 0..300 {
+        let job = NewMessage::json(&n)
+            .unwrap()
+            .unique_key("k")
+            .on_duplicate(OnDuplicate::Replace);
+        let job = job.deliver_at(tomorrow).ttl(Duration::from_secs(60));
+        pending.push(
+            producer
+                .enqueue(job.priority(if n == 7 { 10 } else { 9 }))
+                .await
+                .unwrap(),
+        );
+    }
+    for (n, sent) in pending.into_iter().enumerate() {
+        let status = sent.await.err().map(|error| error.status());
+        assert_eq!(status, (n == 7).then_some(Some(400)), "{n}");
+    }
+    let page = client.message_queue("q").peek_jobs(None, 10, None).await.unwrap();
+    let [job] = &page.messages[..] else {
+        panic!("{page:?}");
+    };
+    assert_eq!((job.message.body.as_str(), job.priority), ("299", 9));
+    assert!(job.deliver_at.is_some() && job.expires_at.is_some());
+}
