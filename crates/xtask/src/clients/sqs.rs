@@ -1,4 +1,4 @@
-//! The published SQS clients against three nodes, with a kill.
+//! The published SQS and SNS clients against three nodes, with a kill.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,7 +20,12 @@ const PYTHON_PACKAGES: [&str; 5] = [
 /// From before SQS moved to the JSON protocol.
 const QUERY_PACKAGES: [&str; 2] = ["boto3==1.28.57", "botocore==1.31.57"];
 
-const NPM_PACKAGES: [&str; 2] = ["@aws-sdk/client-sqs@3.1193.0", "sqs-consumer@14.2.8"];
+const NPM_PACKAGES: [&str; 4] = [
+    "@aws-sdk/client-sns@3.1183.0",
+    "@aws-sdk/client-sqs@3.1193.0",
+    "@aws-sdk/client-sts@3.1183.0",
+    "sqs-consumer@14.2.8",
+];
 
 pub(super) fn run_all(python: &Path, binary: &Path) -> Result<()> {
     let folder = repo::target_dir().join("xtask/sqs");
@@ -47,15 +52,22 @@ pub(super) fn run_all(python: &Path, binary: &Path) -> Result<()> {
 
     let mut cluster = Cluster::start("sqs-clients", binary, 3)?;
     let scripts = repo::root().join("chaos-tests/clients/sqs");
-    let [mut json, mut query, celery] = ["boto3_client.py", "boto3_client.py", "celery_worker.py"]
-        .map(|name| isolated(script_of(python, &scripts.join(name)), &cluster));
+    let [mut json, mut query, celery, topics] = [
+        "boto3_client.py",
+        "boto3_client.py",
+        "celery_worker.py",
+        "boto3_topics.py",
+    ]
+    .map(|name| isolated(script_of(python, &scripts.join(name)), &cluster));
     json.arg("json");
     query.arg("query").env("PYTHONPATH", old_boto3);
-    let mut javascript = isolated(command("node"), &cluster);
-    javascript
-        .arg(scripts.join("sqs_consumer.mjs"))
-        .env("NODE_PATH", folder.join("node_modules"));
-    for mut script in [json, query, javascript, celery] {
+    let [consumer, sns] = ["sqs_consumer.mjs", "sns_client.mjs"].map(|name| {
+        let mut node = isolated(command("node"), &cluster);
+        node.arg(scripts.join(name))
+            .env("NODE_PATH", folder.join("node_modules"));
+        node
+    });
+    for mut script in [json, query, consumer, sns, topics, celery] {
         script.env("PYTHONPYCACHEPREFIX", folder.join("bytecode"));
         run_and_kill(&mut script, &mut cluster)
             .with_context(|| format!("log of the nodes:\n{}", cluster.log()))?;
