@@ -17,7 +17,7 @@ type Captures = BTreeMap<String, Value>;
 impl Sqs<'_> {
     pub(super) async fn run(&self, table: &str) {
         // Shown if the test fails.
-        println!("JSON: {}", self.is_json);
+        eprintln!("JSON: {}", self.is_json);
         run(table, async |action, queue, input| {
             self.call_on(action, queue, input).await
         })
