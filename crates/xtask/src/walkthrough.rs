@@ -13,7 +13,13 @@ use crate::broker::scratch;
 use crate::repo::{self, say};
 
 /// The pages.
-const PAGES: [&str; 3] = ["README.md", "docs/message-queues.md", "docs/state.md"];
+const PAGES: [&str; 5] = [
+    "README.md",
+    "docs/message-queues.md",
+    "docs/jobs.md",
+    "docs/topics.md",
+    "docs/state.md",
+];
 
 /// Ports that their commands need: of one node, of three, and of three for each other.
 const PORTS: [u16; 6] = [6632, 6633, 6634, 7632, 7633, 7634];

@@ -51,6 +51,7 @@ impl Node {
         reasons.extend(self.inner.keyring.problems(|| {
             let catalog = self.inner.replicas.catalog.machine();
             catalog.queues().any(|queue| queue.settings.encryption_enabled)
+                || catalog.messages().queues().any(|queue| queue.is_encrypted())
         }));
         let ready = reasons.is_empty();
         reasons.extend(self.damage());
