@@ -11,7 +11,8 @@ use chaos_tests::server::Settings;
 use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
-    backlog, backup, clock, cluster, crowd, kill9, leases, matrix, messages, scale, soak, split_pause, state,
+    backlog, backup, clock, cluster, crowd, jobs, kill9, leases, matrix, messages, scale, soak, split_pause,
+    state, topics,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,12 +39,11 @@ enum Command {
     /// Checks dead-letter queues, redrives and FIFO order of message queues while leaders are killed.
     Messages(MessagesArgs),
     /// Checks KV, locks, transactions and timers while leaders are killed and the partitions are split.
-    State {
-        #[command(flatten)]
-        common: Common,
-        #[command(flatten)]
-        run: RunArgs,
-    },
+    State(ScenarioArgs),
+    /// Checks schedules, limits, unique keys and sending later under the faults of `state`.
+    Jobs(ScenarioArgs),
+    /// Checks the fan-out of standard and FIFO topics under the faults of `state`.
+    Topics(ScenarioArgs),
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs libfaketime.
@@ -150,6 +150,14 @@ struct MatrixCommand {
     common: Common,
     #[command(flatten)]
     matrix: MatrixArgs,
+}
+
+#[derive(Debug, Args)]
+struct ScenarioArgs {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
 #[derive(Debug, Args)]
@@ -316,7 +324,9 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Cluster(args) => run_cluster(&args),
         Command::Matrix(args) => run_matrix(&args),
         Command::Messages(args) => run_messages(&args.common, &args.options, args.run),
-        Command::State { common, run } => run_state(&common, run),
+        Command::State(args) => run_scenario("state", state::run, &args.common, args.run),
+        Command::Jobs(args) => run_scenario("jobs", jobs::run, &args.common, args.run),
+        Command::Topics(args) => run_scenario("topics", topics::run, &args.common, args.run),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
@@ -412,7 +422,9 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
     if args.matrix.is_smoke() {
         let storage = StorageArgs { tight_storage: true };
         run_messages(&args.common, &messages::Options::SMOKE, RunArgs { seed, storage })?;
-        run_state(&args.common, RunArgs { seed, storage })?;
+        run_scenario("state", state::run, &args.common, RunArgs { seed, storage })?;
+        run_scenario("jobs", jobs::run, &args.common, RunArgs { seed, storage })?;
+        run_scenario("topics", topics::run, &args.common, RunArgs { seed, storage })?;
     }
     Ok(passed && all_there)
 }
@@ -425,14 +437,15 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
     })
 }
 
-fn run_state(common: &Common, run: RunArgs) -> anyhow::Result<bool> {
-    say(format_args!("state {run}"));
+fn run_scenario(
+    name: &str,
+    scenario: impl AsyncFnOnce(&Path, Settings, u64, &Path) -> anyhow::Result<()>,
+    common: &Common,
+    run: RunArgs,
+) -> anyhow::Result<bool> {
+    say(format_args!("{name} {run}"));
     in_folder(common, |dir, binary| {
-        until_stopped(
-            THREADS,
-            state::run(&binary, run.storage.settings(), run.seed, dir),
-        )
-        .map(|()| true)
+        until_stopped(THREADS, scenario(&binary, run.storage.settings(), run.seed, dir)).map(|()| true)
     })
 }
 

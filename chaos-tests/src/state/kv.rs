@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::Run;
-use super::client::Outcome;
+use crate::harness::client::Outcome;
 use crate::stats::say;
 
 const KEYS: usize = 4;
@@ -99,7 +99,8 @@ async fn client(run: &Run) -> Result<Vec<(usize, Operation)>> {
             },
         ));
         versions[key] = if request == Request::Delete { 0 } else { version };
-        run.kv_operations
+        run.counts
+            .kv_operations
             .update(|count| count + usize::from(end.is_some()));
     }
     Ok(history)

@@ -8,9 +8,10 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::client::{Client, Outcome};
-use super::sink::{self, Sink};
-use super::{POLL, Run, number};
+use super::Run;
+use crate::harness::client::{Client, Outcome};
+use crate::harness::sink::{self, Sink};
+use crate::harness::{POLL, number};
 use crate::stats::say;
 
 const QUEUE: &str = "guarded";
@@ -60,7 +61,11 @@ pub(super) async fn run(run: &Run) -> Result<()> {
         .map(|message| number(&message["data"]))
         .collect();
     check(tenures, &commits?)?;
-    let (holders, renewals, commits) = (run.lock_holders.get(), run.busy_renewals.get(), count.get());
+    let (holders, renewals, commits) = (
+        run.counts.lock_holders.get(),
+        run.counts.busy_renewals.get(),
+        count.get(),
+    );
     say(format_args!(
         "PASS lock: {holders} holders, {renewals} renewals between {commits} guarded transactions"
     ));
@@ -91,7 +96,7 @@ impl Contender {
                 self.call(&mut client, "release", &owner).await?;
             }
             tenures.push(tenure);
-            run.lock_holders.update(|count| count + 1);
+            run.counts.lock_holders.update(|count| count + 1);
         }
         Ok(tenures)
     }
@@ -106,7 +111,8 @@ impl Contender {
             if result["renewed"] == true {
                 tenure.tokens.push(self.token.get());
                 tenure.until = sent + TTL;
-                run.busy_renewals
+                run.counts
+                    .busy_renewals
                     .update(|count| count + usize::from(commits > earlier));
             } else if result["renewed"] == false {
                 ensure!(

@@ -7,16 +7,16 @@ use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::time::sleep;
 
-use super::client::Outcome;
-use super::sink::{self, Sink};
-use super::{KILLS, POLL, Run, items, number, wait_for};
+use super::Run;
+use crate::harness::client::Outcome;
+use crate::harness::sink::{self, Sink};
+use crate::harness::{POLL, items, number, share, time, wait_for};
 use crate::stats::say;
 
 const QUEUE: &str = "fired";
-const TIMERS: usize = 10_000;
+pub(super) const TIMERS: usize = 10_000;
 const BATCH: usize = 125;
 const DELAY_MS_MAX: u64 = 5_000;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(run: &Run) -> Result<()> {
         let waited = wait_for("the last timers", has_all_fired).await;
         sink::close(run, QUEUE).await.map(|()| (promises, waited))
     };
-    let ((promises, waited), ()) = tokio::try_join!(work, sink.consume(run, &run.timers_fired))?;
+    let ((promises, waited), ()) = tokio::try_join!(work, sink.consume(run, &run.counts.timers_fired))?;
     check(&promises, sink.messages.borrow().values()).and(waited)?;
     let unknown = promises.len() - TIMERS;
     say(format_args!(
@@ -47,17 +47,12 @@ pub(super) async fn run(run: &Run) -> Result<()> {
     Ok(())
 }
 
-/// The timers of the first phases. Each kill starts a new phase.
-pub(super) fn share(phases: u32) -> usize {
-    TIMERS * phases as usize / (KILLS as usize + 1)
-}
-
 /// Never resends a timer that may exist, because it may have fired and would rightly fire again.
 async fn schedule(run: &Run) -> Result<BTreeMap<u64, Promise>> {
     let (mut client, mut promises, mut confirmed, mut next) = (run.client(), BTreeMap::new(), 0, 0);
     while confirmed < TIMERS {
         sleep(4 * POLL).await;
-        if confirmed >= share(run.kills.get() + 1) {
+        if confirmed >= share(TIMERS, run.kills.get() + 1) {
             continue;
         }
         let timers: Vec<_> = (next..)
@@ -91,11 +86,6 @@ async fn schedule(run: &Run) -> Result<BTreeMap<u64, Promise>> {
         }
     }
     Ok(promises)
-}
-
-fn time(value: &Value) -> Result<OffsetDateTime> {
-    OffsetDateTime::parse(value.as_str().unwrap_or_default(), &Rfc3339)
-        .with_context(|| format!("{value} is not a time"))
 }
 
 fn check<'a>(

@@ -7,9 +7,10 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::client::Outcome;
-use super::sink::{self, Sink};
-use super::{Run, items, number, wait_for};
+use super::Run;
+use crate::harness::client::Outcome;
+use crate::harness::sink::{self, Sink};
+use crate::harness::{items, number, wait_for};
 use crate::stats::say;
 
 const ACCOUNTS: usize = 8;
@@ -20,7 +21,7 @@ type Balances = [i64; ACCOUNTS];
 
 pub(super) async fn run(run: &Run) -> Result<()> {
     let sink = Sink::create(run, "receipts").await?;
-    let all = async { tokio::try_join!(produce(run), audit(run), sink.consume(run, &run.transfers)) };
+    let all = async { tokio::try_join!(produce(run), audit(run), sink.consume(run, &run.counts.transfers)) };
     let (orders, audits, ()) = tokio::select! {
         all = all => all?,
         Err(error) = try_join_all((0..WORKERS).map(|_| work(run))) => return Err(error),
@@ -52,10 +53,9 @@ fn postings(order: u64) -> [(usize, i64); 2] {
 async fn produce(run: &Run) -> Result<u64> {
     let (mut client, mut orders) = (run.client(), 0);
     while !run.is_ending.get() {
-        wait_for(
-            "receipts",
-            async || Ok(orders < run.transfers.get() + BACKLOG_MAX),
-        )
+        wait_for("receipts", async || {
+            Ok(orders < run.counts.transfers.get() + BACKLOG_MAX)
+        })
         .await?;
         sink::push(&mut client, "orders", orders, orders.into()).await?;
         orders += 1;

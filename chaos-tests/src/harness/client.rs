@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use hyper::Method;
 use laneway_sim::workload::is_definite_code;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{POLL, WAIT_MAX};
+use super::{POLL, WAIT_MAX, items};
 use crate::http::{Call, CallError, Connection};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Ok(Value),
     /// The request had no effect.
     Rejected(String),
@@ -21,25 +22,50 @@ pub(super) enum Outcome {
     Unknown(String),
 }
 
-pub(super) struct Client(Vec<Connection>);
+pub(crate) struct Client(Vec<Connection>);
 
 impl Client {
-    pub(super) fn new(nodes: &[Arc<str>]) -> Self {
+    pub(crate) fn new(nodes: &[Arc<str>]) -> Self {
         Self(nodes.iter().cloned().map(Connection::new).collect())
     }
 
     /// Sends the request once.
-    pub(super) async fn try_post(&mut self, path: &str, body: &Value) -> Result<Outcome> {
+    pub(crate) async fn try_post(&mut self, path: &str, body: &Value) -> Result<Outcome> {
         self.send(Call::post(path, body.to_string(), DEADLINE)).await
     }
 
     /// Resends the request until it gets a result.
-    pub(super) async fn post(&mut self, path: &str, body: &Value) -> Result<Value> {
+    pub(crate) async fn post(&mut self, path: &str, body: &Value) -> Result<Value> {
         self.retry(Call::post(path, body.to_string(), DEADLINE)).await
     }
 
-    pub(super) async fn get(&mut self, path: &str) -> Result<Value> {
+    pub(crate) async fn get(&mut self, path: &str) -> Result<Value> {
         self.retry(Call::get(path, DEADLINE)).await
+    }
+
+    pub(crate) async fn put(&mut self, path: &str, body: &Value) -> Result<Value> {
+        let mut call = Call::post(path, body.to_string(), DEADLINE);
+        call.method = Method::PUT;
+        self.retry(call).await
+    }
+
+    /// Resends the messages to the queue or topic at `path` until it has taken them all. Returns their results.
+    pub(crate) async fn store(&mut self, path: &str, messages: &[Value]) -> Result<Vec<Value>> {
+        let (path, body) = (format!("{path}/messages"), json!({"messages": messages}));
+        let started = Instant::now();
+        loop {
+            let response = self.post(&path, &body).await?;
+            let results = items(&response["messages"]);
+            ensure!(results.len() == messages.len(), "{path}: {response}");
+            let Some(error) = results.iter().find_map(|result| result.get("error")) else {
+                return Ok(results.to_vec());
+            };
+            ensure!(
+                error["retryable"] == true && started.elapsed() < WAIT_MAX,
+                "{path}: {error}"
+            );
+            sleep(POLL).await;
+        }
     }
 
     async fn retry(&mut self, call: Call<'_>) -> Result<Value> {
@@ -64,11 +90,10 @@ impl Client {
             Err(error) => return Ok(Outcome::Unknown(error.to_string())),
         };
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let code = body["code"].as_str().or_else(|| body["error"]["code"].as_str());
         Ok(match response.status {
             200..300 => Outcome::Ok(body),
-            429 | 503 if body["code"].as_str().is_some_and(is_definite_code) => {
-                Outcome::Rejected(response.brief())
-            }
+            429 | 503 if code.is_some_and(is_definite_code) => Outcome::Rejected(response.brief()),
             503 => Outcome::Unknown(response.brief()),
             _ => bail!("{path}: {}", response.brief()),
         })

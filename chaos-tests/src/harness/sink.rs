@@ -1,4 +1,4 @@
-//! A queue that shows what a workload did. It has no deduplication, which could hide a repeat.
+//! A lane queue that shows what a workload did. It has no deduplication, which could hide a repeat.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::client::Client;
-use super::{Run, items, number};
+use super::{Run, Scenario, items, number};
 
 const LANES: usize = 8;
 
-pub(super) struct Sink {
+pub(crate) struct Sink {
     queue: &'static str,
     /// Each message with the time of its first delivery, by lane and offset.
-    pub(super) messages: RefCell<BTreeMap<(String, u64), (Value, OffsetDateTime)>>,
+    pub(crate) messages: RefCell<BTreeMap<(String, u64), (Value, OffsetDateTime)>>,
 }
 
 impl Sink {
-    pub(super) async fn create(run: &Run, queue: &'static str) -> Result<Self> {
+    pub(crate) async fn create(run: &Run<impl Scenario>, queue: &'static str) -> Result<Self> {
         let body = json!({"queue": queue, "options": {"dedupWindowSeconds": 0}});
         let configured = run.client().post("/api/v1/configure", &body).await?;
         ensure!(configured["options"]["dedupWindowSeconds"] == 0, "{configured}");
@@ -28,7 +28,7 @@ impl Sink {
     }
 
     /// Consumes and counts messages until each lane has delivered the marker of [`close`].
-    pub(super) async fn consume(&self, run: &Run, count: &Cell<usize>) -> Result<()> {
+    pub(crate) async fn consume(&self, run: &Run<impl Scenario>, count: &Cell<usize>) -> Result<()> {
         let (mut client, mut closed) = (run.client(), BTreeSet::new());
         while closed.len() < LANES {
             let popped = pop(&mut client, self.queue, 1000).await?;
@@ -53,7 +53,7 @@ impl Sink {
         Ok(())
     }
 
-    pub(super) fn into_messages(self) -> Vec<Value> {
+    pub(crate) fn into_messages(self) -> Vec<Value> {
         self.messages
             .into_inner()
             .into_values()
@@ -62,12 +62,12 @@ impl Sink {
     }
 }
 
-pub(super) fn lane(number: usize) -> String {
+pub(crate) fn lane(number: usize) -> String {
     format!("lane-{}", number % LANES)
 }
 
 /// Pushes a null to every lane, which marks its end.
-pub(super) async fn close(run: &Run, queue: &str) -> Result<()> {
+pub(crate) async fn close(run: &Run<impl Scenario>, queue: &str) -> Result<()> {
     for number in 0..LANES {
         push(&mut run.client(), queue, number, Value::Null).await?;
     }
@@ -75,14 +75,14 @@ pub(super) async fn close(run: &Run, queue: &str) -> Result<()> {
 }
 
 /// Retries under the same transaction id until the message is stored.
-pub(super) async fn push(client: &mut Client, queue: &str, number: usize, payload: Value) -> Result<()> {
+pub(crate) async fn push(client: &mut Client, queue: &str, number: usize, payload: Value) -> Result<()> {
     let item = json!({"queue": queue, "partition": lane(number), "transactionId": payload.to_string(), "payload": payload});
     let body = json!({"items": [item]});
     while client.post("/api/v1/push", &body).await?[0]["offset"].is_null() {}
     Ok(())
 }
 
-pub(super) async fn pop(client: &mut Client, queue: &str, batch: usize) -> Result<Value> {
+pub(crate) async fn pop(client: &mut Client, queue: &str, batch: usize) -> Result<Value> {
     let path = format!(
         "/api/v1/pop/queue/{queue}?batch={batch}&partitions={LANES}&leaseSeconds=3&wait=true&timeout=500"
     );
@@ -94,7 +94,7 @@ pub(super) async fn pop(client: &mut Client, queue: &str, batch: usize) -> Resul
         .unwrap_or_default())
 }
 
-pub(super) fn ack(message: &Value) -> Value {
+pub(crate) fn ack(message: &Value) -> Value {
     let [id, lane, lease] = ["transactionId", "partitionId", "leaseId"].map(|field| &message[field]);
     json!({"type": "ack", "status": "completed", "transactionId": id, "partitionId": lane, "leaseId": lease})
 }
