@@ -4,6 +4,7 @@ mod broker;
 mod cluster;
 #[cfg(feature = "compare")]
 mod compare;
+mod jobs;
 mod laneway;
 mod messages;
 mod nodes;
@@ -12,6 +13,7 @@ mod sizing;
 mod state;
 mod table;
 mod tls;
+mod topics;
 mod workload;
 
 use std::io::Write;
@@ -29,7 +31,7 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `compare`, `failover`, `messages`, `nodes`, `partitions` and `tls`, which report the median.
+    /// Rounds of `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `tls` and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -64,6 +66,18 @@ enum Benchmark {
         /// Pending timers. KV is measured with a twentieth and with half as many keys.
         #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
         timers: u32,
+    },
+    /// The share of a rate limit that is reached, the delay of an urgent message, and the cost of scheduled messages.
+    Jobs {
+        /// The backlog that urgent messages overtake, and the number of scheduled messages.
+        #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(1_000..=5_000_000))]
+        messages: u32,
+    },
+    /// Fan-out to 10 queues against direct sends, and the CPU that 1,000 subscriptions cost when they do not match.
+    Topics {
+        /// Messages per round, in batches of 10. The other measurements use a fifth to twice as many.
+        #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
+        publishes: u32,
     },
     /// Time to drain a backlog and a tenth of it, and the WAL's size after the queue is deleted.
     Backlog {
@@ -102,6 +116,8 @@ async fn main() -> Result<()> {
             Benchmark::Idle { partitions } => resources::idle(&args, *partitions).await,
             Benchmark::Sizing => sizing::run(&args).await,
             Benchmark::State { timers } => state::run(&args, *timers).await,
+            Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
+            Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
             Benchmark::Overload => resources::overload(&args).await,
             Benchmark::Floor => resources::floor(&args).await,

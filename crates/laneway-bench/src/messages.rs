@@ -1,10 +1,12 @@
 //! Standard message queues over `/v1`.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -27,7 +29,7 @@ pub(crate) async fn run(args: &Args) -> Result<String> {
 }
 
 #[derive(Clone, Debug)]
-struct MessageQueues(Laneway);
+pub(crate) struct MessageQueues(pub(crate) Laneway);
 
 #[derive(Deserialize)]
 struct Received<'a> {
@@ -51,12 +53,41 @@ struct Results {
 
 #[derive(Deserialize)]
 struct ItemResult {
-    error: Option<serde_json::Value>,
+    error: Option<Value>,
 }
 
 impl MessageQueues {
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<()> {
+        self.0.call(0, "POST", path, body.to_string()).await.map(drop)
+    }
+
+    /// Posts `count` messages in batches to each of `paths`, with `in_flight` requests at a time.
+    pub(crate) async fn send_all(
+        &self,
+        paths: &[String],
+        count: u32,
+        batch: u32,
+        in_flight: usize,
+        message: impl Fn() -> String,
+    ) -> Result<()> {
+        let sizes = (0..count)
+            .step_by(batch as usize)
+            .map(|first| batch.min(count - first));
+        let requests = RefCell::new(sizes.flat_map(|size| paths.iter().map(move |path| (path, size))));
+        let next = || requests.borrow_mut().next();
+        let sender = async |client: usize| {
+            while let Some((path, size)) = next() {
+                let messages: Vec<_> = (0..size).map(|_| message()).collect();
+                let body = format!(r#"{{"messages":[{}]}}"#, messages.join(","));
+                self.post_items(client, path, body).await?;
+            }
+            anyhow::Ok(())
+        };
+        try_join_all((0..in_flight).map(sender)).await.map(drop)
+    }
+
     /// Returns the number of items, all of which succeeded.
-    async fn post_items(&self, client: usize, path: &str, body: String) -> Result<usize> {
+    pub(crate) async fn post_items(&self, client: usize, path: &str, body: String) -> Result<usize> {
         let Results { results } = serde_json::from_slice(&self.0.call(client, "POST", path, body).await?)?;
         let error = results.iter().find_map(|result| result.error.as_ref());
         ensure!(error.is_none(), "{path}: {error:?}");
@@ -72,8 +103,7 @@ impl MessageQueues {
 
 impl Broker for MessageQueues {
     async fn create(&self, queue: &str) -> Result<()> {
-        let body = json!({"name": queue}).to_string();
-        self.0.call(0, "POST", "/v1/queues", body).await.map(drop)
+        self.post("/v1/queues", &json!({"name": queue})).await
     }
 
     async fn delete(&self, queue: &str) -> Result<()> {

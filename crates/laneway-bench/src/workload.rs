@@ -84,7 +84,8 @@ impl Workload {
             .with_context(|| format!("{self:?} is stuck"))?
     }
 
-    async fn measure(
+    /// Runs on queues that exist, and leaves them.
+    pub(crate) async fn measure(
         self,
         cluster: &Cluster,
         broker: &impl Broker,
