@@ -8,6 +8,7 @@ mod golden;
 mod golden_access;
 mod golden_controls;
 mod golden_groups;
+mod golden_jobs;
 mod golden_messages;
 mod golden_parking;
 mod golden_recovery;
