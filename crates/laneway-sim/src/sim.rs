@@ -103,6 +103,7 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         overlap: (mode == Mode::Overlap).then(|| Overlap::new(options.seconds, settings.victim)),
         // Its workload makes a run about a quarter more expensive.
         uses_state_store: options.seed % 4 == 2,
+        uses_jobs: options.seed % 4 == 3,
         data_loss: DataLoss::default(),
         scripted: Cell::new(splits.is_some_and(|faults| faults != SplitFaults::Random)),
         answers_lost: Cell::new(0),

@@ -5,6 +5,7 @@
 //! computes everything else. Capacity limits other than the in-flight limit are not modelled.
 
 mod delivery;
+mod jobs;
 mod lockstep;
 mod moves;
 mod parking;
@@ -12,13 +13,15 @@ mod parking;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use laneway_core::ids::{CatalogVersion, LaneId, QueueId};
+use laneway_core::ids::{CatalogVersion, LaneId, QueueId, Slot};
+use laneway_core::internal::jobs::{JobItem, JobQueue};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
     Receipt, Rejection, SendBatch, Sent,
 };
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
+use self::jobs::Job;
 pub use self::lockstep::Lockstep;
 use self::moves::Redrive;
 use self::parking::Stop;
@@ -39,6 +42,11 @@ struct MessageModel {
     /// Successful acks, until they are forgotten.
     acks: Vec<(QueueId, Receipt, LeaseTime)>,
     replies: BTreeMap<u128, (LeaseTime, MessageReply)>,
+    job_queues: BTreeMap<QueueId, JobQueue>,
+    /// When the token bucket of each key is full again.
+    buckets: BTreeMap<(QueueId, Slot, String), LeaseTime>,
+    /// The last sequence number of each source.
+    sources: BTreeMap<(QueueId, Slot, u128), u64>,
     choices: Choices,
     /// Choices that the contract forbids.
     objections: Vec<String>,
@@ -49,8 +57,8 @@ struct MessageModel {
 struct Choices {
     stored: VecDeque<Position>,
     received: Vec<Position>,
-    /// Visible messages that a receive set aside for the dead-letter queue.
-    exhausted: Vec<Position>,
+    /// Visible messages that a receive set aside for the dead-letter queue, or dropped.
+    skipped: Vec<Position>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +74,7 @@ struct Message {
     last_received: LeaseTime,
     last_error: Option<String>,
     age: Option<Age>,
+    job: Job,
 }
 
 impl MessageModel {
@@ -107,21 +116,25 @@ impl MessageModel {
 
     fn run(&mut self, queue: &Queue, operation: Operation) -> Result<MessageReply, Rejection> {
         match operation {
-            Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
-            Operation::Receive(receive) => return self.receive(queue, receive).map(MessageReply::Received),
+            Operation::Send(send) => return self.send(queue, send, &[]).map(MessageReply::Sent),
+            Operation::Receive(receive) => {
+                return self.receive(queue, receive, None).map(MessageReply::Received);
+            }
             Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
             Operation::Purge => return Ok(MessageReply::Purged(self.remove(queue.queue_id(), |_| true))),
             Operation::Import(import) => {
-                return self.import(queue, import, false).map(MessageReply::Imported);
+                return self.import(queue, import, false, &[]).map(MessageReply::Imported);
             }
             Operation::ImportUnexpired(import) => {
-                return self.import(queue, import, true).map(MessageReply::Imported);
+                return self.import(queue, import, true, &[]).map(MessageReply::Imported);
             }
-            Operation::Transfer(transfers) => return self.transfer(queue, &transfers),
+            Operation::Transfer(transfers) => return self.transfer(queue, &transfers, &[]),
             Operation::Intervene(actions) => {
                 return self.intervene(queue, actions).map(MessageReply::Intervened);
             }
-            Operation::Expire(prefixes) => self.expire(queue, &prefixes),
+            Operation::Expire(prefixes) => {
+                _ = self.remove(queue.queue_id(), self.past_retention(queue, &prefixes))
+            }
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false, 0)?,
             Operation::HoldV2 { redrive, through } => {
@@ -131,6 +144,7 @@ impl MessageModel {
                 self.hold(queue, redrive, through, true, self.now.wall.0)?
             }
             Operation::FinishBatch(finish) => self.finish_batch(queue, &finish)?,
+            Operation::Job(operation) => return self.run_job(queue, operation),
         }
         Ok(MessageReply::Done)
     }
@@ -143,8 +157,13 @@ impl MessageModel {
         if !queue.parks() {
             self.resume_all(&queue);
         }
+        let old = self.queues.get(&queue.queue_id()).unwrap_or(&queue);
+        if old.key_limit().rate != queue.key_limit().rate {
+            self.buckets.retain(|key, _| key.0 != queue.queue_id());
+        }
         for message in &mut self.messages {
             if message.queue == queue.queue_id()
+                && old.settings.dead_letter != queue.settings.dead_letter
                 && message.state == DeliveryState::Exhausted
                 && !message.is_spent(&queue)
             {
@@ -165,7 +184,7 @@ impl MessageModel {
         }
     }
 
-    fn send(&mut self, queue: &Queue, send: SendBatch) -> Result<Vec<Sent>, Rejection> {
+    fn send(&mut self, queue: &Queue, send: SendBatch, jobs: &[JobItem]) -> Result<Vec<Sent>, Rejection> {
         if send.version < queue.version && !send.lanes.is_empty() {
             return Err(Rejection::Outdated);
         }
@@ -177,31 +196,32 @@ impl MessageModel {
                 group: lane.group,
             };
             for item in lane.items {
-                let state = hidden_for(
-                    self.now.lease,
-                    item.delay_seconds.unwrap_or(queue.settings.delay_seconds),
+                let delay = item.delay_seconds.unwrap_or(queue.settings.delay_seconds);
+                let job = jobs.get(results.len()).copied().unwrap_or_default();
+                results.push(
+                    item.known
+                        .unwrap_or_else(|| self.send_one(queue, group.clone(), delay, job)),
                 );
-                results.push(item.known.unwrap_or_else(|| Sent {
-                    offset: self.append(queue.queue_id(), group.clone(), state, None).offset,
-                    wall: self.now.wall,
-                    duplicate: false,
-                }));
             }
         }
         Ok(results)
     }
 
-    fn expire(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
+    fn past_retention<'a>(
+        &self,
+        queue: &Queue,
+        prefixes: &'a [ExpiredPrefix],
+    ) -> impl Fn(&Message) -> bool + use<'a> {
         let cutoff = self.retention_cutoff(queue);
         let kept: Vec<LaneId> = self.stops.keys().copied().collect();
-        self.remove(queue.queue_id(), |message| {
+        move |message| {
             let Position { lane, offset } = message.position;
             let covers = |prefix: &ExpiredPrefix| {
                 prefix.lane == lane && offset < prefix.end && prefix.cutoff <= cutoff
             };
             let is_old = prefixes.iter().any(covers) || message.age.is_some_and(|age| age.since < cutoff);
-            is_old && !kept.contains(&lane)
-        });
+            is_old && !kept.contains(&lane) && !message.is_scheduled()
+        }
     }
 
     fn retention_cutoff(&self, queue: &Queue) -> WallTime {
@@ -240,6 +260,7 @@ impl MessageModel {
             last_received: LeaseTime(0),
             last_error: None,
             age,
+            job: Job::default(),
         });
         position
     }

@@ -3,6 +3,7 @@
 use laneway_core::command::{Bundle, Command, Push};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::internal::state::StateCommand;
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::StoreChange;
@@ -104,8 +105,12 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             keys.chain(of_bundle(transaction.lanes.bundle())).collect()
         }
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
-            Operation::Send(send) => send.lanes.iter().map(|lane| lane.slot).collect(),
-            Operation::Import(import) | Operation::ImportUnexpired(import) => {
+            Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+                send.lanes.iter().map(|lane| lane.slot).collect()
+            }
+            Operation::Import(import)
+            | Operation::ImportUnexpired(import)
+            | Operation::Job(JobOperation::Import(import, ..)) => {
                 import.messages.iter().map(|copy| copy.slot).collect()
             }
             Operation::Settle(settle) => settle
@@ -113,10 +118,16 @@ fn named_slots(command: &Command) -> Vec<Slot> {
                 .iter()
                 .map(|(receipt, _)| receipt.position.lane.slot())
                 .collect(),
-            Operation::Transfer(transfers) => transfers
-                .iter()
-                .map(|moved| moved.receipt.position.lane.slot())
-                .collect(),
+            Operation::Transfer(transfers) | Operation::Job(JobOperation::Transfer(transfers, _)) => {
+                transfers
+                    .iter()
+                    .map(|moved| moved.receipt.position.lane.slot())
+                    .collect()
+            }
+            Operation::Job(JobOperation::Requeue(copies)) => {
+                copies.iter().map(|copy| copy.from.lane.slot()).collect()
+            }
+            Operation::Job(JobOperation::Cancel(position)) => vec![position.lane.slot()],
             Operation::Intervene(actions) => actions.iter().map(|(at, _)| at.lane.slot()).collect(),
             _ => Vec::new(),
         },

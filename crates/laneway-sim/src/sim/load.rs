@@ -4,6 +4,7 @@ mod broker;
 mod client;
 mod convert;
 pub(super) mod growth;
+mod jobs;
 mod lifecycle;
 mod messages;
 pub(super) mod overlap;
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join3};
 use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -65,6 +66,7 @@ pub(super) struct Shared {
     pub(super) splits: Option<growth::SplitFaults>,
     pub(super) overlap: Option<overlap::Overlap>,
     pub(super) uses_state_store: bool,
+    pub(super) uses_jobs: bool,
     pub(super) data_loss: DataLoss,
     /// A client is causing the faults. The load goes on until it is done, without random ones.
     pub(super) scripted: std::cell::Cell<bool>,
@@ -145,11 +147,17 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     let scenarios = tokio::task::spawn_local({
         let (shared, client) = (Rc::clone(&shared), client.clone());
         async move {
-            let both = async || {
+            let all = async || {
                 let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
-                join(messages::run(&client), OptionFuture::from(state)).await;
+                let jobs = shared.uses_jobs.then(|| Box::pin(jobs::run(&client)));
+                join3(
+                    messages::run(&client),
+                    OptionFuture::from(state),
+                    OptionFuture::from(jobs),
+                )
+                .await;
             };
-            shared.data_loss.restart_after(both).await
+            shared.data_loss.restart_after(all).await
         }
     });
     loaded.set(true);

@@ -1,6 +1,7 @@
 //! Random message-queue commands against the engine and the model, with restores from checkpoints.
 
 mod generator;
+mod jobs;
 
 use std::collections::BTreeSet;
 
@@ -14,34 +15,60 @@ use self::generator::Generator;
 
 const STEPS: u32 = 600;
 
-/// `MESSAGE_MODEL_SEEDS` asks for a longer search.
-#[test]
-fn message_queues_match_the_model() {
-    let seeds = std::env::var("MESSAGE_MODEL_SEEDS").map_or(30, |text| text.parse().unwrap());
+/// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
+fn run(has_jobs: bool, wanted: &[&str]) {
+    let seeds = std::env::var("MESSAGE_MODEL_SEEDS").map_or(30, |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
-    for seed in 0..seeds {
-        let queue_type = if seed % 2 == 0 {
-            QueueType::Standard
-        } else {
-            QueueType::Fifo
-        };
-        let mut generator = Generator::new(seed, queue_type);
-        let mut rows = Vec::new();
-        for step in 0..STEPS {
-            let command = generator.next_command();
-            let pair = &mut generator.pair;
-            let reply = pair
-                .apply(&command)
-                .and_then(|reply| pair.compare().map(|()| reply));
-            let reply = reply.unwrap_or_else(|why| panic!("seed {seed}, step {step}: {why}\n{command:?}"));
-            seen.extend(kinds(&reply));
-            generator.observe(command, reply);
-            if generator.rng.random_ratio(1, 40) {
-                let full = rows.is_empty() || generator.rng.random_ratio(1, 4);
-                restore(&mut generator.pair.machine, &mut rows, full);
-            }
+    let failures: Vec<_> = (0..seeds)
+        .filter_map(|seed| run_seed(seed, has_jobs, &mut seen).err())
+        .collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for kind in wanted {
+        assert!(seen.contains(*kind), "no command led to {kind}: {seen:?}");
+    }
+}
+
+fn run_seed(seed: u64, has_jobs: bool, seen: &mut BTreeSet<String>) -> Result<(), String> {
+    let queue_type = if seed.is_multiple_of(2) {
+        QueueType::Standard
+    } else {
+        QueueType::Fifo
+    };
+    let mut generator = Generator::new(seed, queue_type, has_jobs);
+    let mut rows = Vec::new();
+    for step in 0..STEPS {
+        if has_jobs && step >= STEPS * 3 / 4 {
+            generator
+                .split()
+                .map_err(|why| format!("seed {seed}, split: {why}"))?;
+        }
+        let command = generator.next_command();
+        let pair = &mut generator.pair;
+        let reply = pair
+            .apply(&command)
+            .and_then(|reply| pair.compare().map(|()| reply));
+        let reply = reply.map_err(|why| format!("seed {seed}, step {step}: {why}\n{command:?}"))?;
+        seen.extend(kinds(&reply));
+        generator.observe(command, reply);
+        if generator.rng.random_ratio(1, 40) {
+            let full = rows.is_empty() || generator.partition.0 > 0 || generator.rng.random_ratio(1, 4);
+            restore(&mut generator.pair.machine, generator.partition, &mut rows, full);
         }
     }
+    Ok(())
+}
+
+#[test]
+fn job_controls_match_the_model() {
+    let changes =
+        ["Ok(())", "Err(Gone)", "Err(InFlight)", "Err(DeadLetter)"].map(|it| format!("change {it}"));
+    let mut wanted = vec!["Outdated", "receive 3", "redrive moved", "redrive rejected"];
+    wanted.extend(changes.iter().map(String::as_str));
+    run(true, &wanted);
+}
+
+#[test]
+fn message_queues_match_the_model() {
     let wanted = [
         "Ok(())",
         "Err(Expired)",
@@ -62,19 +89,22 @@ fn message_queues_match_the_model() {
         "action Parked",
         "action Leased",
     ];
-    for kind in wanted {
-        assert!(seen.contains(kind), "no command led to {kind}: {seen:?}");
-    }
+    run(false, &wanted);
 }
 
 /// Adds a checkpoint to `rows`, and replaces the machine with one loaded from them.
-fn restore(machine: &mut PartitionMachine, rows: &mut Vec<(RowKey, Option<Row>)>, full: bool) {
+fn restore(
+    machine: &mut PartitionMachine,
+    id: PartitionId,
+    rows: &mut Vec<(RowKey, Option<Row>)>,
+    full: bool,
+) {
     if full {
         rows.clear();
     }
     machine.begin_checkpoint(full);
     rows.extend(machine.checkpoint_step(100_000).rows);
-    let mut restored = PartitionMachine::new(PartitionId(0), Limits::default());
+    let mut restored = PartitionMachine::new(id, Limits::default());
     for (key, row) in rows.iter().cloned() {
         restored.load_row(key, row);
     }
@@ -96,6 +126,10 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
         MessageReply::Intervened(results) => results
             .iter()
             .map(|result| format!("action {result:?}"))
+            .collect(),
+        MessageReply::Changed(results) => results
+            .iter()
+            .map(|result| format!("change {:?}", result.map(drop)))
             .collect(),
         MessageReply::Purged(1..) => vec!["purged".into()],
         MessageReply::Imported(result) if !result.rejected.is_empty() => vec!["redrive rejected".into()],

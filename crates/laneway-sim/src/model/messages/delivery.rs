@@ -1,9 +1,10 @@
 //! Receives, and the ways in which a delivery ends.
 
+use laneway_core::internal::jobs::Grant;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
-    Backoff, Leased, MessageReply, Queue, Receipt, ReceiptError, Receive, Received, Rejection, Settle,
-    SettleAction,
+    Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
+    Settle, SettleAction,
 };
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
@@ -53,59 +54,75 @@ impl MessageModel {
         self.update_parking();
     }
 
-    pub(super) fn is_receivable(&self, queue: &Queue) -> bool {
-        !queue.settings.paused && self.has_unblocked(queue, Visible)
+    /// The highest priority among the messages that a receive would look at.
+    pub(super) fn top_priority(&self, queue: &Queue) -> Option<u8> {
+        let mut top = None;
+        for message in self
+            .of(queue)
+            .filter(|it| it.state == Visible && !queue.settings.paused)
+        {
+            if top < Some(message.priority())
+                && self.ahead_of(queue, message).next().is_none()
+                && self.key_room(queue, &message.group) > 0
+            {
+                top = Some(message.priority());
+            }
+        }
+        top
     }
 
-    pub(super) fn receive(&mut self, queue: &Queue, receive: Receive) -> Result<Received, Rejection> {
+    pub(super) fn receive(
+        &mut self,
+        queue: &Queue,
+        receive: Receive,
+        grant: Option<Grant>,
+    ) -> Result<Received, Rejection> {
+        if !self.allows(queue, grant) {
+            return Err(Rejection::Outdated);
+        }
         let in_flight = self
             .of(queue)
             .filter(|message| matches!(message.state, InFlight(_)));
         let room = receive.in_flight_max.saturating_sub(in_flight.count() as u64);
-        if room == 0 && self.is_receivable(queue) {
+        if room == 0 && self.top_priority(queue).is_some() {
             return Err(Rejection::InFlightFull);
         }
         let seconds = receive
             .visibility_seconds
             .unwrap_or(queue.settings.visibility_seconds);
-        let mut messages: Vec<Leased> = Vec::new();
-        for position in std::mem::take(&mut self.choices.received) {
-            let Some(at) = self
-                .find(queue, position)
-                .filter(|at| self.may_deliver(queue, &self.messages[*at], &messages))
-            else {
-                self.objections.push(format!("{position:?} is not deliverable"));
-                continue;
-            };
-            let message = &mut self.messages[at];
-            let nonce = receive.nonce / NONCE_STEP * NONCE_STEP + messages.len() as u64;
-            message.receives += 1;
-            if message.receives == 1 {
-                message.first_received = self.now.wall;
-            }
-            message.last_received = self.now.lease;
-            message.nonce = Some(nonce);
-            message.state = InFlight(after(self.now.lease, seconds));
-            messages.push(Leased {
-                receipt: Receipt { position, nonce },
-                receive_count: message.receives,
-                first_received: message.first_received,
-            });
-        }
+        let (skipped, now) = (std::mem::take(&mut self.choices.skipped), self.now.wall);
+        self.expire_idle(queue, |message| {
+            skipped.contains(&message.position) && message.is_past_ttl(now)
+        });
         for message in &mut self.messages {
-            if self.choices.exhausted.contains(&message.position) && message.is_spent(queue) {
+            if skipped.contains(&message.position) && message.is_spent(queue) {
                 message.state = Exhausted;
             }
         }
-        let (count, wanted) = (messages.len() as u64, room.min(receive.messages_max.into()));
-        if count > wanted
-            || count < wanted
-                && self
-                    .of(queue)
-                    .any(|message| self.may_deliver(queue, message, &messages))
+        let mut messages: Vec<Leased> = Vec::new();
+        for positions in std::mem::take(&mut self.choices.received).chunk_by(|a, b| a.lane == b.lane) {
+            if let Err(why) = self.lease(queue, positions, (receive.nonce, seconds), &mut messages) {
+                self.objections.push(format!("{positions:?} {why}"));
+            }
+        }
+        let priority_min = grant.map_or(0, |grant| grant.priority_min);
+        let is_received =
+            |message: &Message| messages.iter().any(|it| it.receipt.position == message.position);
+        if self
+            .of(queue)
+            .any(|it| it.priority() < priority_min && is_received(it))
         {
             self.objections
+                .push(format!("a receive went below priority {priority_min}"));
+        }
+        let (count, wanted) = (messages.len() as u64, room.min(receive.messages_max.into()));
+        if count > wanted || count < wanted && self.could_deliver(queue, priority_min, &messages) {
+            self.objections
                 .push(format!("a receive for {wanted} messages took {count}"));
+        }
+        if let Some(grant) = grant.filter(|grant| grant.debt_us > 0 && count > 0) {
+            let busy_until = &mut self.job_queues.entry(queue.queue_id()).or_default().busy_until;
+            *busy_until = LeaseTime(self.now.lease.0 + grant.debt_us).max(*busy_until);
         }
         let is_kept = messages
             .iter()
@@ -113,7 +130,7 @@ impl MessageModel {
         Ok(Received {
             messages,
             visible_at: self.now.wall.plus_seconds(seconds.into()),
-            retention_cutoff: if is_kept {
+            retention_cutoff: if is_kept || self.dead_letters_expired(queue) {
                 WallTime(0)
             } else {
                 self.retention_cutoff(queue)
@@ -123,7 +140,53 @@ impl MessageModel {
         })
     }
 
-    /// Whether the message may be the next one in this batch.
+    /// Adds messages of one lane to the batch, or says why the engine must not have chosen them.
+    fn lease(
+        &mut self,
+        queue: &Queue,
+        positions: &[Position],
+        (nonce, seconds): (u64, u32),
+        batch: &mut Vec<Leased>,
+    ) -> Result<(), &'static str> {
+        let first = &self.messages[self.find(queue, positions[0]).ok_or("do not exist")?];
+        let group = first.group.clone();
+        if self.key_room(queue, &group) < positions.len() as u64 {
+            return Err("exceed the limits of their key");
+        }
+        if self.could_deliver(queue, first.priority() + 1, batch) {
+            return Err("overtake a higher priority");
+        }
+        self.take_tokens(queue, &group, positions.len());
+        for &position in positions {
+            let at = self.find(queue, position);
+            let at = at.filter(|at| self.may_deliver(queue, &self.messages[*at], batch));
+            let message = &mut self.messages[at.ok_or("are not deliverable")?];
+            let nonce = nonce / NONCE_STEP * NONCE_STEP + batch.len() as u64;
+            message.receives += 1;
+            if message.receives == 1 {
+                message.first_received = self.now.wall;
+            }
+            message.last_received = self.now.lease;
+            message.nonce = Some(nonce);
+            message.state = InFlight(after(self.now.lease, seconds));
+            batch.push(Leased {
+                receipt: Receipt { position, nonce },
+                receive_count: message.receives,
+                first_received: message.first_received,
+            });
+        }
+        Ok(())
+    }
+
+    fn could_deliver(&self, queue: &Queue, priority_min: u8, batch: &[Leased]) -> bool {
+        self.of(queue).any(|message| {
+            message.priority() >= priority_min
+                && self.may_deliver(queue, message, batch)
+                && self.key_room(queue, &message.group) > 0
+        })
+    }
+
+    /// Whether the message may be the next one in this batch, if its key has room.
     fn may_deliver(&self, queue: &Queue, message: &Message, batch: &[Leased]) -> bool {
         let in_batch = |other: &Message| {
             batch
@@ -133,6 +196,7 @@ impl MessageModel {
         !queue.settings.paused
             && message.state == Visible
             && !message.is_spent(queue)
+            && !message.is_past_ttl(self.now.wall)
             && self.ahead_of(queue, message).all(in_batch)
     }
 
@@ -159,11 +223,14 @@ impl MessageModel {
         }
         let at = self.find(queue, receipt.position).ok_or(ReceiptError::Gone)?;
         let message = &mut self.messages[at];
+        // Only a receive may put a message in flight where limits apply.
+        let exceeds_limits = matches!(action, SettleAction::Visibility { seconds: 1.. })
+            && (queue.limit().is_set() || queue.key_limit().is_set());
         match message.state {
             Held => return Err(ReceiptError::Gone),
             _ if message.nonce != Some(receipt.nonce) => return Err(ReceiptError::Superseded),
             InFlight(deadline) if now < deadline => {}
-            _ if lenient && message.receives > 0 => {}
+            _ if lenient && message.receives > 0 && !exceeds_limits => {}
             _ => return Err(ReceiptError::Expired),
         }
         match action {

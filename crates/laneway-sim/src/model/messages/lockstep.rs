@@ -1,9 +1,11 @@
 //! Runs the engine and the model side by side.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use laneway_core::command::{Command, DeleteQueue};
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Queue};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::reply::{Outcome, Reply, StoreChange};
@@ -39,12 +41,12 @@ impl Lockstep {
     }
 
     /// Whether a redrive's batch keeps the partition from being split.
-    pub(crate) fn holds_batch(&self) -> bool {
+    pub fn holds_batch(&self) -> bool {
         self.model.holds_batch()
     }
 
     /// Splits both, before the split's entry begins, and returns the new partition.
-    pub(crate) fn split(&mut self, split: Split) -> Result<Self, String> {
+    pub fn split(&mut self, split: Split) -> Result<Self, String> {
         let mut machine = PartitionMachine::new(split.child, Limits::default());
         for (key, row) in self.machine.child_rows(split) {
             machine.load_row(key, Some(row));
@@ -52,9 +54,7 @@ impl Lockstep {
         machine.finish_load().map_err(|error| error.to_string())?;
         self.machine.apply(Command::Split(split));
         let slots = split.table();
-        let model = self
-            .model
-            .split_off(|position| slots.owner(position.lane.slot()) == split.child);
+        let model = self.model.split_off(|slot| slots.owner(slot) == split.child);
         Ok(Self { machine, model })
     }
 
@@ -63,6 +63,7 @@ impl Lockstep {
         let outcome = self.machine.apply(Command::Messages(command.clone()));
         self.model.choices = self.choices(command, &outcome);
         let reply = self.model.apply(command.clone());
+        self.model.release_successors();
         self.model.update_parking();
         if let Some(objection) = self.model.objections.drain(..).next() {
             return Err(objection);
@@ -90,7 +91,7 @@ impl Lockstep {
         }
         if let MessageCommand::Queue {
             queue,
-            operation: Operation::Receive(_),
+            operation: Operation::Receive(_) | Operation::Job(JobOperation::Receive(..)),
             ..
         } = command
             && let Reply::Messages(MessageReply::Received(received)) = &outcome.reply
@@ -98,12 +99,12 @@ impl Lockstep {
             choices
                 .received
                 .extend(received.messages.iter().map(|leased| leased.receipt.position));
-            for message in &self.model.messages {
+            for message in self.model.messages.iter().filter(|it| it.queue == *queue) {
+                let found = self.machine.messages().message_at(*queue, message.position);
                 if message.state == DeliveryState::Visible
-                    && self.machine.messages().state_at(*queue, message.position)
-                        == Some(DeliveryState::Exhausted)
+                    && found.is_none_or(|found| found.state() == DeliveryState::Exhausted)
                 {
-                    choices.exhausted.push(message.position);
+                    choices.skipped.push(message.position);
                 }
             }
         }
@@ -114,7 +115,49 @@ impl Lockstep {
     pub fn compare(&self) -> Result<(), String> {
         let queues: Vec<_> = self.model.queues.values().collect();
         same("queues", &self.machine.messages().queues().collect(), &queues)?;
-        queues.into_iter().try_for_each(|queue| self.compare_queue(queue))
+        queues
+            .into_iter()
+            .try_for_each(|queue| self.compare_queue(queue).and_then(|()| self.compare_jobs(queue)))
+    }
+
+    fn compare_jobs(&self, queue: &Queue) -> Result<(), String> {
+        let (id, tables, model) = (queue.queue_id(), self.machine.messages(), &self.model);
+        same("job state", tables.job_queue(id), model.job_queue(queue))?;
+        let top = model.top_priority(queue);
+        same("receivable", tables.is_receivable(id), top.is_some())?;
+        same("top priority", tables.top_priority(id), top)?;
+        let times = model
+            .of(queue)
+            .filter_map(|it| it.release_time().or_else(|| it.expiry_time()));
+        same("next due", tables.next_due_in(id), times.min())?;
+        let (mut due, mut scheduled, mut by_priority) = (Vec::new(), 0, BTreeMap::new());
+        for message in model.of(queue) {
+            due.extend(message.release_time().map(|time| (time, message.position)));
+            scheduled += u64::from(message.is_scheduled());
+            *by_priority.entry(message.priority()).or_insert(0) += 1;
+            if let Some(tag) = message.job.tag {
+                // Messages with one unique key have one id if they are sent in the same millisecond.
+                let found = tables.find_tag(id, tag).and_then(|at| model.find(queue, at));
+                same("id", found.and_then(|at| model.messages[at].job.tag), Some(tag))?;
+            }
+        }
+        due.sort_unstable();
+        let first = due.iter().take(5).filter(|(time, _)| *time <= model.now.wall);
+        same(
+            "due",
+            tables.messages_due(id, model.now.wall, 5),
+            first.map(|it| it.1).collect(),
+        )?;
+        same("scheduled", tables.scheduled(id), scheduled)?;
+        let counts = tables
+            .priority_counts(id)
+            .into_iter()
+            .map(|(priority, counts)| (priority, counts.total()));
+        same(
+            "priorities",
+            counts.filter(|it| it.1 > 0).collect(),
+            by_priority.split_off(&1),
+        )
     }
 
     fn compare_queue(&self, queue: &Queue) -> Result<(), String> {
@@ -181,7 +224,6 @@ impl Lockstep {
                     .map(|stop| (&stop.parked, &stop.correction)),
             )?;
         }
-        same("receivable", tables.is_receivable(id), model.is_receivable(queue))?;
         same(
             "dead letters due",
             tables.has_dead_letters_due(id),

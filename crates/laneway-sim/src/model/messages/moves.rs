@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::internal::jobs::MovedKey;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, Visible};
 use laneway_core::messages::{
     ActiveRedrive, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, MessageReply, Position, Queue,
@@ -51,8 +52,10 @@ impl MessageModel {
     }
 
     /// Moves the messages of some slots to a new partition, with their share of each redrive.
-    pub(super) fn split_off(&mut self, moves: impl Fn(Position) -> bool) -> Self {
+    pub(super) fn split_off(&mut self, is_moved: impl Fn(Slot) -> bool) -> Self {
+        let moves = |position: Position| is_moved(position.lane.slot());
         let mut child = self.clone();
+        child.job_queues.values_mut().for_each(|state| state.expired = 0);
         child.messages.retain(|message| moves(message.position));
         self.messages.retain(|message| !moves(message.position));
         for (kept, moved) in self.redrives.values_mut().zip(child.redrives.values_mut()) {
@@ -116,6 +119,7 @@ impl MessageModel {
         &mut self,
         queue: &Queue,
         transfers: &[Transfer],
+        keys: &[MovedKey],
     ) -> Result<MessageReply, Rejection> {
         if transfers
             .iter()
@@ -127,16 +131,22 @@ impl MessageModel {
         let results = transfers.iter().map(|Transfer { receipt, to }| {
             let at = self
                 .find(queue, receipt.position)
-                .filter(|at| self.messages[*at].state != Held)
+                .filter(|at| self.messages[*at].state != Held && !self.messages[*at].is_scheduled())
                 .ok_or(ReceiptError::Gone)?;
             if self.messages[at].nonce.unwrap_or(0) != receipt.nonce {
                 return Err(ReceiptError::Superseded);
             }
+            let Some((target, _)) = *to else {
+                self.messages.remove(at);
+                return Ok(());
+            };
+            let job = self
+                .moved_job(target, keys, receipt.position)
+                .ok_or(ReceiptError::Superseded)?;
             let mut group = self.messages.remove(at).group;
             group.source = None;
-            if let Some((target, _)) = to {
-                self.append(*target, group, Visible, None);
-            }
+            let position = self.append(target, group, Visible, None);
+            self.set_job(position, job);
             Ok(())
         });
         Ok(MessageReply::Settled {
@@ -195,6 +205,7 @@ impl MessageModel {
         {
             let destination = redrive.task.destination.or(message.group.source);
             if matches!(message.state, Visible | Delayed(_))
+                && !message.is_scheduled()
                 && (message.group.source.is_some() || !dead_letters_only)
                 && destination.is_some_and(|id| self.queues.contains_key(&id))
             {
@@ -212,6 +223,7 @@ impl MessageModel {
         queue: &Queue,
         import: Import,
         reject_expired: bool,
+        keys: &[MovedKey],
     ) -> Result<Imported, Rejection> {
         let imports = &running(&mut self.redrives, queue, import.redrive)?.imports;
         if imports
@@ -236,12 +248,17 @@ impl MessageModel {
                     }
                 }
                 Some(_) => {
+                    let Some(job) = self.moved_job(copy.queue, keys, copy.from) else {
+                        result.rejected.push(copy.from);
+                        continue;
+                    };
                     let group = LaneName {
                         slot: copy.slot,
                         source: None,
                         group: copy.group,
                     };
-                    self.append(copy.queue, group, Visible, copy.age);
+                    let position = self.append(copy.queue, group, Visible, copy.age);
+                    self.set_job(position, job);
                     result.moved += 1;
                 }
             }

@@ -80,7 +80,9 @@ impl MessageModel {
         let messages = self.messages.iter_mut();
         let later =
             messages.filter(move |message| message.position.lane == from.lane && message.position >= from);
-        later.take(BATCH_MAX).filter(|message| message.receives > 0)
+        later
+            .take(BATCH_MAX)
+            .filter(|message| message.receives > 0 || message.state == Exhausted)
     }
 
     fn reset_receives(&mut self, from: Position) {
@@ -116,6 +118,7 @@ impl MessageModel {
         let Some(at) = self
             .find(queue, position)
             .filter(|at| self.messages[*at].state != Held)
+            .filter(|at| !self.messages[*at].is_scheduled() || action == MessageAction::Delete)
         else {
             return Intervened::HeadMoved;
         };

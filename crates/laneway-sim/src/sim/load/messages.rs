@@ -57,7 +57,7 @@ pub(super) async fn run(mut connect: impl FnMut() -> Client) {
 }
 
 impl SimBroker {
-    async fn on_queue<T: 'static>(
+    pub(super) async fn on_queue<T: 'static>(
         &mut self,
         queue: &str,
         key: Option<&str>,

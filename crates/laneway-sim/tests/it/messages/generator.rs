@@ -5,7 +5,9 @@ use std::sync::Arc;
 use laneway_core::command::{Block, DeleteQueue};
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_core::internal::MessageAction;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::*;
+use laneway_core::slots::Split;
 use laneway_core::time::WallTime;
 use laneway_sim::model::messages::Lockstep;
 use rand::rngs::StdRng;
@@ -19,22 +21,52 @@ pub(super) struct Generator {
     pub(super) pair: Lockstep,
     pub(super) rng: StdRng,
     queue_type: QueueType,
-    queues: [QueueId; 3],
+    pub(super) has_jobs: bool,
+    pub(super) partition: PartitionId,
+    /// The slots that new messages go to.
+    pub(super) slots: [Slot; 2],
+    pub(super) queues: [QueueId; 3],
     receipts: Vec<(QueueId, Receipt)>,
     /// Commands that arrive late, or for a second time.
     late: Vec<MessageCommand>,
 }
 
 impl Generator {
-    pub(super) fn new(seed: u64, queue_type: QueueType) -> Self {
+    pub(super) fn new(seed: u64, queue_type: QueueType, has_jobs: bool) -> Self {
         Self {
             pair: Lockstep::new(PartitionId(0)),
             rng: StdRng::seed_from_u64(seed),
             queue_type,
+            has_jobs,
+            partition: PartitionId(0),
+            slots: [Slot(0), Slot(1)],
             queues: [QueueId(0); 3],
             receipts: Vec::new(),
             late: Vec::new(),
         }
+    }
+
+    /// Splits the partition once, and goes on with one of its halves.
+    pub(super) fn split(&mut self) -> Result<(), String> {
+        if self.slots[0] == self.slots[1] || self.pair.holds_batch() {
+            return Ok(());
+        }
+        let mut child = self.pair.split(Split {
+            initial: 1,
+            child: PartitionId(1),
+        })?;
+        for half in [&mut self.pair, &mut child] {
+            half.begin_entry(half.machine.stamps());
+            half.compare()?;
+        }
+        if self.rng.random() {
+            (self.pair, self.partition) = (child, PartitionId(1));
+        }
+        self.slots = [Slot(self.partition.0); 2];
+        self.receipts
+            .retain(|(_, receipt)| receipt.position.lane.slot() == self.slots[0]);
+        self.late.clear();
+        Ok(())
     }
 
     pub(super) fn next_command(&mut self) -> MessageCommand {
@@ -71,7 +103,9 @@ impl Generator {
                     return self.late.extend(self.rng.random_ratio(1, 10).then_some(again));
                 }
                 (
-                    Operation::Import(import) | Operation::ImportUnexpired(import),
+                    Operation::Import(import)
+                    | Operation::ImportUnexpired(import)
+                    | Operation::Job(JobOperation::Import(import, ..)),
                     MessageReply::Imported(result),
                 ) => {
                     let finish = FinishBatch {
@@ -88,7 +122,7 @@ impl Generator {
         self.late.extend(self.rng.random_ratio(1, 10).then_some(command));
     }
 
-    fn pick<T: Clone>(&mut self, values: &[T]) -> T {
+    pub(super) fn pick<T: Clone>(&mut self, values: &[T]) -> T {
         values.choose(&mut self.rng).expect("there are values").clone()
     }
 
@@ -115,7 +149,7 @@ impl Generator {
         let Some(row) = self.pair.machine.messages().queue(queue).cloned() else {
             return Some(self.create(index));
         };
-        let operation = match self.rng.random_range(0..215) {
+        let operation = match self.rng.random_range(0..if self.has_jobs { 330 } else { 215 }) {
             0 => {
                 self.pair.delete_queue(DeleteQueue {
                     queue,
@@ -131,7 +165,10 @@ impl Generator {
             26..55 => self.send(&row),
             55..110 => self.receive(),
             110..140 => self.dead_letter(queue)?,
-            200.. => self.intervene(queue)?,
+            200..215 => self.intervene(queue)?,
+            215..225 => self.expire(&row)?,
+            225..245 => self.receive(),
+            245.. => self.draw_job(&row)?,
             _ => {
                 queue = self
                     .receipts
@@ -148,7 +185,7 @@ impl Generator {
         Some(MessageCommand::Queue {
             queue,
             replay_key: keyed.then(|| self.rng.random()),
-            operation,
+            operation: self.add_controls(queue, operation),
         })
     }
 
@@ -192,6 +229,9 @@ impl Generator {
         };
         let mut patch = QueuePatch::default();
         patch.set_parks(self.rng.random_ratio(1, 3));
+        if self.has_jobs {
+            self.draw_job_settings(&mut patch);
+        }
         let entries = patch.metadata.into_iter();
         queue.settings.metadata = entries.filter_map(|(key, value)| Some((key, value?))).collect();
         self.put(queue)
@@ -209,8 +249,9 @@ impl Generator {
             duplicate: true,
         };
         let mut lanes = Vec::new();
-        let first = self.rng.random_range(0..3);
+        let first = self.rng.random_range(0..3_u16);
         for lane in first..first + self.pick(&[1, 1, 2]) {
+            let slot = self.slots[usize::from(lane % 2)];
             // The largest batch spans two pages of delivery records.
             let count = self.pick(&[1, 1, 1, 1, 2, 2, 2, 3, 3, 3, 5, 40]);
             let items = (0..count).map(|_| SendItem {
@@ -219,7 +260,7 @@ impl Generator {
                 ..SendItem::default()
             });
             lanes.push(SendLane {
-                slot: Slot(lane % 2),
+                slot,
                 group: if queue.is_fifo() {
                     lane.to_string()
                 } else {
@@ -393,7 +434,7 @@ impl Generator {
         } else {
             Operation::Import(import)
         };
-        Some(MessageCommand::on(queue, import))
+        Some(MessageCommand::on(queue, self.add_controls(queue, import)))
     }
 }
 

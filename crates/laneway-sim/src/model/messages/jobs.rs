@@ -1,0 +1,328 @@
+//! Job controls: due times, unique keys, expiry, priorities and limits.
+
+use laneway_core::ids::{MessageId, Offset, QueueId};
+use laneway_core::internal::jobs::{
+    Flag, Grant, JobItem, JobOperation, JobQueue, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue, RequeueTo,
+    SCHEDULED_GROUP, Unchanged, id_tag,
+};
+use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
+use laneway_core::messages::{
+    DeliveryState, ExpiredPrefix, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
+};
+use laneway_core::time::{LeaseTime, WallTime};
+
+use super::{Message, MessageModel, hidden_for};
+
+/// A scheduled message stays hidden until it is requeued.
+const SCHEDULED: DeliveryState = Delayed(LeaseTime(u64::MAX));
+
+/// The job controls of a message. A move to another queue drops them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Job {
+    /// Set if the partition must be able to find the message by its id.
+    pub(super) tag: Option<u64>,
+    sent: WallTime,
+    due: WallTime,
+    ttl_ms: Option<u64>,
+    unique: Option<u128>,
+    /// It waits for the other message with its unique key.
+    is_successor: bool,
+    /// `Expire` looks at a message at most once a second.
+    spared_until: WallTime,
+}
+
+fn tag(sent: WallTime, seed: u128) -> u64 {
+    id_tag(MessageId(uuid_v7(sent, seed)))
+}
+
+impl Message {
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.state == SCHEDULED
+    }
+
+    pub(super) fn priority(&self) -> u8 {
+        self.group.priority_and_key().0
+    }
+
+    fn is_idle(&self) -> bool {
+        matches!(self.state, Visible | Delayed(_))
+    }
+
+    /// When a scheduled message may be released.
+    pub(super) fn release_time(&self) -> Option<WallTime> {
+        (self.is_scheduled() && !self.job.is_successor).then_some(self.job.due)
+    }
+
+    fn ttl_end(&self) -> Option<WallTime> {
+        let ttl_ms = self.job.ttl_ms.filter(|_| !self.is_scheduled())?;
+        Some(WallTime(self.job.due.0 + ttl_ms * 1000))
+    }
+
+    pub(super) fn is_past_ttl(&self, now: WallTime) -> bool {
+        self.ttl_end().is_some_and(|end| end <= now)
+    }
+
+    /// When `Expire` next looks at it.
+    pub(super) fn expiry_time(&self) -> Option<WallTime> {
+        Some(self.ttl_end()?.max(self.job.spared_until))
+    }
+}
+
+impl MessageModel {
+    pub(super) fn run_job(
+        &mut self,
+        queue: &Queue,
+        operation: JobOperation,
+    ) -> Result<MessageReply, Rejection> {
+        let (id, now) = (queue.queue_id(), self.now.wall);
+        match operation {
+            JobOperation::Send(send, jobs) => return self.send(queue, send, &jobs).map(MessageReply::Sent),
+            JobOperation::Receive(receive, grant) => {
+                return self
+                    .receive(queue, receive, Some(grant))
+                    .map(MessageReply::Received);
+            }
+            JobOperation::Requeue(copies) => {
+                let results = copies.into_iter().map(|copy| self.requeue(queue, copy));
+                return Ok(MessageReply::Changed(results.collect()));
+            }
+            JobOperation::Cancel(position) => {
+                let removed = self.find_idle(queue, position).map(|at| self.messages.remove(at));
+                return Ok(MessageReply::Changed(vec![removed.map(|_| now)]));
+            }
+            JobOperation::Import(import, reject_expired, keys) => {
+                return self
+                    .import(queue, import, reject_expired, &keys)
+                    .map(MessageReply::Imported);
+            }
+            JobOperation::Transfer(transfers, keys) => return self.transfer(queue, &transfers, &keys),
+            JobOperation::Fence(token) => {
+                let fence = &mut self.job_queues.entry(id).or_default().fence;
+                *fence = token.max(*fence);
+            }
+            JobOperation::Expire => {
+                let is_due = |message: &Message| message.expiry_time().is_some_and(|time| time <= now);
+                self.expire_idle(queue, is_due);
+                for message in self.messages.iter_mut().filter(|it| it.queue == id && is_due(it)) {
+                    message.job.spared_until = now.plus_seconds(1);
+                }
+            }
+            JobOperation::Retention(prefixes) => self.apply_retention(queue, &prefixes),
+            JobOperation::ForgetSource(source) => {
+                self.sources.retain(|key, _| (key.0, key.2) != (id, source))
+            }
+        }
+        Ok(MessageReply::Done)
+    }
+
+    pub(super) fn job_queue(&self, queue: &Queue) -> JobQueue {
+        self.job_queues
+            .get(&queue.queue_id())
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Stores a message, unless its source or its unique key makes it a duplicate.
+    pub(super) fn send_one(&mut self, queue: &Queue, mut group: LaneName, delay: u32, item: JobItem) -> Sent {
+        let (id, now) = (queue.queue_id(), self.now.wall);
+        let duplicate = |offset, wall| Sent {
+            offset,
+            wall,
+            duplicate: true,
+        };
+        if let Some(once) = item.once {
+            let source = (id, group.slot, once.source);
+            if self.sources.get(&source) >= Some(&once.sequence) {
+                return duplicate(Offset(0), now);
+            }
+            self.sources.insert(source, once.sequence);
+        }
+        let is_indexed = item.due.is_some() || item.unique.is_some() || item.ttl_ms.is_some();
+        let mut job = Job {
+            tag: is_indexed.then(|| tag(now, item.seed)),
+            sent: now,
+            due: item
+                .due
+                .map_or_else(|| now.plus_seconds(delay.into()), |due| due.resolve(now)),
+            ttl_ms: item.ttl_ms,
+            unique: item.unique.map(|_| item.seed),
+            ..Job::default()
+        };
+        let mut replaces = false;
+        if let Some(latest) = self.holders(id, job.unique).max_by_key(|it| it.job.is_successor) {
+            if item.unique == Some(OnDuplicate::Ignore) {
+                return duplicate(latest.position.offset, latest.job.sent);
+            }
+            if latest.is_idle() {
+                (job.tag, job.sent, replaces) = (latest.job.tag, latest.job.sent, true);
+                let replaced = latest.position;
+                self.remove(id, |message| message.position == replaced);
+            }
+            job.is_successor = self.holders(id, job.unique).next().is_some();
+        }
+        let mut state = hidden_for(self.now.lease, delay);
+        if item.due.is_some() || job.is_successor {
+            (group.group, state) = (SCHEDULED_GROUP.to_owned(), SCHEDULED);
+        }
+        let position = self.append(id, group, state, None);
+        self.set_job(position, job);
+        Sent {
+            offset: position.offset,
+            wall: job.sent,
+            duplicate: replaces,
+        }
+    }
+
+    pub(super) fn set_job(&mut self, position: Position, job: Job) {
+        if let Some(message) = self.messages.iter_mut().rfind(|it| it.position == position) {
+            message.job = job;
+        }
+    }
+
+    fn holders(&self, queue: QueueId, key: Option<u128>) -> impl Iterator<Item = &Message> {
+        let messages = self.messages.iter().take_while(move |_| key.is_some());
+        messages.filter(move |message| message.queue == queue && message.job.unique == key)
+    }
+
+    /// The job controls of a message that is to move into `queue`, or `None` if its unique key is taken there.
+    pub(super) fn moved_job(&self, queue: QueueId, keys: &[MovedKey], from: Position) -> Option<Job> {
+        let Some(moved) = keys.iter().find(|moved| moved.from == from) else {
+            return Some(Job::default());
+        };
+        let sent = moved.sent.unwrap_or(self.now.wall);
+        self.holders(queue, Some(moved.key))
+            .next()
+            .is_none()
+            .then(|| Job {
+                tag: Some(tag(sent, moved.key)),
+                sent,
+                unique: Some(moved.key),
+                ..Job::default()
+            })
+    }
+
+    /// Follows every command: a successor is due once it is alone with its key.
+    pub(super) fn release_successors(&mut self) {
+        for at in 0..self.messages.len() {
+            let Message { queue, job, .. } = self.messages[at];
+            if job.is_successor && self.holders(queue, job.unique).count() == 1 {
+                let due = job.due.max(self.now.wall);
+                self.messages[at].job = Job {
+                    due,
+                    is_successor: false,
+                    ..job
+                };
+            }
+        }
+    }
+
+    fn find_idle(&self, queue: &Queue, position: Position) -> Result<usize, Unchanged> {
+        let at = self.find(queue, position).ok_or(Unchanged::Gone)?;
+        self.messages[at]
+            .is_idle()
+            .then_some(at)
+            .ok_or(Unchanged::InFlight)
+    }
+
+    fn requeue(&mut self, queue: &Queue, copy: Requeue) -> Result<WallTime, Unchanged> {
+        let (at, now) = (self.find_idle(queue, copy.from)?, self.now.wall);
+        let message = &self.messages[at];
+        let (group, state, due) = match (copy.to, message.release_time()) {
+            (RequeueTo::Ready(group), Some(due)) if due <= now => (group, Visible, due),
+            (RequeueTo::Ready(_), _) => return Err(Unchanged::Gone),
+            (RequeueTo::Later(_), _) if message.group.source.is_some() => return Err(Unchanged::DeadLetter),
+            (RequeueTo::Later(due), _) => (SCHEDULED_GROUP.to_owned(), SCHEDULED, due.resolve(now)),
+        };
+        let old = self.messages.remove(at);
+        let position = self.append(old.queue, LaneName { group, ..old.group }, state, None);
+        let job = Job {
+            tag: Some(copy.tag),
+            sent: copy.sent,
+            due,
+            spared_until: WallTime(0),
+            ..old.job
+        };
+        self.set_job(position, job);
+        Ok(due)
+    }
+
+    pub(super) fn dead_letters_expired(&self, queue: &Queue) -> bool {
+        queue.has(Flag::DeadLetterOnExpiry) && self.dead_letter_queue(queue).is_some() && !queue.parks()
+    }
+
+    /// Drops the chosen messages or marks them for the dead-letter queue. One that is in flight may finish.
+    pub(super) fn expire_idle(&mut self, queue: &Queue, is_chosen: impl Fn(&Message) -> bool) {
+        let (id, moves) = (queue.queue_id(), self.dead_letters_expired(queue));
+        self.messages.retain_mut(|message| {
+            let expires = message.queue == id && message.is_idle() && is_chosen(message);
+            if expires {
+                (message.state, message.last_error) = (Exhausted, Some(REASON_EXPIRED.to_owned()));
+                self.job_queues.entry(id).or_default().expired += 1;
+            }
+            moves || !expires
+        });
+    }
+
+    fn apply_retention(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
+        let is_old = self.past_retention(queue, prefixes);
+        if self.dead_letters_expired(queue) {
+            self.expire_idle(queue, is_old);
+        } else {
+            let dropped = self.remove(queue.queue_id(), is_old);
+            self.job_queues.entry(queue.queue_id()).or_default().expired += dropped;
+        }
+    }
+
+    /// A queue with limits or priorities needs a grant, which must follow its settings and its latest fence.
+    pub(super) fn allows(&self, queue: &Queue, grant: Option<Grant>) -> bool {
+        let Some(grant) = grant else {
+            return !queue.limit().is_set() && !queue.has(Flag::Priorities);
+        };
+        grant.version >= queue.version
+            && grant
+                .token
+                .is_none_or(|token| token >= self.job_queue(queue).fence)
+    }
+
+    /// How many more messages the limits of this group's key allow now.
+    pub(super) fn key_room(&self, queue: &Queue, group: &LaneName) -> u64 {
+        let (limit, key) = (queue.key_limit(), group.priority_and_key().1);
+        if key.is_empty() {
+            return u64::MAX;
+        }
+        let in_flight = self.of(queue).filter(|it| {
+            matches!(it.state, InFlight(_))
+                && (it.group.slot, it.group.priority_and_key().1) == (group.slot, key)
+        });
+        let room = limit
+            .in_flight_max
+            .map(|max| u64::from(max).saturating_sub(in_flight.count() as u64));
+        let tokens = limit
+            .rate
+            .map(|rate| rate.available(self.key_debt_us(queue, group)).into());
+        room.into_iter().chain(tokens).min().unwrap_or(u64::MAX)
+    }
+
+    fn key_debt_us(&self, queue: &Queue, group: &LaneName) -> u64 {
+        let key = (
+            queue.queue_id(),
+            group.slot,
+            group.priority_and_key().1.to_owned(),
+        );
+        let full_at = self.buckets.get(&key);
+        full_at.map_or(0, |time| time.0.saturating_sub(self.now.lease.0))
+    }
+
+    pub(super) fn take_tokens(&mut self, queue: &Queue, group: &LaneName, tokens: usize) {
+        if let Some(rate) = queue.key_limit().rate {
+            let tokens = u32::try_from(tokens).expect("at most one batch");
+            let full_at = LeaseTime(self.now.lease.0 + rate.spend(self.key_debt_us(queue, group), tokens));
+            let key = (
+                queue.queue_id(),
+                group.slot,
+                group.priority_and_key().1.to_owned(),
+            );
+            self.buckets.insert(key, full_at);
+        }
+    }
+}
