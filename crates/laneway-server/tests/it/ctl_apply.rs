@@ -151,6 +151,12 @@ fn errors_name_their_line_and_change_nothing() {
         let error = ctl.run(1, "apply -f -", &FILE.replace(from, to));
         assert!(error.contains(expected), "{to}: {error}");
     }
+    assert_eq!(ctl.ok("export"), "queues = []\n");
+}
+
+#[test]
+fn yaml_and_json_errors_name_their_cause() {
+    let ctl = Ctl::start();
     let mut bomb = "a0: &a0 [x, x]\n".to_owned();
     for level in 1..40 {
         bomb += &format!("a{level}: &a{level} [*a{0}, *a{0}]\n", level - 1);

@@ -196,15 +196,7 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         {
             "queue is a fifo queue, which cannot subscribe to a standard topic"
         }
-        Kind::Subscription if has("filter") => {
-            let scope = if get("filterScope") == "body" {
-                Scope::Body
-            } else {
-                Scope::Attributes
-            };
-            let policy = FilterPolicy::parse(&get("filter").to_string(), scope);
-            return policy.map(drop).map_err(|problem| format!("filter: {problem}"));
-        }
+        Kind::Subscription if has("filter") => return filter(fields),
         Kind::Schedule
             if has("lane") && (is_for_standard || has("message.groupId") || has("message.ttl")) =>
         {
@@ -216,4 +208,15 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         _ => return Ok(()),
     };
     Err(problem.to_owned())
+}
+
+fn filter(fields: &Fields) -> Result<(), String> {
+    let is_for_body = field(fields, "filterScope") == "body";
+    let scope = if is_for_body {
+        Scope::Body
+    } else {
+        Scope::Attributes
+    };
+    let policy = FilterPolicy::parse(&field(fields, "filter").to_string(), scope);
+    policy.map(drop).map_err(|problem| format!("filter: {problem}"))
 }
