@@ -148,9 +148,8 @@ fn filter(input: &[u8]) {
         if let Ok(policy) = FilterPolicy::parse(policy, scope) {
             let expected = usize::from(policy.matches(&subject));
             let index = FilterIndex::new([(Some(policy), ())]);
-            assert_eq!(
-                index.matching(&subject).len(),
-                expected,
+            assert!(
+                index.matching(&subject).len() == expected || subject.is_too_costly(),
                 "the index differs from the policy"
             );
         }

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use self::condition::Condition;
 pub use self::index::FilterIndex;
+pub(crate) use self::subject::COMPARISONS_MAX;
 pub use self::subject::Subject;
 use self::subject::any_item;
 
@@ -70,7 +71,7 @@ impl FilterPolicy {
     }
 
     pub fn matches(&self, subject: &Subject<'_>) -> bool {
-        let holds = |root: &Value| root.is_object() && all_hold(&self.rules, root);
+        let holds = |root: &Value| root.is_object() && all_hold(&self.rules, root, subject);
         self.rules.is_empty() || holds(subject.json(self.scope))
     }
 }
@@ -115,21 +116,23 @@ fn combinations(rules: &[Rule], depth: usize) -> usize {
 }
 
 /// A `parent` that is not an object has no keys.
-fn all_hold(rules: &[Rule], parent: &Value) -> bool {
+fn all_hold(rules: &[Rule], parent: &Value, subject: &Subject<'_>) -> bool {
     rules.iter().all(|rule| match rule {
         Rule::Leaf(key, conditions) => match parent.get(key) {
             Some(value) => any_item(value, &mut |item| {
                 let item = item.into();
-                conditions.iter().any(|condition| condition.accepts(&item))
+                subject.spend(conditions.len()) || conditions.iter().any(|condition| condition.accepts(&item))
             }),
             None => conditions.iter().any(Condition::accepts_absence),
         },
         Rule::Nested(key, rules) => match parent.get(key) {
             Some(value) if value.as_array().is_none_or(|items| !items.is_empty()) => {
-                any_item(value, &mut |item| all_hold(rules, item))
+                any_item(value, &mut |item| {
+                    subject.spend(rules.len()) || all_hold(rules, item, subject)
+                })
             }
-            _ => all_hold(rules, &Value::Null),
+            _ => all_hold(rules, &Value::Null, subject),
         },
-        Rule::Or(branches) => branches.iter().any(|rules| all_hold(rules, parent)),
+        Rule::Or(branches) => branches.iter().any(|rules| all_hold(rules, parent, subject)),
     })
 }

@@ -9,8 +9,8 @@ use laneway_node::internal::Job;
 use laneway_node::messages::{MessageId, NewMessage, SentMessage};
 
 use crate::directory::Routes;
-use crate::error::Result;
-use crate::filter::Subject;
+use crate::error::{Error, Result};
+use crate::filter::{COMPARISONS_MAX, Subject};
 use crate::ids::{hash_hex, new_id, sha256_hex};
 use crate::queues::{Holder, holding_project, named};
 use crate::record::{Record, Target};
@@ -92,6 +92,12 @@ impl Publisher {
             }
             let subject = Subject::new(message.body.as_bytes(), &message.attributes);
             let matching = self.routes.index().matching(&subject);
+            if subject.is_too_costly() {
+                plans.push(Err(Error::invalid(format!(
+                    "the topic's filter policies need over {COMPARISONS_MAX} comparisons for the arrays of this message"
+                ))));
+                continue;
+            }
             let targets: Vec<_> = matching.into_iter().map(|one| Target::of(one)).collect();
             // A FIFO topic needs the inbox for its deduplication and sequence numbers, even without a subscriber.
             let is_stored = topic.is_fifo() || !targets.is_empty();

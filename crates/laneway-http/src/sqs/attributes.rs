@@ -65,7 +65,7 @@ pub(super) fn set_encryption(call: &Call, queue: &str, patch: &mut QueuePatch) {
     } else {
         tracing::warn!(
             ?queue,
-            "SqsManagedSseEnabled has no effect: it needs encryption_key_file on every node, and feature level 3"
+            "ignored SqsManagedSseEnabled: it needs encryption_key_file on every node, and feature level 3"
         );
     }
 }

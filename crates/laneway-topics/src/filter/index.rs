@@ -67,7 +67,7 @@ impl<T> FilterIndex<T> {
         let mut missing = self.required.clone();
         for (root, scope) in [(&self.attributes, Scope::Attributes), (&self.body, Scope::Body)] {
             if !root.children.is_empty() {
-                root.visit(subject.json(scope), &mut missing);
+                root.visit(subject.json(scope), &mut missing, subject);
             }
         }
         let mut found = Vec::new();
@@ -116,10 +116,13 @@ impl Field {
         self.children.entry(key.to_owned()).or_default()
     }
 
-    fn visit(&self, value: &Value, missing: &mut [u32]) {
+    fn visit(&self, value: &Value, missing: &mut [u32], subject: &Subject<'_>) {
         any_item(value, &mut |value| {
             let item = Item::from(value);
             let exact = item.scalar.as_ref().and_then(|scalar| self.exact.get(scalar));
+            if subject.spend(1 + exact.map_or(0, Vec::len) + self.others.len()) {
+                return true;
+            }
             for mark in exact.into_iter().flatten() {
                 missing[mark.entry] &= !mark.bit;
             }
@@ -130,7 +133,7 @@ impl Field {
             }
             for (key, value) in value.as_object().into_iter().flatten() {
                 if let Some(child) = self.children.get(key) {
-                    child.visit(value, missing);
+                    child.visit(value, missing, subject);
                 }
             }
             false

@@ -2,11 +2,15 @@
 
 use std::fmt;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use laneway_node::messages::Attribute;
 use serde_json::{Map, Value};
 
 use super::Scope;
+
+/// Each item of an array meets each condition on its key, so one message could otherwise hold a thread for minutes.
+pub(crate) const COMPARISONS_MAX: usize = 2_000_000;
 
 /// Each part is parsed once, when the first policy needs it.
 pub struct Subject<'a> {
@@ -14,6 +18,7 @@ pub struct Subject<'a> {
     attributes: &'a [Attribute],
     body_json: OnceLock<Value>,
     attributes_json: OnceLock<Value>,
+    comparisons: AtomicUsize,
 }
 
 impl<'a> Subject<'a> {
@@ -23,7 +28,18 @@ impl<'a> Subject<'a> {
             attributes,
             body_json: OnceLock::new(),
             attributes_json: OnceLock::new(),
+            comparisons: AtomicUsize::new(0),
         }
+    }
+
+    /// If so, matching stopped early and its result means nothing.
+    pub fn is_too_costly(&self) -> bool {
+        self.comparisons.load(Relaxed) > COMPARISONS_MAX
+    }
+
+    /// Counts `comparisons`, and returns whether matching must stop.
+    pub(super) fn spend(&self, comparisons: usize) -> bool {
+        self.comparisons.fetch_add(comparisons, Relaxed) + comparisons > COMPARISONS_MAX
     }
 
     /// Null for a body that is not JSON, or that nests deeper than serde_json's 128 levels.

@@ -181,3 +181,19 @@ fn limits_are_exact() {
     });
     check(POLICY_BYTES_MAX - 10, &|bytes| json!({"a": ["x".repeat(bytes)]}));
 }
+
+#[test]
+fn long_arrays_stop_the_matching_of_many_policies() {
+    let short = json!({ "a": vec!["x"; 100] }).to_string();
+    let long = json!({ "a": vec!["x"; 50_000] }).to_string();
+    // The index evaluates the first policy, and leaves the second to `matches`.
+    for policy in [r#"{"a":[{"prefix":"y"}]}"#, r#"{"a":[{"exists":false}]}"#] {
+        let policy = FilterPolicy::parse(policy, Scope::Body).unwrap();
+        let index = FilterIndex::new((0..2000).map(|number| (Some(policy.clone()), number)));
+        let subject = Subject::new(short.as_bytes(), &[]);
+        assert!(index.matching(&subject).is_empty() && !subject.is_too_costly());
+        let subject = Subject::new(long.as_bytes(), &[]);
+        index.matching(&subject);
+        assert!(subject.is_too_costly());
+    }
+}
