@@ -60,7 +60,9 @@ export async function jobs(cluster, tab) {
   await tab.scenario('a topic shows a failing subscription, takes a test message and is deleted', async () => {
     await cluster.api('/v1/topics', { name: 'events' });
     await cluster.api('/v1/topics/events/subscriptions', { queue: 'reports', filter: { data: [MARKUP] } });
+    await cluster.api('/v1/queues', { name: 'gone' });
     await cluster.api('/v1/topics/events/subscriptions', { queue: 'gone' });
+    await cluster.api('/v1/queues/gone', undefined, 'DELETE');
     await tab.click('link', 'Topics');
     await tab.audit('topics');
     await tab.click('link', 'events');

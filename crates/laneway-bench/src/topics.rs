@@ -79,6 +79,7 @@ async fn filters(args: &Args, cluster: &Cluster, queues: &MessageQueues, count: 
     }
     for at in 0..SUBSCRIPTIONS {
         let name = format!("customer-{at}");
+        queues.create(&name).await?;
         tokio::try_join!(
             subscribe(queues, "values", &name, json!({"customer": [name]})),
             subscribe(queues, "prefixes", &name, json!({"customer": [{"prefix": name}]})),

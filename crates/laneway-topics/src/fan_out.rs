@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use laneway_node::internal::Job;
 use laneway_node::messages::{
     Error, ErrorCode, MessageId, NewMessage, Queue, QueueRef, ResourceId, SettleAction,
 };
@@ -199,11 +200,15 @@ impl Topics {
         let _room = self.room_for(deliveries).await;
         let send = async {
             let is_fifo = self.messages().resolve(queue).await?.is_fifo();
-            let copies = deliveries
-                .iter()
-                .map(|delivery| render(*delivery, is_fifo))
-                .collect();
-            self.messages().send(queue, copies, None).await
+            let copy = |delivery: &Delivery<'_>| {
+                let job = Job {
+                    encrypts: delivery.notification.record.is_encrypted,
+                    ..Job::default()
+                };
+                (render(*delivery, is_fifo), job)
+            };
+            let copies = deliveries.iter().map(copy).collect();
+            self.messages().send_jobs(queue, copies, None).await
         };
         let too_slow = |_| {
             Err(Error::new(

@@ -33,6 +33,9 @@ pub(super) async fn write(
             call.messages().require_jobs("limits").await?;
         }
     }
+    if patch.dead_letter == Some(None) {
+        patch.set_flag(Flag::DeadLetterOnExpiry, false);
+    }
     for (field, flag, given) in [
         (
             "deadLetterOnExpiry",

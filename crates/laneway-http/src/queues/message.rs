@@ -151,7 +151,13 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
     let id =
         id.map_err(|_| ApiError::bad_request(format!("messageId {} is not a message's id", quoted(&text))))?;
     call.messages().require_jobs("changing a message").await?;
-    let (class, code, message) = match Box::pin(call.messages().change_message(&queue, id, due)).await? {
+    let may_purge = call.caller().check(Permission::Purge);
+    let change = call.messages().change_message(&queue, id, due, may_purge.is_ok());
+    let changed = Box::pin(change).await?;
+    if due.is_none() && changed == Err(Unchanged::DeadLetter) {
+        may_purge?;
+    }
+    let (class, code, message) = match changed {
         Ok(due) => return Ok((id, due)),
         Err(Unchanged::Gone) => (
             ErrorClass::NotFound,

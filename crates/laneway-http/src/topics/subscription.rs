@@ -3,6 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use laneway_node::messages::{ErrorCode, QueueKey, QueueRef};
 use laneway_topics::internal::{
     Endpoint, Error, RetryPolicy, Subscription, SubscriptionSettings, SubscriptionStatus,
 };
@@ -12,7 +13,7 @@ use laneway_wire::topics as wire;
 use super::{check_subscription, read, visible_url};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::Segments;
+use crate::names::{Segments, quoted};
 use crate::queues::call::{Call, NoFields, PAGING};
 use crate::{json, stamp};
 
@@ -21,6 +22,8 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     let body: wire::TopicSubscriptionRequest = call.body()?;
     let endpoint = endpoint(&body)?.ok_or_else(|| ApiError::bad_request("queue or url is required"))?;
     check_change(&call, &topic.name, &endpoint, &body)?;
+    require_queue(&call, "queue", body.queue.clone()).await?;
+    require_queue(&call, "deadLetterQueue", body.dead_letter_queue.clone().value()).await?;
     let topics = call.gateway.topics()?;
     let subscribe = topics.subscribe(&topic, endpoint, None, |settings| edit(settings, &body));
     let (subscription, created) = Box::pin(subscribe).await?;
@@ -62,6 +65,7 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
     if endpoint(&body)?.is_some_and(|given| given != found.endpoint) {
         return Err(ApiError::bad_request("queue and url cannot be changed"));
     }
+    require_queue(&call, "deadLetterQueue", body.dead_letter_queue.clone().value()).await?;
     let topics = call.gateway.topics()?;
     let update = topics.update_subscription(&found.topic.project, found.id, |settings| edit(settings, &body));
     let updated = Box::pin(update).await?;
@@ -116,6 +120,20 @@ fn check_change(
         return Err(ApiError::bad_request("retry applies only to a url"));
     }
     Ok(())
+}
+
+/// SNS accepts a queue that does not exist. Here a mistyped name must not drop every copy.
+async fn require_queue(call: &Call, field: &str, name: Option<String>) -> Result<(), ApiError> {
+    let Some(name) = name else { return Ok(()) };
+    let problem = format!("{field} {} is not the name of a message queue", quoted(&name));
+    let queue = QueueRef {
+        project: call.caller().project().to_owned(),
+        key: QueueKey::Name(name),
+    };
+    match call.messages().resolve(&queue).await {
+        Err(error) if error.code == ErrorCode::QueueNotFound => Err(ApiError::bad_request(problem)),
+        found => Ok(found.map(drop)?),
+    }
 }
 
 fn edit(settings: &mut SubscriptionSettings, body: &wire::TopicSubscriptionRequest) {

@@ -4,7 +4,7 @@ use laneway_core::access::{AccessCommand, AccessReply, ApiKey, ApiKeyId, KeySpec
 
 use super::{Access, MasterKey, credentials};
 use crate::api::RequestError;
-use crate::messages::DEFAULT_PROJECT;
+use crate::quotas::DEFAULT_PROJECT;
 
 /// A token that becomes the admin key `initial-admin`, if it is used before any other key is created.
 pub fn initial_admin_token(master: &MasterKey) -> String {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use laneway_core::access::{ApiKey, ApiKeyId};
 
 use super::Permission;
-use crate::messages::DEFAULT_PROJECT;
+use crate::quotas::DEFAULT_PROJECT;
 
 /// Why a principal may not do something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

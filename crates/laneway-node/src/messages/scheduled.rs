@@ -126,12 +126,14 @@ impl Leader<'_> {
 
 impl Messages {
     /// Moves a message that is not in flight to another time, or with `None` deletes it. Returns when it is due.
+    /// A dead letter is never moved, and deleted only with `deletes_dead_letter`.
     #[doc(hidden)]
     pub async fn change_message(
         &self,
         queue: &QueueRef,
         id: MessageId,
         due: Option<Due>,
+        deletes_dead_letter: bool,
     ) -> Result<Result<WallTime, Unchanged>, Error> {
         due.map_or(Ok(()), |due| self.check_due(due))?;
         self.check_level("changing a message").await?;
@@ -146,6 +148,7 @@ impl Messages {
                 version: queue.version,
                 position,
                 due,
+                deletes_dead_letter,
             };
             match Box::pin(self.router.at_slot(position.lane.slot(), change)).await? {
                 MessageReply::Changed(results) if results == [Err(Unchanged::Gone)] => {}
@@ -177,6 +180,7 @@ pub(crate) struct ChangeMessage {
     position: Position,
     /// `None` deletes the message.
     due: Option<Due>,
+    deletes_dead_letter: bool,
 }
 
 impl AtLeader for ChangeMessage {
@@ -189,9 +193,17 @@ impl AtLeader for ChangeMessage {
             version,
             position,
             due,
+            deletes_dead_letter,
         } = self;
         let leader = Leader::at_version(replicas, group, version).await?;
         let Some(due) = due else {
+            let is_dead_letter = leader.query(move |tables, _| {
+                let lane = tables.lane(queue, position.lane);
+                lane.is_some_and(|lane| lane.name.source.is_some())
+            });
+            if !deletes_dead_letter && is_dead_letter.await? {
+                return Ok(MessageReply::Changed(vec![Err(Unchanged::DeadLetter)]));
+            }
             return leader
                 .run(queue, Operation::Job(JobOperation::Cancel(position)))
                 .await;

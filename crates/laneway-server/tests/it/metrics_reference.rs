@@ -51,6 +51,7 @@ fn scrape() -> [(&'static str, String); 2] {
         http.request(method, cluster.url("https", 1) + route)
             .bearer_auth(cluster.read("admin.token").trim())
     };
+    let too_large = format!(r#"{{"messages":[{{"body":"{}"}}]}}"#, "a".repeat(2000));
     for (route, body) in [
         ("/v1/queues", r#"{"name":"slow","limits":{"maxInFlight":1}}"#),
         (
@@ -58,10 +59,11 @@ fn scrape() -> [(&'static str, String); 2] {
             r#"{"messages":[{"body":"a","priority":1}]}"#,
         ),
         ("/v1/topics", r#"{"name":"t"}"#),
-        ("/v1/topics/t/subscriptions", r#"{"queue":"missing"}"#),
-        ("/v1/topics/t/messages", r#"{"messages":[{"body":"a"}]}"#),
+        ("/v1/queues", r#"{"name":"small","maxMessageBytes":1024}"#),
+        ("/v1/topics/t/subscriptions", r#"{"queue":"small"}"#),
+        ("/v1/topics/t/messages", &too_large),
     ] {
-        let post = request(reqwest::Method::POST, route).body(body);
+        let post = request(reqwest::Method::POST, route).body(body.to_owned());
         assert_eq!(block_on(async { post.send().await }).unwrap().status(), 201);
     }
     let rate = "/api/v1/consumer-groups/g/queues/orders/rate";

@@ -102,6 +102,25 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_dead_letter_needs_the_permission_to_purge() {
+    let (broker, node) = &start().await;
+    let operator = &key(node, "a", "operator", None).await;
+    let writer = &key(node, "a", "read-write", None).await;
+    let call = async |line, body| call_with(broker, operator, line, body).await.json();
+    call("POST", json!({"name": "dead"})).await;
+    let redrive = json!({"deadLetterQueue": "dead", "maxReceiveCount": 1});
+    call("POST", json!({"name": "q", "redrive": redrive})).await;
+    call("POST /q/messages", json!({"messages": [{"body": "a"}]})).await;
+    let message = &call("POST /q/receive", json!({})).await["messages"][0];
+    call("POST /q/dead-letter", json!({"receipts": [message["receipt"]]})).await;
+    let dead = &call("POST /dead/receive", json!({"waitTime": 20})).await["messages"][0];
+    call("POST /dead/release", json!({"receipts": [dead["receipt"]]})).await;
+    let line = &format!("DELETE /dead/messages/{}", dead["messageId"].as_str().unwrap());
+    call_with(broker, writer, line, json!({})).await.expect(403);
+    call_with(broker, operator, line, json!({})).await.expect(204);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peek_purge_and_deletion_are_audited_by_queue_name() {
     let broker = &Broker::start().await;
     let queue = create(broker, json!({"name": "q"})).await;

@@ -165,6 +165,8 @@ async fn expired_message_is_dead_lettered_with_its_priority() {
         get(broker, "/q").await["jobs"],
         json!({"scheduled": 1, "expired": 1, "priorities": [], "throttledBy": []})
     );
+    let changed = call(broker, "PATCH /q", json!({"redrive": null})).await;
+    assert_eq!(changed.expect(200).json()["deadLetterOnExpiry"], false);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -272,6 +274,8 @@ async fn throttled_key_is_named_and_delays_no_other() {
         column(&peek(broker, "q").await, "/waitingFor"),
         json!([null, "keyMaxInFlight", null])
     );
+    let is_aged = |queue: &Value| queue["approximate"]["oldestVisibleAgeMs"].as_u64() > Some(0);
+    broker.until("/v1/queues/q", is_aged).await;
     let series = r#"laneway_throttled_seconds_total{project="default",queue="q",limit="keyMaxInFlight"} "#;
     eventually(async || {
         let page = broker.get("/metrics/prometheus").await.body;

@@ -159,7 +159,7 @@ async fn full_fifo_queue_delays_no_other_and_catches_up_in_order_after_a_crash()
 
 #[tokio::test]
 async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
-    let cluster = Cluster::start(1, "t", &["q", "dead"]).await;
+    let cluster = Cluster::start(1, "t", &["q", "dead", "gone", "lost", "picky"]).await;
     let kept = json!({"queue": "gone", "raw": true, "deadLetterQueue": "dead"});
     let kept = cluster.subscribe("t", kept).await;
     cluster.subscribe("t", json!({"queue": "lost"})).await;
@@ -167,6 +167,11 @@ async fn copies_for_a_missing_queue_are_dead_lettered_or_counted() {
     cluster
         .subscribe("t", json!({"queue": "picky", "filter": {"a": ["b"]}}))
         .await;
+    for queue in ["gone", "lost"] {
+        cluster.admins[0]
+            .expect(204, &format!("DELETE /v1/queues/{queue}"))
+            .await;
+    }
     cluster.publish("t", json!([{"body": "a"}])).await;
     for queue in ["q", "dead"] {
         assert_eq!(column(&cluster.receive(queue, 1).await, "body"), ["a"]);
@@ -221,14 +226,14 @@ async fn url_is_retried_as_its_policy_says() {
 
 #[tokio::test]
 async fn message_for_an_encrypted_queue_is_never_stored_in_plain_text() {
-    let cluster = Cluster::start(1, "t", &["plain"]).await;
-    let queue = r#"POST /v1/queues {"name":"sealed","encryptionEnabled":true}"#;
+    let cluster = Cluster::start(1, "t", &["plain", "dead"]).await;
+    let queue = r#"POST /v1/queues {"name":"sealed","encryptionEnabled":true,"maxMessageBytes":1024}"#;
     cluster.admins[0].expect(201, queue).await;
     for (queue, body) in [("sealed", "a secret text"), ("plain", "a public text")] {
         cluster
             .subscribe(
                 "t",
-                json!({"queue": queue, "raw": true, "filter": {"to": [queue]}}),
+                json!({"queue": queue, "raw": true, "filter": {"to": [queue]}, "deadLetterQueue": "dead"}),
             )
             .await;
         cluster
@@ -236,6 +241,10 @@ async fn message_for_an_encrypted_queue_is_never_stored_in_plain_text() {
             .await;
         assert_eq!(column(&cluster.receive(queue, 1).await, "body"), [body]);
     }
+    let too_large = "a secret text".repeat(100);
+    let message = json!({"body": too_large, "attributes": {"to": "sealed"}});
+    cluster.publish("t", json!([message])).await;
+    assert_eq!(column(&cluster.receive("dead", 1).await, "body"), [too_large]);
     assert!(occurrences(cluster.dir.path(), "a public text") > 0);
     assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
 }

@@ -24,7 +24,7 @@ async fn key(admin: &Http, role: &str, mut spec: Value) -> Http {
 
 #[tokio::test]
 async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
-    let cluster = Cluster::start(1, "t", &["q.fifo"]).await;
+    let cluster = Cluster::start(1, "t", &["q", "q.fifo"]).await;
     let path = cluster
         .subscribe("t", json!({"queue": "q", "filter": {"a": ["b"]}}))
         .await;
@@ -50,6 +50,8 @@ async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
         200 "raw":false POST /v1/topics/t/subscriptions {"queue":"q","filter":{"a":["b"]}}
         409 subscription_exists POST /v1/topics/t/subscriptions {"queue":"q","raw":true}
         400 fifo POST /v1/topics/t/subscriptions {"queue":"q.fifo"}
+        400 typo POST /v1/topics/t/subscriptions {"queue":"typo"}
+        400 deadLetterQueue PATCH $S {"deadLetterQueue":"typo"}
         400 both POST /v1/topics/t/subscriptions {"queue":"r","url":"http://127.0.0.1:1/"}
         400 blocked POST /v1/topics/t/subscriptions {"url":"http://127.0.0.2:1/"}
         400 queues POST /v1/topics/u.fifo/subscriptions {"url":"http://127.0.0.1:1/"}
@@ -70,7 +72,7 @@ async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
 
 #[tokio::test]
 async fn keys_are_held_to_their_role_patterns_and_project() {
-    let cluster = Cluster::start(1, "mine", &[]).await;
+    let cluster = Cluster::start(1, "mine", &["mine-q"]).await;
     let admin = &cluster.admins[0];
     admin.expect(201, r#"POST /v1/topics {"name":"theirs"}"#).await;
     let hook = json!({"url": "http://127.0.0.1:1/token", "filter": {"never": [1]}});
@@ -115,7 +117,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
 
 #[tokio::test]
 async fn backlogs_count_against_the_quota_and_go_with_their_subscription() {
-    let cluster = Cluster::start(1, "t", &["q"]).await;
+    let cluster = Cluster::start(1, "t", &["q", "r"]).await;
     let admin = &cluster.admins[0];
     let path = cluster.subscribe("t", json!({"queue": "q"})).await;
     let quotas = json!({"storedBytes": 10_000, "subscriptions": 1});

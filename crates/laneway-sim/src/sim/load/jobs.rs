@@ -99,7 +99,7 @@ async fn send_later(connect: impl Fn() -> Client, queue: &str) -> Checked {
             );
             client.pause(pause).await;
             let change = client.broker.on_queue(queue, None, async move |api, queue, _| {
-                api.change_message(queue, id, due).await
+                api.change_message(queue, id, due, true).await
             });
             let result = change.await;
             if due.is_none() && !matches!(result, Ok(Err(_))) {

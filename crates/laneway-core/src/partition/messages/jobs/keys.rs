@@ -64,6 +64,10 @@ impl KeyIndex {
         }
     }
 
+    pub(in crate::partition::messages) fn held_lanes(&self) -> impl Iterator<Item = LaneId> {
+        self.held_by_rate.union(&self.held_by_in_flight).copied()
+    }
+
     fn room(&self, key: SlotKey) -> u64 {
         let in_flight = self.in_flight.get(&key).copied().unwrap_or(0);
         (self.limit.in_flight_max).map_or(u64::MAX, |max| u64::from(max).saturating_sub(in_flight))
