@@ -215,7 +215,7 @@ mod tests {
         };
         let mut attributes = vec![Attribute::text("a", "b")];
         attributes.extend(header.to_attribute());
-        assert_eq!(attributes[1].value[..], [4, 0, 7, 1, 1, b'k', 2, 3]);
+        assert_eq!(attributes[1].value[..], [1, 4, 0, 7, 1, 1, b'k', 2, 3]);
         assert_eq!((Header::take(&mut attributes), attributes.len()), (header, 1));
         assert_eq!(Header::default().to_attribute(), None);
     }

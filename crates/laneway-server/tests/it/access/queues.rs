@@ -27,6 +27,7 @@ fn requests_for(queue: &str, webhook: &str) -> Vec<String> {
     let lines = every_route().filter(|line| line.contains(" /v1/queues/x"));
     let with_body = lines.map(|line| {
         let body = match line.rsplit('/').next().unwrap() {
+            _ if line.starts_with("PATCH") && line.contains("/messages/") => r#"{"delay":1}"#,
             _ if line.starts_with("PATCH") => r#"{"paused":true}"#,
             _ if !line.starts_with("POST") => "",
             "messages" => MESSAGE,
