@@ -115,7 +115,7 @@ impl Vfs for RealVfs {
             .mode(FILE_MODE)
             .open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(RealLock { _file: file })),
+            Ok(()) => Ok(Box::new(RealLock(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -153,8 +153,13 @@ impl Vfs for RealVfs {
 }
 
 #[derive(Debug)]
-struct RealLock {
-    _file: File,
+struct RealLock(File);
+
+impl Drop for RealLock {
+    /// Closing is not enough: a child process that another thread is starting shares the lock until its `exec`.
+    fn drop(&mut self) {
+        drop(self.0.unlock());
+    }
 }
 
 impl VfsLock for RealLock {}
