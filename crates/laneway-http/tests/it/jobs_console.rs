@@ -57,13 +57,13 @@ async fn a_failing_schedule_and_subscription_show_their_errors() {
         .request("PUT", "/v1/schedules/tick", spec)
         .await
         .expect(201);
-    broker.request("DELETE", "/v1/queues/gone", "").await.expect(204);
     post("/v1/topics", json!({"name": "events"})).await;
     post(
         "/v1/topics/events/subscriptions",
         json!({"queue": "gone", "filter": {"data": ["<b>"]}}),
     )
     .await;
+    broker.request("DELETE", "/v1/queues/gone", "").await.expect(204);
     post(
         "/v1/topics/events/messages",
         json!({"messages": [{"body": "1", "attributes": {"data": "<b>"}}]}),
