@@ -4,18 +4,15 @@ pub(crate) mod subscription;
 pub(crate) mod topic;
 
 use axum::extract::Request;
-use axum::http::request::Parts;
 use laneway_node::access::{Denied, Permission, Principal};
 use laneway_node::{ErrorClass, RequestError};
 use laneway_topics::internal::{Endpoint, Error, TopicRef, Topics};
 use laneway_webhook::internal::redact_url;
 
 use crate::error::ApiError;
-use crate::gateway::{Gateway, OverTls};
+use crate::gateway::Gateway;
 use crate::names::Segments;
 use crate::queues::call::Call;
-
-const HOST_BYTES_MAX: usize = 260;
 
 impl Gateway {
     /// Fails only in a program that embeds the gateway without starting topics.
@@ -60,19 +57,6 @@ pub(crate) fn visible_url(caller: &Principal, url: &str) -> String {
         Ok(()) => url.to_owned(),
         Err(_) => redact_url(url),
     }
-}
-
-/// The base URL under which the client reaches this service.
-pub(crate) fn origin(gateway: &Gateway, parts: &Parts) -> String {
-    if let Some(base) = &gateway.settings.sqs.public_url {
-        return base.trim_end_matches('/').to_owned();
-    }
-    let header = |name| parts.headers.get(name)?.to_str().ok();
-    let host = header("host").filter(|host| host.len() <= HOST_BYTES_MAX);
-    let is_https =
-        parts.extensions.get::<OverTls>().is_some() || header("x-forwarded-proto") == Some("https");
-    let scheme = if is_https { "https" } else { "http" };
-    format!("{scheme}://{}", host.unwrap_or("localhost"))
 }
 
 /// Receives a request below `/v1/topics/{topic}`, if the caller may use that topic.

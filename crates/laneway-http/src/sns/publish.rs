@@ -9,7 +9,6 @@ use crate::sqs::call::Call;
 use crate::sqs::content::{self, DEDUP_ID, GROUP_ID};
 use crate::sqs::error::{Code, Result, invalid};
 use crate::sqs::params::Params;
-use crate::topics::origin;
 
 pub(super) async fn one(call: &Call, params: Params) -> Result<Value> {
     let arn = params
@@ -66,7 +65,7 @@ async fn publish(
     }
     let mut published = Vec::new().into_iter();
     if !messages.is_empty() {
-        let origin = origin(&call.gateway, &call.parts);
+        let origin = call.origin();
         published = publisher.publish(messages, &origin, None).await?.into_iter();
     }
     let complete = |parsed: Result<()>| {

@@ -9,7 +9,7 @@ use crate::gateway::Gateway;
 use crate::sqs::call::{Call, name_in_arn};
 use crate::sqs::error::{Code, Error, Result, invalid};
 use crate::sqs::params::Params;
-use crate::topics::{check_subscription, origin, visible_url};
+use crate::topics::{check_subscription, visible_url};
 
 pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
     let (topics, topic) = (call.gateway.topics()?, arn::topic(call, &params)?);
@@ -38,7 +38,7 @@ pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
         wanted.dead_letter_queue.as_deref(),
     )?;
 
-    let origin = origin(&call.gateway, &call.parts);
+    let origin = call.origin();
     let edit = |settings: &mut SubscriptionSettings| drop(edit_subscription(settings, &given));
     let subscribed = topics.subscribe(&topic, endpoint, Some(&origin), edit).await;
     let (subscription, is_new) =

@@ -90,10 +90,14 @@ impl Call {
     }
 
     pub(super) fn url(&self, name: &str) -> String {
-        let settings = &self.gateway.settings.sqs;
-        let account = &settings.account_id;
-        if let Some(base) = &settings.public_url {
-            return format!("{}/{account}/{name}", base.trim_end_matches('/'));
+        let account = &self.gateway.settings.sqs.account_id;
+        format!("{}/{account}/{name}", self.origin())
+    }
+
+    /// The base URL under which the client reaches this service.
+    pub(crate) fn origin(&self) -> String {
+        if let Some(base) = &self.gateway.settings.sqs.public_url {
+            return base.trim_end_matches('/').to_owned();
         }
         let header = |name| header_text(&self.parts.headers, name);
         let host = header("host")
@@ -102,7 +106,7 @@ impl Call {
         let is_https =
             self.parts.extensions.get::<OverTls>().is_some() || header("x-forwarded-proto") == Some("https");
         let scheme = if is_https { "https" } else { "http" };
-        format!("{scheme}://{host}/{account}/{name}")
+        format!("{scheme}://{host}")
     }
 
     pub(crate) fn arn(&self, name: &str) -> String {
