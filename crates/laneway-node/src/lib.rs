@@ -12,6 +12,7 @@
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting`: long polls.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
+//! - `memory`: the node's memory account.
 //! - `laneway_replica`: the actors that own the state machines.
 //!
 //! **Invariants.** A request is forwarded at most once. It is retried only while it cannot have been applied, or under a key that
@@ -35,6 +36,8 @@ pub mod inspect;
 pub mod internal;
 mod lanes;
 mod level_file;
+#[doc(hidden)]
+pub mod memory;
 pub mod messages;
 mod node;
 mod options;

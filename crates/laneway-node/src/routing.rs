@@ -54,6 +54,7 @@ pub(crate) struct Router {
     pub(crate) pulses: Pulses,
     pub(crate) known_layout: tokio::sync::watch::Sender<layout::KnownLayout>,
     pub(crate) quorum_lost_after: Duration,
+    pub(crate) memory: crate::memory::MemoryAccount,
 }
 
 impl Router {

@@ -37,6 +37,9 @@ pub struct NodeSettings {
     /// While the catalog's leader cannot be reached, accepts the API keys of this node's replica, which may lack a revocation.
     #[doc(hidden)]
     pub trust_local_keys: bool,
+    /// The total of the node's memory account, in bytes.
+    #[doc(hidden)]
+    pub memory_bytes_max: u64,
     #[doc(hidden)]
     pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
 }
@@ -56,6 +59,7 @@ impl Default for NodeSettings {
             zone: None,
             attribute_prefix: "laneway.".to_owned(),
             trust_local_keys: false,
+            memory_bytes_max: u64::MAX,
             pipeline_faults: None,
         }
     }

@@ -5,6 +5,7 @@ use laneway_core::ids::PartitionId;
 
 use super::Node;
 use crate::api::RequestError;
+use crate::memory::MemoryAccount;
 use crate::quotas::usage::QuotaUsage;
 
 impl Node {
@@ -24,6 +25,12 @@ impl Node {
     #[doc(hidden)]
     pub fn quota_usage(&self) -> BoxFuture<'_, Result<Vec<QuotaUsage>, RequestError>> {
         Box::pin(self.inner.access.quotas.usage())
+    }
+
+    /// The account of everything in this node's memory whose size a caller chooses.
+    #[doc(hidden)]
+    pub fn memory(&self) -> &MemoryAccount {
+        &self.inner.router.memory
     }
 
     pub(super) async fn keep_queue_history(self) {

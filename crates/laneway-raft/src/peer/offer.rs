@@ -22,8 +22,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.3 adds.
     #[doc(hidden)]
     pub const RELEASE_0_3: Self = Self(3);
+    /// Every stored form and peer call that release 0.4 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_4: Self = Self(4);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_3;
+    pub const LATEST: Self = Self::RELEASE_0_4;
 }
 
 impl fmt::Display for FeatureLevel {
