@@ -1,10 +1,13 @@
 //! Rolling upgrades. `feature_level_max` makes this binary act as the previous release.
 
+use laneway_node::FeatureLevel;
+
 use crate::broker::{eventually, output};
 use crate::deployed::{Deployed, block_on};
 
 const OLD: &str = "feature_level_max = 1";
 const NEW: &str = "";
+const LATEST: u16 = FeatureLevel::LATEST.0;
 const GROW: &str = "cluster grow --partitions 2 --no-wait";
 
 /// Retries, because a stall can make a member miss the request.
@@ -55,7 +58,11 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     wait_for_output(&cluster, "cluster features", Ok("level 1: finalized"));
 
     roll(&mut cluster, &[1, 2, 3], NEW);
-    wait_for_output(&cluster, "cluster finalize", Ok("feature level 3"));
+    wait_for_output(
+        &cluster,
+        "cluster finalize",
+        Ok(&format!("feature level {LATEST}")),
+    );
     cluster.nodes.remove(&3);
     let file = cluster.configure(3, OLD, "");
     let refused = output(&["serve", "--config", file.to_str().unwrap()]);
@@ -70,14 +77,14 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
     cluster.wait_for_reason(
         3,
         "cannot connect to peer",
-        "feature levels 1 to 1, this node 3 to 3",
+        &format!("feature levels 1 to 1, this node {LATEST} to {LATEST}"),
     );
     cluster.nodes.remove(&3);
     std::fs::remove_dir_all(cluster.path("node-3/data")).unwrap();
     std::fs::rename(cluster.path("kept"), cluster.path("node-3/data")).unwrap();
 
     roll(&mut cluster, &[3], NEW);
-    eventually(|| (cluster.metric(3, "laneway_feature_level") == 3).then_some(()));
+    eventually(|| (cluster.metric(3, "laneway_feature_level") == u64::from(LATEST)).then_some(()));
     eventually(|| cluster.ctl(1, GROW).ok());
     eventually(|| {
         let groups = block_on(cluster.client("https", 3).cluster()).ok()?.groups;
@@ -91,5 +98,9 @@ fn upgrade_rollback_and_finalize_under_load_lose_nothing() {
 fn new_cluster_starts_at_the_highest_level() {
     let mut cluster = Deployed::init(1);
     cluster.start(1, NEW, "");
-    wait_for_output(&cluster, "cluster features", Ok("level 3: finalized"));
+    wait_for_output(
+        &cluster,
+        "cluster features",
+        Ok(&format!("level {LATEST}: finalized")),
+    );
 }

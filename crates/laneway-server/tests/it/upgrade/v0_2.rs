@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 
+use laneway_node::FeatureLevel;
 use ring::hmac;
 use serde_json::{Value, json};
 
@@ -290,9 +291,10 @@ async fn data_and_backup_open_whole() {
             .until(200, r#""level":2"#, "GET /api/v1/cluster/features")
             .await;
         if is_finalized {
+            let latest = format!(r#""level":{}"#, FeatureLevel::LATEST);
             fixture
                 .admin
-                .until(200, r#""level":3"#, "POST /admin/v1/cluster/finalize")
+                .until(200, &latest, "POST /admin/v1/cluster/finalize")
                 .await;
             drop(fixture);
             fixture = Fixture::start(dir.path()).await;
