@@ -6,6 +6,7 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::ErrorBody;
+use crate::access::{ApiKey, AuditEvent, AuditList, CreateKey, CreatedKey, KeyList};
 use crate::queues::ErrorResponse;
 use crate::routes::{Kind, Operation, Success, operations};
 
@@ -24,6 +25,7 @@ pub fn openapi(version: &str) -> Value {
         let path = paths.entry(operation.path).or_insert_with(|| json!({}));
         path[operation.method] = described;
     }
+    add_released_schemas(&mut generator);
     let extensions = crate::state::schemas(&mut generator);
     let mut document = json!({
         "openapi": "3.1.0",
@@ -43,6 +45,16 @@ pub fn openapi(version: &str) -> Value {
     crate::routes::partial::describe(&mut document);
     crate::state::describe(&mut document, extensions);
     document
+}
+
+/// No route refers to these any more, but programs whose client was generated from an earlier document name them.
+fn add_released_schemas(generator: &mut SchemaGenerator) {
+    generator.subschema_for::<ApiKey>();
+    generator.subschema_for::<AuditEvent>();
+    generator.subschema_for::<AuditList>();
+    generator.subschema_for::<CreateKey>();
+    generator.subschema_for::<CreatedKey>();
+    generator.subschema_for::<KeyList>();
 }
 
 impl Operation {
@@ -124,6 +136,29 @@ mod tests {
             }
             Value::Array(items) => items.iter().for_each(|item| references(item, found)),
             _ => {}
+        }
+    }
+
+    #[test]
+    fn schema_names_of_earlier_releases_stay() {
+        let document = openapi("1.2.3");
+        let schemas = &document["components"]["schemas"];
+        for (name, property) in [
+            ("ApiKey", "roles"),
+            ("AuditEvent", "seq"),
+            ("AuditList", "events"),
+            ("CreateKey", "roles"),
+            ("CreatedKey", "token"),
+            ("KeyList", "keys"),
+            ("NewKey", "permissions"),
+            ("KeyDetails", "permissions"),
+            ("IssuedKey", "token"),
+            ("KeyPage", "keys"),
+            ("EventDetails", "category"),
+            ("AuditPage", "events"),
+            ("FinalizeResponse", "level"),
+        ] {
+            assert!(schemas[name]["properties"][property].is_object(), "{name}");
         }
     }
 
