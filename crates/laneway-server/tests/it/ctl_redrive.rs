@@ -72,15 +72,19 @@ async fn check(level: FeatureLevel, to: &str, lines: &[(&str, i32, &str)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expired_dead_letters_need_a_choice() {
+async fn expired_dead_letters_stay_unless_the_user_chooses() {
     let lines = [
         (
             "--dry-run",
             0,
             "would move 0 message(s) and skip 0; 1 would expire",
         ),
-        ("", 2, "1 message(s) are older"),
-        ("--yes", 2, "pass --on-expired"),
+        (
+            "",
+            0,
+            "1 message(s) are older than their destination's retention and stay",
+        ),
+        ("", 0, "0 moved, 1 skipped, 0 expired"),
         ("--on-expired skip", 0, "0 moved, 1 skipped, 0 expired"),
         ("--on-expired renew --dry-run", 0, "would move 1 "),
         ("--on-expired DROP", 0, "0 moved, 0 skipped, 1 expired"),

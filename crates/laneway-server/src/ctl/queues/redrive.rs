@@ -28,7 +28,7 @@ pub(crate) enum RedriveCommand {
         /// Messages per second; 500 by default.
         #[arg(long)]
         rate: Option<u32>,
-        /// For messages older than their destination's retention: renew, skip or drop. Required if there are any.
+        /// For messages older than their destination's retention: renew, skip or drop; skip by default.
         #[arg(long, value_name = "POLICY")]
         on_expired: Option<OnExpired>,
         /// Only count the messages.
@@ -165,13 +165,9 @@ async fn start(client: &Client, queue: &MessageQueue, mut options: RedriveOption
     } = queue.start_redrive_with(&dry_run).await?;
     if expired > 0 {
         note(&format!(
-            "{expired} message(s) are older than their destination's retention."
-        ));
-        bail!(Exit::Usage(
-            "nothing was moved: pass --on-expired renew to move them too, skip to leave them, or drop to delete them"
+            "{expired} message(s) are older than their destination's retention and stay in the queue: pass --on-expired renew to move them too, or drop to delete them"
         ));
     }
-    // More may expire while it runs.
     options.on_expired = Some(OnExpired::Skip);
     match queue.start_redrive_with(&options).await {
         Err(refusal) if rejects_policy(&refusal) => {
