@@ -12,6 +12,7 @@ mod recover;
 pub(crate) mod restore;
 pub(crate) mod source;
 
+use laneway_raft::FeatureLevel;
 pub use laneway_storage::backup::{BackupError, BackupHeader, BackupSummary, verify};
 
 pub use self::create::Backup;
@@ -25,6 +26,23 @@ use crate::options::NodeLimits;
 
 /// Among a backup's settings if its cluster required credentials.
 const AUTHENTICATION: &str = "authentication";
+
+/// Among a backup's settings from feature level 4 on. Releases 0.2 and 0.3 print a setting that they do not know as one that
+/// the backup needs, so the key is worded for that. A new format version would instead break their `ctl backup create`.
+#[doc(hidden)]
+pub const FEATURE_LEVEL: &str = "a newer release of Laneway, with feature level";
+
+/// Why this release cannot restore the backup, if a newer one wrote it.
+#[doc(hidden)]
+pub fn too_new(header: &BackupHeader) -> Option<String> {
+    let latest = FeatureLevel::LATEST;
+    let (_, level) = header.settings.iter().find(|(key, _)| key == FEATURE_LEVEL)?;
+    (*level > u64::from(latest.0)).then(|| {
+        format!(
+            "the backup is too new: it has feature level {level}, and this release supports up to {latest}; restore it with the release that wrote it, or a newer one"
+        )
+    })
+}
 
 /// With other values, replaying the log could give other results than clients were told.
 fn replay_settings(initial_partitions: u16, limits: &NodeLimits) -> Vec<(String, u64)> {

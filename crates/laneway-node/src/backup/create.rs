@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use laneway_core::ids::PartitionId;
+use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
@@ -16,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::source::Source;
-use super::{AUTHENTICATION, cut, interrupted, replay_settings};
+use super::{AUTHENTICATION, FEATURE_LEVEL, cut, interrupted, replay_settings};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::cluster::requests::RunningBackup;
+use crate::registry::Registry;
 use crate::routing::{AtLeader, Router, group_name};
 
 /// Snapshots being made at a time.
@@ -69,6 +71,15 @@ impl Backup {
         header.created = WallTime(router.replicas.clock.wall_us());
         if router.at_group(PartitionId::CATALOG, StableCount).await? != header.partitions {
             return Err(interrupted("a partition was split"));
+        }
+        // After the cut, because the cluster may have been finalized meanwhile.
+        let registry = Registry {
+            router: Arc::clone(&router),
+        };
+        registry.sync(tables::FEATURE_LEVEL).await?;
+        let level = router.feature_level();
+        if level >= FeatureLevel::RELEASE_0_4 {
+            header.settings.push((FEATURE_LEVEL.to_owned(), level.0.into()));
         }
         let (sender, chunks) = mpsc::channel(RECORDS_MAX);
         let mut writer = Writer {

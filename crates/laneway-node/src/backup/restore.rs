@@ -14,7 +14,7 @@ use laneway_storage::snapshot::{Generation, IncomingSnapshot};
 use laneway_storage::vfs::{RealVfs, Vfs};
 
 use super::offline::{DataDir, OfflineError, lock};
-use super::{AUTHENTICATION, replay_settings};
+use super::{AUTHENTICATION, FEATURE_LEVEL, replay_settings, too_new};
 use crate::cluster::restored;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::options::NodeOptions;
@@ -41,14 +41,16 @@ pub fn restore_on(
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     let (reader, header) = BackupReader::open(backup)?;
+    if let Some(reason) = too_new(&header) {
+        return Err(OfflineError::Rejected(reason));
+    }
     if header.settings.iter().any(|(key, _)| key == AUTHENTICATION) {
         if_authenticated()?;
     }
     let configured = replay_settings(options.partitions, &options.limits);
-    let differing = header
-        .settings
-        .iter()
-        .filter(|setting| setting.0 != AUTHENTICATION && !configured.contains(setting));
+    let differing = header.settings.iter().filter(|setting| {
+        ![AUTHENTICATION, FEATURE_LEVEL].contains(&setting.0.as_str()) && !configured.contains(setting)
+    });
     let needed: Vec<_> = differing
         .map(|(key, value)| format!("{} = {value}", key.escape_debug()))
         .collect();
@@ -97,7 +99,7 @@ fn unpack(
     }
     let (partitions, wall) = (header.partitions, header.created);
     let summary = reader.finish(header)?;
-    // Fails here, rather than at the start, if a newer release wrote rows or commands that this one lacks.
+    // Fails here, rather than at the start, if a row or command cannot be read.
     for id in 0..partitions {
         data.replay_partition(PartitionId(id))?;
     }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use laneway_node::{Node, PeerNetOptions};
+use laneway_core::time::WallTime;
+use laneway_node::backup::{BackupHeader, FEATURE_LEVEL, restore};
+use laneway_node::{FeatureLevel, Node, PeerNetOptions};
+use laneway_storage::backup::{BackupEncoder, Record};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::support::filled;
@@ -20,6 +23,23 @@ fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         )]
         .into(),
     }
+}
+
+#[test]
+fn newer_backup_is_rejected_as_too_new_whatever_else_it_holds() {
+    let dir = tempfile::tempdir().unwrap();
+    let level = u64::from(FeatureLevel::LATEST.0) + 1;
+    let backup = BackupEncoder::default().encode(&Record::Header(BackupHeader {
+        cluster: "c".to_owned(),
+        cluster_id: 1,
+        created: WallTime(0),
+        partitions: 1,
+        settings: vec![("unknown".to_owned(), 1), (FEATURE_LEVEL.to_owned(), level)],
+    }));
+    let error = restore(&backup[..], &crate::test_util::options(dir.path())).unwrap_err();
+    let expected = format!("the backup is too new: it has feature level {level}");
+    assert!(error.to_string().starts_with(&expected), "{error}");
+    assert!(contents(dir.path()).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -65,6 +65,13 @@ impl BackupCommand {
             Self::Verify { file } => (file, verify(file)?),
         };
         let header = &summary.header;
+        if let Some(reason) = backup::too_new(header) {
+            note(&reason);
+        }
+        let (level, settings): (Vec<_>, Vec<_>) = header
+            .settings
+            .iter()
+            .partition(|(key, _)| key == backup::FEATURE_LEVEL);
         let report = json!({
             "cluster": header.cluster,
             "clusterId": format!("{:016x}", header.cluster_id),
@@ -72,7 +79,8 @@ impl BackupCommand {
             "partitions": header.partitions,
             "bytes": summary.bytes,
             "checksum": format!("{:016x}", summary.checksum),
-            "settings": header.settings.iter().map(|(key, value)| (key.clone(), json!(value))).collect::<Map<_, _>>(),
+            "featureLevel": level.first().map(|(_, level)| level),
+            "settings": settings.iter().map(|(key, value)| (key.clone(), json!(value))).collect::<Map<_, _>>(),
             "lastIndexes": summary.last_indexes.iter().map(|(id, index)| (id.to_string(), json!(index))).collect::<Map<_, _>>(),
         });
         super::shown(json, &report, |_| {

@@ -115,6 +115,8 @@ async fn only_an_intact_backup_is_restored_and_only_into_an_empty_directory() {
     }
     site.run("restore good --config 1.toml --partitions 3", 1, "partitions = 2");
     site.run("ctl backup verify good", 0, "ok");
+    let report: Value = serde_json::from_str(&site.run("ctl --json backup verify good", 0, "")).unwrap();
+    assert_eq!(report["featureLevel"], laneway_node::FeatureLevel::LATEST.0);
     site.run("restore good --config 1.toml", 0, "Restored");
 
     let broker = site.start(1);
