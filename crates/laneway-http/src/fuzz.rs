@@ -9,6 +9,7 @@ use laneway_wire::queues as v1;
 
 use crate::admin::cluster;
 use crate::names::{Segments, request_id};
+use crate::queen::headers::Invalid;
 use crate::queen::{
     ack, configure, extend, fetch, lanes, message, pop, push, redrive, seek, traces, transaction,
 };
@@ -50,7 +51,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
     crate::queen::state::fuzz(&body);
     // Only panics matter here: results are dropped.
     match usize::from(route) % FUZZ_ROUTES.len() {
-        0 => drop(push::parse(None, None, &body, 100)),
+        0 => drop(push::parse(None, None, &body, 100, Invalid::Rejected)),
         1 => drop(ack::parse_single(None, &body)),
         2 => drop(ack::parse_batch(None, &body)),
         3 => drop(configure::parse(&body)),
@@ -82,7 +83,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
         }
         12 => drop(cluster::parse(&body)),
         13 => drop(seek::parse(&body)),
-        14 => drop(transaction::parse(None, &body)),
+        14 => drop(transaction::parse(None, &body, Invalid::Rejected)),
         15 => drop(fetch::parse(&body)),
         16 => drop(lanes::parse(&body)),
         _ => drop(traces::parse(&body)),

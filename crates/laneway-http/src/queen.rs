@@ -11,7 +11,7 @@ pub(crate) mod fetch;
 pub(crate) mod figures;
 pub(crate) mod group;
 pub(crate) mod group_rates;
-mod headers;
+pub(crate) mod headers;
 pub(crate) mod lanes;
 mod listing;
 pub(crate) mod message;

@@ -1,4 +1,4 @@
-//! Limits per project on queues, lanes, stored bytes and subscriptions.
+//! Limits per project on queues, lanes, stored bytes, subscriptions and schedule runs.
 //!
 //! The limits are registry entries. The gateway checks them before it proposes, so `apply` knows nothing of quotas. Only
 //! requests that add something are checked: receives, deletions, dead-lettering and redrives always work.
@@ -6,6 +6,7 @@
 mod admit;
 mod ledger;
 pub(crate) mod measure;
+pub(crate) mod schedule_runs;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::registry::Registry;
 use crate::routing::Router;
+use crate::routing::features::inherited::has_default_quotas;
 use ledger::Ledger;
 
 /// The project of lane queues, of JWTs, and of every request when authentication is off.
@@ -83,6 +85,9 @@ pub struct ProjectQuotas {
     /// Including defaults. `None` is no limit.
     pub limits: PerQuota<Option<u64>>,
     pub used: PerQuota<u64>,
+    /// Per minute.
+    pub schedule_runs_limit: Option<u64>,
+    pub schedule_runs_used: u64,
     /// False if some partition did not respond, so that its lanes and bytes are missing.
     pub complete: bool,
 }
@@ -100,6 +105,7 @@ pub(crate) struct Quotas {
     router: Arc<Router>,
     ledgers: Mutex<BTreeMap<String, Arc<Ledger>>>,
     last_usage: Mutex<Option<usage::Measured>>,
+    schedule_runs: Mutex<schedule_runs::ScheduleRuns>,
 }
 
 impl Quotas {
@@ -108,6 +114,7 @@ impl Quotas {
             router,
             ledgers: Mutex::default(),
             last_usage: Mutex::default(),
+            schedule_runs: Mutex::default(),
         }
     }
 
@@ -148,14 +155,17 @@ impl Quotas {
             .require_level(FeatureLevel::RELEASE_0_3, "using quotas")
             .await?;
         self.registry().sync(TABLE).await?;
+        self.registry().sync(schedule_runs::TABLE).await?;
         self.router.catalog_up_to_date().await
     }
 
-    /// The projects for which a limit is set.
+    /// The projects for which a limit is set. One may be listed twice.
     pub(crate) fn projects(&self) -> Vec<String> {
         let entries = self.registry().entries(TABLE).into_iter();
         let rows = entries.filter_map(|(_, entry)| codec::decode::<Row>(&entry.value).ok());
-        rows.map(|row| row.project).collect()
+        rows.map(|row| row.project)
+            .chain(self.projects_with_schedule_quota())
+            .collect()
     }
 
     /// Measures a project now.
@@ -172,16 +182,19 @@ impl Quotas {
         drop(catalog);
         ProjectQuotas {
             limits: self.limits(&project),
+            schedule_runs_limit: self.schedule_runs_limit(&project),
+            schedule_runs_used: self.schedule_runs_used(&project),
             complete: shares.iter().all(Result::is_ok),
             project,
             used,
         }
     }
 
-    /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects.
+    /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects,
+    /// unless the cluster began without quotas.
     fn limits(&self, project: &str) -> Limits {
         let (mut limits, _) = self.stored(project);
-        if project != DEFAULT_PROJECT && self.router.feature_level() >= FeatureLevel::RELEASE_0_3 {
+        if project != DEFAULT_PROJECT && has_default_quotas(&self.router.replicas.catalog.machine()) {
             let shared = &self.router.replicas.limits;
             limits[Quota::Queues].get_or_insert_with(|| shared.queues_max.div_ceil(2).into());
             // A protocol adapter chooses the lanes of its queues itself, so its clients cannot add any.

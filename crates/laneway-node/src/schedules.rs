@@ -6,6 +6,7 @@
 mod definition;
 mod delivery;
 mod progress;
+pub(crate) mod rates;
 mod runner;
 #[cfg(test)]
 mod tests;
@@ -144,6 +145,7 @@ impl Schedules {
             }
             let value = codec::encode(&stored);
             self.check_room(key, value.len())?;
+            self.lanes.quotas.admit_schedule(project, name, &new.definition)?;
             let revision = entry.map_or(0, |entry| entry.revision);
             if self.write(key, Some(value.into()), revision).await? {
                 return Ok((self.describe(stored).await, change));

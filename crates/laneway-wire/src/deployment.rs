@@ -29,6 +29,18 @@ pub struct FinalizeResponse {
     pub level: u16,
 }
 
+/// Response of `POST /admin/v1/cluster/finalize`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "FinalizeResponse")]
+#[non_exhaustive]
+pub struct FinalizeDetails {
+    /// The cluster's feature level now.
+    pub level: u16,
+    /// What the cluster keeps from before the upgrade, in sentences for an operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecurityResponse {
     pub warnings: Vec<SecurityWarning>,

@@ -56,7 +56,9 @@ pub use cluster::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterGroup, ClusterMember, ClusterNode, ClusterResponse,
 };
 pub use configure::{ConfigureRequest, ConfigureResponse, QueueOptions, QueueOptionsPatch};
-pub use deployment::{FeaturesResponse, FinalizeResponse, NodeFeatures, SecurityResponse, SecurityWarning};
+pub use deployment::{
+    FeaturesResponse, FinalizeDetails, FinalizeResponse, NodeFeatures, SecurityResponse, SecurityWarning,
+};
 pub use error::ErrorBody;
 pub use extend::{ExtendRequest, ExtendResponse};
 pub use fetch::{FetchEntry, FetchRequest, FetchResponse, FetchedEntry, FetchedRecord};

@@ -10,10 +10,10 @@ use crate::Given;
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct QuotaPatch {
-    /// Default: half of `queues_max`, and no limit for the project `default`.
+    /// Default: half of `queues_max`; no limit for the project `default`, or on a cluster upgraded from 0.2.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub queues: Given<u64>,
-    /// Lanes of all kinds of queue, FIFO groups included. Default: half of `lanes_max`, and no limit for the project `default`.
+    /// Lanes of all kinds of queue, FIFO groups included. Default: half of `lanes_max` where `queues` has a default.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub lanes: Given<u64>,
     /// Bytes of stored messages, counting one replica. Default: no limit.
@@ -22,6 +22,9 @@ pub struct QuotaPatch {
     /// Webhook subscriptions. Default: no limit.
     #[serde(skip_serializing_if = "Given::is_absent")]
     pub subscriptions: Given<u64>,
+    /// The runs of all schedules that are not paused, each counted in its busiest minute. Default: no limit.
+    #[serde(skip_serializing_if = "Given::is_absent")]
+    pub schedule_runs_per_minute: Given<u64>,
 }
 
 /// One quota of a project.
@@ -43,6 +46,9 @@ pub struct ProjectQuotas {
     pub lanes: QuotaUsage,
     pub stored_bytes: QuotaUsage,
     pub subscriptions: QuotaUsage,
+    /// Nodes before 0.4 leave it out.
+    #[serde(default)]
+    pub schedule_runs_per_minute: QuotaUsage,
     /// False if some partition did not respond, so that its lanes and bytes are missing.
     pub complete: bool,
 }

@@ -49,4 +49,10 @@ tables! {
     LAYOUT = 200,
     /// The partition count.
     GROWTH = 201,
+    /// What a cluster keeps from its time below feature level 3.
+    INHERITED = 206,
+    /// The lane queues from that time whose `maxWaitTimeSeconds` has been set again.
+    RENEWED_MAX_WAITS = 207,
+    /// The quotas of projects on schedule runs.
+    SCHEDULE_QUOTAS = 208,
 }

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_wire::{FeaturesResponse, FinalizeResponse, NodeFeatures, SecurityResponse};
+use laneway_wire::{FeaturesResponse, FinalizeDetails, NodeFeatures, SecurityResponse};
 
 use crate::error::ApiError;
 use crate::exposition::{Page, Value};
@@ -35,8 +35,10 @@ pub(crate) async fn features(gateway: Gateway, _: Request) -> Result<Response, A
 
 pub(crate) async fn finalize(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     gateway.receive(request).await?;
-    let level = gateway.node.finalize_upgrade().await?.0;
-    Ok(json::response(StatusCode::OK, &FinalizeResponse { level }))
+    let mut response = FinalizeDetails::default();
+    response.level = gateway.node.finalize_upgrade().await?.0;
+    response.notes = gateway.node.upgrade_notes().await?;
+    Ok(json::response(StatusCode::OK, &response))
 }
 
 pub(crate) async fn security(gateway: Gateway, _: Request) -> Result<Response, ApiError> {

@@ -201,7 +201,7 @@ pub(super) fn message_queue(page: &mut Page, report: &MessageQueueReport) {
 #[rustfmt::skip]
 pub(super) fn quotas(page: &mut Page, all: &[QuotaUsage]) {
     for usage in all {
-        let labels = [("project", &*usage.project), ("quota", usage.quota.as_str())];
+        let labels = [("project", &*usage.project), ("quota", usage.quota)];
         page.add_all(&labels, &[("quota_used", usage.used, "Usage of a quota; storedBytes only where it has a limit.")]);
         if let Some(limit) = usage.limit {
             page.add_all(&labels, &[("quota_limit", limit, "The limit of a quota that has one.")]);

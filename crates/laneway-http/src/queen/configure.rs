@@ -41,17 +41,18 @@ pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Resp
             "encryption is now off because encryptionEnabled was omitted (mode merge keeps it)".to_owned(),
         );
     }
-    warn_of_unenforced(&row.settings);
+    warn_of_unenforced(&row.settings, gateway.node.is_max_wait_inert(&row));
     Ok(json::response(StatusCode::OK, &answer(&row)))
 }
 
-fn warn_of_unenforced(settings: &QueueSettings) {
+fn warn_of_unenforced(settings: &QueueSettings, is_max_wait_inert: bool) {
     let defaults = QueueSettings::configured();
     let changed = [
         ("retryDelay", settings.retry_delay_ms != defaults.retry_delay_ms),
         ("ttl", settings.ttl_seconds != defaults.ttl_seconds),
         ("maxSize", settings.messages_max != defaults.messages_max),
         ("priority", settings.priority != defaults.priority),
+        ("maxWaitTimeSeconds", is_max_wait_inert),
         (
             "minPopWaitTime",
             settings.pop_wait_ms_min != defaults.pop_wait_ms_min,

@@ -42,12 +42,13 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
             producer,
             &received.bytes,
             binary::messages_max(&gateway.bodies),
+            headers::Invalid::at(&gateway),
         )?;
         binary::charge_messages(&gateway.bodies, &mut received, request.items.len() as u64)?;
         (request, false)
     };
     scope::check_pushes(caller(&parts.extensions), &request.items)?;
-    headers::check_level(&gateway, &request.items).await?;
+    headers::fit_to_level(&gateway, &mut request.items).await?;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     let items = request.items.clone();
     let replies = if items.is_empty() {
@@ -147,6 +148,7 @@ pub(crate) fn parse(
     producer: Option<Arc<str>>,
     body: &Bytes,
     items_max: usize,
+    invalid_headers: headers::Invalid,
 ) -> Result<PushRequest, ApiError> {
     let (request, has_headers) =
         with_extensions(|| json::parse_limited(body, items_max, ApiError::too_many_items));
@@ -165,7 +167,8 @@ pub(crate) fn parse(
             .zip(extensions.items.iter().flatten())
             .enumerate()
         {
-            headers::attach(item, given.headers).map_err(|error| error.at("item", at))?;
+            invalid_headers
+                .handle(headers::attach(item, given.headers).map_err(|error| error.at("item", at)))?;
         }
     }
     Ok(PushRequest { request_id, items })
@@ -255,7 +258,13 @@ mod tests {
     use super::*;
 
     fn read(body: &str) -> Result<PushRequest, ApiError> {
-        parse(None, None, &Bytes::copy_from_slice(body.as_bytes()), 100)
+        parse(
+            None,
+            None,
+            &Bytes::copy_from_slice(body.as_bytes()),
+            100,
+            headers::Invalid::Rejected,
+        )
     }
 
     #[test]

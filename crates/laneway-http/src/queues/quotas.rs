@@ -45,13 +45,17 @@ pub(crate) async fn set(gateway: Gateway, request: Request) -> Result<Response, 
         .filter(|(_, limit)| !limit.is_absent())
         .map(|(quota, limit)| (quota, limit.value()))
         .collect();
-    if changes.is_empty() {
+    let runs = patch.schedule_runs_per_minute;
+    let runs = (!runs.is_absent()).then(|| runs.value());
+    if changes.is_empty() && runs.is_none() {
         return Err(ApiError::bad_request(
-            "give at least one of queues, lanes, storedBytes and subscriptions",
+            "give at least one of queues, lanes, storedBytes, subscriptions and scheduleRunsPerMinute",
         ));
     }
     let access = call.gateway.node.access();
-    let quotas = access.set_quotas(call.caller(), project.trim(), &changes).await?;
+    let quotas = access
+        .set_quotas(call.caller(), project.trim(), &changes, runs)
+        .await?;
     Ok(json::response(StatusCode::OK, &body(quotas)))
 }
 
@@ -65,6 +69,8 @@ fn body(quotas: ProjectQuotas) -> wire::ProjectQuotas {
     ] {
         (shown.limit, shown.used) = (quotas.limits[quota], quotas.used[quota]);
     }
+    let runs = &mut body.schedule_runs_per_minute;
+    (runs.limit, runs.used) = (quotas.schedule_runs_limit, quotas.schedule_runs_used);
     (body.project, body.complete) = (quotas.project, quotas.complete);
     body
 }

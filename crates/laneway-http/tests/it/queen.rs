@@ -6,6 +6,7 @@ mod text;
 mod unchanged;
 mod unleased;
 mod unsupported;
+mod upgrade;
 
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::{FeatureLevel, Node, NodeSettings};
@@ -28,7 +29,7 @@ async fn start_at(level: FeatureLevel, settings: HttpSettings) -> (Broker, Node)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_store_and_headers_wait_for_feature_level_3() {
+async fn state_store_waits_for_feature_level_3() {
     let (broker, _node) = start_at(FeatureLevel::SCALE_OUT, HttpSettings::default()).await;
     for (path, body) in [
         ("/api/v1/kv", r#"[{"op":"get","ns":"n","key":"k"}]"#),
@@ -37,10 +38,6 @@ async fn state_store_and_headers_wait_for_feature_level_3() {
             r#"[{"op":"cancel","queue":"q","timerKey":"k"}]"#,
         ),
         ("/api/v1/resources/kv/list", r#"{"ns":"n"}"#),
-        (
-            "/api/v1/push",
-            r#"{"items":[{"queue":"q","payload":1,"headers":{"a":"b"}}]}"#,
-        ),
         (
             "/api/v1/transaction",
             r#"{"positions":[{"queue":"q","consumerGroup":"g","offset":0}]}"#,

@@ -1,5 +1,7 @@
 //! The `/v1/schedules` routes. The node's own tests cover the times of runs and failures.
 
+mod quota;
+
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::access::{KeySpec, MasterKey, Principal};
 use laneway_node::internal::test_util::eventually;

@@ -7,6 +7,7 @@ use laneway_core::access::{ApiKeyId, AuditAction};
 
 use super::keys::check_project;
 use super::{Access, AccessError, Permission, Principal};
+use crate::quotas::schedule_runs::SCHEDULE_RUNS;
 use crate::quotas::{DEFAULT_PROJECT, ProjectQuotas, Quota, is_project_name};
 
 impl Access {
@@ -37,22 +38,29 @@ impl Access {
         join_all(projects.into_iter().map(|project| self.quotas.describe(project))).await
     }
 
-    /// Sets some limits of a project. `None` restores a default.
+    /// Sets some limits of a project. A limit of `None` restores a default.
     #[doc(hidden)]
     pub async fn set_quotas(
         &self,
         caller: &Principal,
         project: &str,
         changes: &[(Quota, Option<u64>)],
+        schedule_runs: Option<Option<u64>>,
     ) -> Result<ProjectQuotas, AccessError> {
         caller.check(Permission::Cluster)?;
         check_project(project)?;
+        // This one needs the higher feature level, so a request that is too early changes nothing.
+        if let Some(limit) = schedule_runs {
+            self.quotas.set_schedule_runs(project, limit).await?;
+        }
         self.quotas.set(project, changes).await?;
-        let describe = |(quota, limit): &(Quota, Option<u64>)| match limit {
-            Some(limit) => format!("{}={limit}", quota.as_str()),
-            None => format!("{}=default", quota.as_str()),
+        let describe = |(quota, limit): (&str, Option<u64>)| match limit {
+            Some(limit) => format!("{quota}={limit}"),
+            None => format!("{quota}=default"),
         };
-        let detail = changes.iter().map(describe).collect::<Vec<_>>().join(" ");
+        let named = changes.iter().map(|(quota, limit)| (quota.as_str(), *limit));
+        let named = named.chain(schedule_runs.map(|limit| (SCHEDULE_RUNS, limit)));
+        let detail = named.map(describe).collect::<Vec<_>>().join(" ");
         // The change cannot be undone, and an event that cannot be committed is logged.
         drop(
             self.record_in(project, caller, AuditAction::SetQuotas, project, &detail)

@@ -1,10 +1,14 @@
 //! Configures and deletes queues. A change is committed in the catalog's log, and then copied into every partition's.
 
-use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use std::sync::Arc;
+
+use laneway_core::catalog::{CatalogCommand, CatalogReply, Patch};
 use laneway_core::settings::QueueRow;
 
 use super::Lanes;
 use crate::api::{ConfigureRequest, RequestError};
+use crate::registry::Registry;
+use crate::routing::features::inherited;
 use crate::routing::unexpected;
 
 impl Lanes {
@@ -12,6 +16,7 @@ impl Lanes {
     pub(crate) async fn configure(&self, request: ConfigureRequest) -> Result<QueueRow, RequestError> {
         self.check_names(&request.queue, &[])?;
         let name = request.queue.to_string();
+        let sets_max_wait = matches!(request.patch.wait_seconds_max, Patch::Set(1..));
         let command = CatalogCommand::Configure {
             name,
             patch: request.patch,
@@ -21,6 +26,13 @@ impl Lanes {
             (CatalogReply::Queue { row, .. }, _) => row,
             (reply, _) => return Err(unexpected(&reply)),
         };
+        if sets_max_wait {
+            // Only now, because the previous value must never take effect.
+            let registry = Registry {
+                router: Arc::clone(&self.router),
+            };
+            Box::pin(inherited::renew_max_wait(&registry, &row)).await?;
+        }
         self.router.taken_everywhere(row.version.0).await?;
         Ok(row)
     }

@@ -48,11 +48,13 @@ impl Messages {
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
         let (mut messages, mut jobs): (Vec<_>, Vec<_>) = messages.into_iter().unzip();
+        let mut too_long = Vec::new();
         if !self.has_jobs() {
             // Until an upgrade is finalized, a delay works as it did in 0.2.
-            for (message, job) in messages.iter_mut().zip(&mut jobs) {
+            for (index, (message, job)) in messages.iter_mut().zip(&mut jobs).enumerate() {
                 if let Some(Due::AfterSeconds(seconds)) = job.due {
                     (message.delay_seconds, job.due) = (Some(seconds), None);
+                    too_long.extend((!validate::DELAY_SECONDS.contains(&seconds)).then_some(index));
                 }
             }
         }
@@ -61,7 +63,13 @@ impl Messages {
         } else {
             self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
         }
-        self.send_batch(queue, (&messages, &jobs), key).await
+        let mut results = self.send_batch(queue, (&messages, &jobs), key).await?;
+        for index in too_long {
+            if let Some(Err(error)) = results.get_mut(index) {
+                error.message += "; a delay above 900 seconds needs feature level 3: upgrade every node, then run laneway ctl cluster finalize";
+            }
+        }
+        Ok(results)
     }
 
     async fn send_batch(

@@ -15,7 +15,7 @@ use super::{
 pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
-const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
+pub(super) const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
 pub(super) const ID_CHARS_MAX: usize = 128;

@@ -1,10 +1,12 @@
 //! Rolling upgrades: the public side of `routing::features`.
 
+use laneway_core::registry::tables;
+use laneway_core::settings::QueueRow;
 use laneway_raft::FeatureLevel;
 
 use super::Node;
 use crate::api::{FeatureSupport, RequestError};
-use crate::routing::features::RaiseLevel;
+use crate::routing::features::{RaiseLevel, inherited};
 
 impl Node {
     /// The cluster's feature level, as far as this node has applied the catalog.
@@ -20,6 +22,25 @@ impl Node {
     /// Rejects `action` with a conflict unless the cluster has reached `level`.
     pub async fn require_level(&self, level: FeatureLevel, action: &str) -> Result<(), RequestError> {
         self.inner.router.require_level(level, action).await
+    }
+
+    /// Whether the cluster has reached `level`, for a request that also works below it.
+    #[doc(hidden)]
+    pub async fn has_level(&self, level: FeatureLevel) -> Result<bool, RequestError> {
+        Box::pin(self.inner.router.has_level(level)).await
+    }
+
+    /// Whether the queue's `maxWaitTimeSeconds` has no effect, because it was stored below feature level 3.
+    #[doc(hidden)]
+    pub fn is_max_wait_inert(&self, queue: &QueueRow) -> bool {
+        inherited::is_max_wait_inert(&self.inner.replicas.catalog.machine(), queue)
+    }
+
+    /// How this cluster differs from a new one because it was upgraded, in sentences for an operator.
+    #[doc(hidden)]
+    pub async fn upgrade_notes(&self) -> Result<Vec<String>, RequestError> {
+        self.registry().sync(tables::FEATURE_LEVEL).await?;
+        Ok(inherited::notes(&self.inner.replicas.catalog.machine()))
     }
 
     /// What each member supports, or why it did not respond.

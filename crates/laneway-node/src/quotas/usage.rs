@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::measure::{self, Measure, Share};
+use super::schedule_runs::SCHEDULE_RUNS;
 use super::{DEFAULT_PROJECT, Quota, Quotas, is_project_name};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
@@ -23,7 +24,8 @@ const FRESH_FOR: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct QuotaUsage {
     pub project: String,
-    pub quota: Quota,
+    /// Its name in the API.
+    pub quota: &'static str,
     pub used: u64,
     pub limit: Option<u64>,
 }
@@ -46,6 +48,12 @@ impl Quotas {
         let totals = self.totals(&request).await?;
         let mut all = Vec::new();
         for (Measure { project, with_bytes }, total) in request.0.into_iter().zip(totals) {
+            all.push(QuotaUsage {
+                project: project.clone(),
+                quota: SCHEDULE_RUNS,
+                used: self.schedule_runs_used(&project),
+                limit: self.schedule_runs_limit(&project),
+            });
             let limits = self.limits(&project);
             let catalog = self.router.replicas.catalog.machine();
             for quota in Quota::ALL {
@@ -58,7 +66,7 @@ impl Quotas {
                 };
                 all.push(QuotaUsage {
                     project: project.clone(),
-                    quota,
+                    quota: quota.as_str(),
                     used,
                     limit: limits[quota],
                 });

@@ -3,19 +3,22 @@
 //! The catalog leader raises it in three steps: ask every member what it supports, have every member pin the new level in its
 //! data directory, then commit the level. So no member can receive a newer command and still be rolled back.
 
+pub(crate) mod inherited;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use laneway_core::catalog::{CatalogCommand, CatalogReply};
+use laneway_core::catalog::{CatalogCommand, CatalogMachine, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{AtLeader, Router, Verb};
 use crate::api::{ErrorClass, ErrorCode, FeatureSupport, RequestError};
@@ -34,8 +37,11 @@ pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
 }
 
 fn stored_level(replicas: &Replicas) -> Option<(FeatureLevel, u64)> {
-    let machine = replicas.catalog.machine();
-    let entry = machine.registry_entry(TABLE, KEY)?;
+    level_in(&replicas.catalog.machine())
+}
+
+fn level_in(catalog: &CatalogMachine) -> Option<(FeatureLevel, u64)> {
+    let entry = catalog.registry_entry(TABLE, KEY)?;
     let level = u16::from_le_bytes(entry.value[..].try_into().ok()?);
     Some((FeatureLevel(level), entry.revision))
 }
@@ -58,6 +64,21 @@ impl Router {
         Err(conflict(format!(
             "{action} needs feature level {needed}, and the cluster is at level {level}: upgrade every node, then run laneway ctl cluster finalize"
         )))
+    }
+
+    /// For a request that also works below `needed`, and so must not depend on the catalog's leader. It fails only while
+    /// the cluster has no level yet.
+    pub(crate) async fn has_level(&self, needed: FeatureLevel) -> Result<bool, RequestError> {
+        match self.stored_level() {
+            Some((level, _)) if level >= needed => Ok(true),
+            Some(_) => {
+                // The replica here may lag behind a finalize that has returned.
+                let asked =
+                    self.at_group_with(self, Instant::now(), PartitionId::CATALOG, RaiseLevel::IfUnset);
+                Ok(asked.await.is_ok_and(|level| level >= needed))
+            }
+            None => Ok(self.raise_level(RaiseLevel::IfUnset).await? >= needed),
+        }
     }
 
     /// Returns the cluster's level afterwards.
@@ -167,6 +188,29 @@ impl Router {
     }
 }
 
+/// Runs on the catalog's leader before it commits level 3 or higher. It does nothing once the cluster has that level.
+async fn record_inherited(replicas: &Replicas) -> Result<(), RequestError> {
+    let writes = {
+        let catalog = replicas.catalog.machine();
+        match level_in(&catalog) {
+            Some((level, _)) if level >= FeatureLevel::RELEASE_0_3 => return Ok(()),
+            stored => inherited::entries(&catalog, stored.is_some()),
+        }
+    };
+    for write in writes {
+        match replicas
+            .catalog
+            .propose(CatalogCommand::Registry(write))
+            .await?
+            .answer
+        {
+            CatalogReply::Registry(Ok(_)) => {}
+            other => return Err(super::unexpected(&other)),
+        }
+    }
+    Ok(())
+}
+
 fn conflict(message: String) -> RequestError {
     RequestError::of(ErrorClass::Conflict, ErrorCode::Conflict, message)
 }
@@ -207,6 +251,9 @@ impl AtLeader<Router> for RaiseLevel {
                 return Ok(level);
             }
             router.pin_all(common).await?;
+            if common >= FeatureLevel::RELEASE_0_3 {
+                record_inherited(&router.replicas).await?;
+            }
             let write = Write {
                 table: TABLE,
                 key: KEY,

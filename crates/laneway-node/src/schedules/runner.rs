@@ -208,11 +208,14 @@ impl Driver {
             }
             _ => MISSED_RUNS_MAX,
         };
+        // Listing many missed runs is costly, so a project at its quota is stopped first.
+        drop(schedules.lanes.quotas.admit_run(&stored.project)?);
         for second in timing.last(count, from, now) {
             let entry = schedules.registry.get(SCHEDULES, self.key);
             if entry.is_none_or(|entry| entry.revision != revision) || woken.has_changed().is_err() {
                 break;
             }
+            let permit = schedules.lanes.quotas.admit_run(&stored.project)?;
             match schedules
                 .send_scheduled(&stored, second, progress.version)
                 .await?
@@ -220,6 +223,7 @@ impl Driver {
                 Some(written) => progress = written,
                 None => return Ok(Duration::ZERO),
             }
+            permit.spend();
             schedules.counters.runs.fetch_add(1, Ordering::Relaxed);
             self.failures = 0;
             self.set_failing(false);

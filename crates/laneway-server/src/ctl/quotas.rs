@@ -39,6 +39,9 @@ pub(super) struct Limits {
     /// Webhook subscriptions.
     #[arg(long, value_name = "COUNT", value_parser = count)]
     subscriptions: Option<Given<u64>>,
+    /// Runs of all schedules, each counted in its busiest minute.
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    schedule_runs_per_minute: Option<Given<u64>>,
 }
 
 impl QuotasCommand {
@@ -51,6 +54,7 @@ impl QuotasCommand {
                 patch.lanes = limits.lanes.clone().unwrap_or_default();
                 patch.stored_bytes = limits.stored_bytes.clone().unwrap_or_default();
                 patch.subscriptions = limits.subscriptions.clone().unwrap_or_default();
+                patch.schedule_runs_per_minute = limits.schedule_runs_per_minute.clone().unwrap_or_default();
                 let quotas = client.set_quotas(project, &patch).await?;
                 shown(json, &quotas, |quotas| table(std::slice::from_ref(quotas)))
             }
@@ -81,7 +85,14 @@ fn table(projects: &[ProjectQuotas]) -> String {
         Some(limit) => format!("{} of {limit}", quota.used),
         None => quota.used.to_string(),
     };
-    let mut table = Table::new(["PROJECT", "QUEUES", "LANES", "STORED BYTES", "SUBSCRIPTIONS"]);
+    let mut table = Table::new([
+        "PROJECT",
+        "QUEUES",
+        "LANES",
+        "STORED BYTES",
+        "SUBSCRIPTIONS",
+        "SCHEDULE RUNS/MIN",
+    ]);
     for quotas in projects {
         table.whole_row([
             quotas.project.clone(),
@@ -89,6 +100,7 @@ fn table(projects: &[ProjectQuotas]) -> String {
             cell(quotas.lanes),
             cell(quotas.stored_bytes),
             cell(quotas.subscriptions),
+            cell(quotas.schedule_runs_per_minute),
         ]);
     }
     if projects.iter().all(|quotas| quotas.complete) {

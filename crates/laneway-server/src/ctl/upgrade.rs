@@ -12,9 +12,10 @@ pub(super) async fn features(client: &Client, json: bool) -> Result<String> {
 }
 
 pub(super) async fn finalize(client: &Client, json: bool) -> Result<String> {
-    shown(json, &client.finalize_upgrade().await?, |done| {
+    shown(json, &client.finalize_upgrade_with_notes().await?, |done| {
+        let notes: String = done.notes.iter().map(|note| format!("{note}\n")).collect();
         format!(
-            "the cluster is at feature level {}, the highest that its nodes offer\n",
+            "the cluster is at feature level {}, the highest that its nodes offer\n{notes}",
             done.level
         )
     })

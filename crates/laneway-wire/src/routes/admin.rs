@@ -10,7 +10,7 @@ use crate::placement::{PlacementRequest, PlacementResponse};
 use crate::recovery::{RecoverRequest, RecoverResponse};
 use crate::{
     ClusterChangeRequest, ClusterChangeResponse, ClusterResponse, DigestResponse, FeaturesResponse,
-    FinalizeResponse, HealthResponse, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
+    FinalizeDetails, HealthResponse, MetricsReport, ReadyResponse, SecurityResponse, StatusResponse,
 };
 
 #[doc(hidden)]
@@ -64,7 +64,7 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     post "/admin/v1/cluster/cancel" => admin::operations::cancel, Cluster, "cluster",
         doc("Cancel a running cluster change or backup").body::<CancelRequest>().json::<ClusterOperation>();
     post "/admin/v1/cluster/finalize" => admin::deployment::finalize, Cluster, "cluster",
-        doc("Raise the feature level, which ends rollback").json::<FinalizeResponse>();
+        doc("Raise the feature level, which ends rollback").json::<FinalizeDetails>();
     post "/admin/v1/cluster/changes" => admin::cluster::change, Cluster, "cluster",
         doc("Add or remove a node, or transfer leadership")
             .body::<ClusterChangeRequest<'_>>().json::<ClusterChangeResponse>();

@@ -12,12 +12,12 @@ use laneway_core::internal::{Intervention, LaneAction};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_core::time::WallTime;
-use laneway_raft::FeatureLevel;
 use laneway_replica::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 
 use super::Lanes;
 use super::diagnose::read_headers;
 use crate::api::{QUEUE_MODE_GROUP, RequestError};
+use crate::routing::features::inherited::is_max_wait_inert;
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -31,9 +31,6 @@ pub(super) async fn enforce(lanes: Lanes) {
     let (mut version, mut queues) = (CatalogVersion(0), Vec::new());
     loop {
         tokio::time::sleep(POLL).await;
-        if lanes.router.feature_level() < FeatureLevel::RELEASE_0_3 {
-            continue;
-        }
         {
             let catalog = lanes.replicas.catalog.machine();
             if std::mem::replace(&mut version, catalog.version()) != version {
@@ -45,6 +42,9 @@ pub(super) async fn enforce(lanes: Lanes) {
             }
         }
         for queue in &queues {
+            if !is_enforced(&lanes, queue) {
+                continue;
+            }
             for id in lanes
                 .router
                 .partition_ids()
@@ -57,6 +57,12 @@ pub(super) async fn enforce(lanes: Lanes) {
             }
         }
     }
+}
+
+/// The row may have changed while other queues were served, and an inert value that it had before must not take effect.
+fn is_enforced(lanes: &Lanes, queue: &QueueRow) -> bool {
+    let catalog = lanes.replicas.catalog.machine();
+    catalog.queue_by_id(queue.id) == Some(queue) && !is_max_wait_inert(&catalog, queue)
 }
 
 async fn in_partition(

@@ -221,13 +221,13 @@ async fn only_the_clusters_admins_set_quotas_and_see_all_projects() {
         let text = String::from_utf8(output.stdout).unwrap();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    ctl("quotas set shop --queues 5 --lanes 7 --stored-bytes 1KiB");
+    ctl("quotas set shop --queues 5 --lanes 7 --stored-bytes 1KiB --schedule-runs-per-minute 9");
     let changed = ctl("quotas set shop --queues default");
     assert!(
-        changed.ends_with("shop 0 of 50000 0 of 7 0 of 1024 0"),
+        changed.ends_with("shop 0 of 50000 0 of 7 0 of 1024 0 0 of 9"),
         "{changed}"
     );
-    assert!(ctl("quotas list").contains("default 0 0 0 0 shop"));
+    assert!(ctl("quotas list").contains("default 0 0 0 0 0 shop"));
     assert_eq!(
         column(&shop.expect(200, "GET /v1/quotas").await["projects"], "project"),
         ["shop"]

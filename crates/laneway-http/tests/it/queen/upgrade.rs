@@ -1,0 +1,178 @@
+//! A program for release 0.2 works during an upgrade and after it, and so does one for 0.3.
+
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::messages::NewQueue;
+use laneway_node::{FeatureLevel, Node, NodeSettings};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::broker::{Broker, node_options};
+use crate::client::Answer;
+
+/// A node with room for ten queues. It does not finalize.
+async fn start(dir: TempDir, level_max: FeatureLevel) -> (Broker, Node) {
+    let (mut options, mut settings) = (node_options(&dir), NodeSettings::default());
+    (options.partitions, options.limits.queues_max) = (1, 10);
+    settings.feature_level_max = level_max;
+    let (node, _) = Node::start_with(options, settings).await.unwrap();
+    assert_eq!(node.has_level(FeatureLevel::SCALE_OUT).await, Ok(true));
+    let broker = Broker::serve(dir, node.clone(), HttpOptions::default(), HttpSettings::default()).await;
+    (broker, node)
+}
+
+/// Restarts at the latest level and finalizes. Returns the response's notes too.
+async fn upgrade((broker, _): (Broker, Node)) -> (Broker, Node, Value) {
+    let (served, node, dir) = broker.stop_serving();
+    served.await.unwrap().unwrap();
+    node.shutdown().await;
+    drop(node);
+    let (broker, node) = start(dir, FeatureLevel::LATEST).await;
+    let notes = finalize(&broker).await;
+    (broker, node, notes)
+}
+
+async fn finalize(broker: &Broker) -> Value {
+    let response = broker.post("/admin/v1/cluster/finalize", &json!({})).await;
+    response.expect(200).json()["notes"].take()
+}
+
+async fn merge(broker: &Broker, queue: &str, options: Value) -> Answer {
+    let request = json!({"queue": queue, "mode": "merge", "options": options});
+    broker.post("/api/v1/configure", &request).await.expect(200)
+}
+
+/// Waits until the queue has this many dead letters.
+async fn await_dead_letters(broker: &Broker, queue: &str, count: u64) {
+    let target = format!("/api/v1/dlq?queue={queue}");
+    broker.until(&target, |letters| letters["total"] == count).await;
+}
+
+/// Tries to create seven queues in a project, and counts those that it gets.
+async fn create_queues(node: &Node, project: &str) -> usize {
+    let mut created = 0;
+    for number in 0..7 {
+        let queue = NewQueue {
+            project: project.into(),
+            name: format!("q{number}"),
+            ..NewQueue::default()
+        };
+        let result = node.message_queues().create_internal_queue(queue, None).await;
+        created += usize::from(result.is_ok());
+    }
+    created
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn max_wait_from_below_level_3_is_inert_until_it_is_set_again() {
+    let old = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    let (max_wait, inert) = (
+        json!({"maxWaitTimeSeconds": 1}),
+        Some("stored but not enforced: maxWaitTimeSeconds"),
+    );
+    for queue in ["kept", "renewed"] {
+        let response = merge(&old.0, queue, max_wait.clone()).await;
+        assert_eq!(response.header("laneway-warning"), inert);
+        old.0.push_numbers(queue, "p", 0..3).await;
+    }
+    let (broker, _, notes) = upgrade(old).await;
+    assert!(
+        notes[0].as_str().unwrap().ends_with("set again: kept, renewed"),
+        "{notes}"
+    );
+
+    let response = merge(&broker, "kept", json!({"retryLimit": 5})).await;
+    assert_eq!(response.header("laneway-warning"), inert);
+    // Queues are served by name, so each pass has been at `kept` before it comes to these.
+    for queue in ["renewed", "young"] {
+        let response = merge(&broker, queue, max_wait.clone()).await;
+        assert_eq!(response.header("laneway-warning"), None);
+    }
+    broker.push_numbers("young", "p", 0..2).await;
+    await_dead_letters(&broker, "renewed", 3).await;
+    await_dead_letters(&broker, "young", 2).await;
+    assert_eq!(broker.pop_all("kept", "").await.len(), 3);
+    let notes = finalize(&broker).await;
+    assert!(notes[0].as_str().unwrap().ends_with("set again: kept"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_from_below_level_3_gets_no_default_quotas() {
+    for project in ["shop", "tyo:mq"] {
+        let old = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+        let (broker, node, notes) = upgrade(old).await;
+        assert!(
+            notes[0].as_str().unwrap().contains("no default quotas"),
+            "{notes}"
+        );
+        assert_eq!(create_queues(&node, project).await, 7);
+
+        let set = broker
+            .request("PATCH", "/v1/quotas/other", r#"{"queues":1}"#)
+            .await;
+        assert_eq!(set.expect(200).json()["lanes"]["limit"], Value::Null);
+        assert_eq!(create_queues(&node, "other").await, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_from_level_3_enforces_what_it_did() {
+    let old = start(tempfile::tempdir().unwrap(), FeatureLevel::RELEASE_0_3).await;
+    merge(&old.0, "q", json!({"maxWaitTimeSeconds": 1})).await;
+    let both = r#"{"queues":1,"scheduleRunsPerMinute":1}"#;
+    let early = old.0.request("PATCH", "/v1/quotas/shop", both).await.expect(409);
+    assert!(early.body.contains("feature level 4"), "{early:?}");
+
+    let (broker, node, notes) = upgrade(old).await;
+    assert_eq!(notes, Value::Null);
+    broker.push_numbers("q", "p", 0..3).await;
+    await_dead_letters(&broker, "q", 3).await;
+    assert_eq!(create_queues(&node, "shop").await, 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_3_headers_are_ignored_with_a_warning() {
+    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    for headers in [
+        json!({"a": "b"}),
+        json!({"a": 1}),
+        json!({"a": "x".repeat(8_192)}),
+    ] {
+        let items = json!([{"queue": "q", "payload": 1, "headers": headers}]);
+        let operations = json!([{"type": "push", "items": items}]);
+        for (path, body, status) in [
+            ("/api/v1/push", json!({"items": items}), 201),
+            ("/api/v1/transaction", json!({"operations": operations}), 200),
+        ] {
+            let response = broker.post(path, &body).await.expect(status);
+            assert!(
+                response
+                    .header("laneway-warning")
+                    .unwrap()
+                    .contains("headers are ignored")
+            );
+        }
+    }
+    let messages = broker.pop_all("q", "").await;
+    assert_eq!(messages.len(), 6);
+    for message in messages {
+        assert!(
+            message["headers"].is_null() && message["producerSub"].is_null(),
+            "{message}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_3_a_long_delay_names_the_level() {
+    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::SCALE_OUT).await;
+    broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let messages = json!({"messages": [{"body": "a", "delay": 900}, {"body": "b", "delay": "30d"}]});
+    let sent = broker
+        .post("/v1/queues/q/messages", &messages)
+        .await
+        .expect(201)
+        .json();
+    assert_eq!(sent["messages"][0]["error"], Value::Null);
+    let error = sent["messages"][1]["error"]["message"].as_str().unwrap();
+    assert!(error.contains("needs feature level 3"), "{error}");
+}
