@@ -21,6 +21,14 @@ tests:
         values: 2x25
       - series: laneway_topic_failed_total{result="dropped"}
         values: 0x9 1x15
+      - series: laneway_memory_bytes{instance="a", kind="partitions"}
+        values: 46x25
+      - series: laneway_memory_bytes{instance="b", kind="responses"}
+        values: 90x25
+      - series: laneway_memory_bytes_max{instance="a"}
+        values: 100x25
+      - series: laneway_memory_bytes_max{instance="b"}
+        values: 100x25
       # 14 days and 10 minutes after the test's start.
       - series: laneway_tls_certificate_expiry_timestamp_seconds{instance="a"}
         values: 1210200x25
@@ -33,6 +41,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="LanewayNoQuorum"}', value: 1 }
           - { labels: '{alertname="LanewayCertificateExpiring"}', value: 1 }
+          - { labels: '{alertname="LanewayMemoryNearlyFull"}', value: 1 }
           - { labels: '{alertname="LanewayWebhookFailing"}', value: 1 }
           - { labels: '{alertname="LanewayTopicBacklog"}', value: 1 }
           - { labels: '{alertname="LanewayTopicMessagesDropped"}', value: 1 }

@@ -80,6 +80,14 @@ groups:
         annotations:
           summary: "WAL syncs on {{ $labels.instance }} take over 100 ms at p99."
           runbook_url: docs/operations.md#lanewaydiskslow
+      - alert: LanewayMemoryNearlyFull
+        # Stored state may take half of the limit.
+        expr: sum without (kind) (laneway_memory_bytes{kind=~"catalog|partitions|topics"}) / (laneway_memory_bytes_max / 2) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of its memory for stored state. At 100%, writes get 429."
+          runbook_url: docs/operations.md#lanewaymemorynearlyfull
       - alert: LanewayClockJump
         expr: laneway_clock_jump_seconds > 0
         for: 5m

@@ -1,9 +1,10 @@
-//! Shrinks the default sizes of caches and buffers to fit the container's memory limit.
+//! Chooses the default of `memory_bytes_max`, and shrinks the default sizes of caches and buffers to match.
 
 use std::path::Path;
 
 use laneway_http::{HttpOptions, HttpSettings};
-use laneway_node::{NodeLimits, NodeOptions, PARTITIONS_DEFAULT, StorageOptions};
+use laneway_node::{NodeLimits, NodeOptions, NodeSettings, PARTITIONS_DEFAULT, StorageOptions};
+use rustix::process::{Resource, getrlimit};
 
 use crate::config::Setup;
 
@@ -16,9 +17,11 @@ const DEDUP_ROWS_MIN: u64 = 200_000;
 /// cgroup v1 reports "no limit" as a number close to 2^63.
 const UNLIMITED: u64 = 1 << 60;
 
+/// The memory account's share of the process, in fifths. Caches take up to a quarter, and the program and the allocator the rest.
+const ACCOUNT_FIFTHS: u64 = 3;
+
 pub(crate) fn fit_defaults(setup: &mut Setup) {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let Some(limit) = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups) else {
+    let Some(limit) = fit_account(&mut setup.node, available_bytes()) else {
         return;
     };
     fit_node(&mut setup.config.node, limit);
@@ -41,6 +44,43 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
         shrink(&mut tyo.options.buffers_bytes_max, default, limit / 8);
     }
     tracing::debug!(limit, "sized caches from the memory limit");
+}
+
+/// Sets the account's total unless the operator has. Returns the size of the process that goes with it.
+fn fit_account(settings: &mut NodeSettings, available: Option<u64>) -> Option<u64> {
+    let total = settings.memory_bytes_max;
+    if total == NodeSettings::default().memory_bytes_max {
+        settings.memory_bytes_max = available? / 5 * ACCOUNT_FIFTHS;
+        return available;
+    }
+    if let Some(available) = available.filter(|available| *available < total) {
+        tracing::warn!(
+            memory_bytes_max = total,
+            available,
+            "memory_bytes_max exceeds the memory that this process may use, so it protects nothing"
+        );
+    }
+    let process = (total / ACCOUNT_FIFTHS).saturating_mul(5);
+    Some(available.map_or(process, |available| available.min(process)))
+}
+
+/// The lowest of the machine's memory, the container's limit and the process's resource limits.
+fn available_bytes() -> Option<u64> {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let limits = [
+        machine_bytes(&read("/proc/meminfo")),
+        cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup")),
+        getrlimit(Resource::Data).current,
+        getrlimit(Resource::As).current,
+    ];
+    limits.into_iter().flatten().min()
+}
+
+/// `info` is the text of `/proc/meminfo`.
+fn machine_bytes(info: &str) -> Option<u64> {
+    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.strip_suffix("kB")?.trim().parse().ok()?;
+    kib.checked_mul(1024)
 }
 
 /// Gives each cache a sixteenth of `limit`, divided among the partitions.
@@ -120,6 +160,29 @@ mod tests {
             ("junk", None),
         ] {
             assert_eq!(cgroup_limit(root.path(), groups), limit, "{groups}");
+        }
+    }
+
+    #[test]
+    fn the_machines_memory_is_read_in_kib() {
+        assert_eq!(machine_bytes("MemFree:  1 kB\nMemTotal:    8 kB\n"), Some(8192));
+        assert_eq!(machine_bytes(""), None);
+    }
+
+    #[test]
+    fn the_account_and_the_caches_follow_from_one_figure() {
+        let unset = NodeSettings::default().memory_bytes_max;
+        for (chosen, available, total, process) in [
+            (unset, Some(1000), 600, Some(1000)),
+            (unset, None, unset, None),
+            (300, Some(1000), 300, Some(500)),
+            (300, None, 300, Some(500)),
+            (900, Some(1000), 900, Some(1000)),
+        ] {
+            let mut settings = NodeSettings::default();
+            settings.memory_bytes_max = chosen;
+            assert_eq!(fit_account(&mut settings, available), process);
+            assert_eq!(settings.memory_bytes_max, total);
         }
     }
 

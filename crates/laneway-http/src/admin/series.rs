@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use laneway_node::internal::state::StateSummary;
 use laneway_node::internal::{GroupRate, MessageQueueReport, QuotaUsage, Unsettled, is_missing};
+use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::{ClusterStatus, GroupInfo, Metrics, Node, NodeStatus, QueueMetrics};
 
 use crate::exposition::{Page, Value};
@@ -52,6 +53,18 @@ pub(super) fn node(page: &mut Page, status: &NodeStatus, metrics: &Metrics) {
             ("partition_stopped", group.stopped.is_some().into(), "1 if stopped after repeated faults."),
         ]);
     }
+}
+
+#[rustfmt::skip]
+pub(super) fn memory(page: &mut Page, account: &MemoryAccount) {
+    for kind in MemoryKind::ALL {
+        page.add_all(&[("kind", kind.as_str())], &[
+            ("memory_bytes", account.used_bytes(kind), "Memory that counts towards memory_bytes_max."),
+        ]);
+    }
+    page.add_all(&[], &[
+        ("memory_bytes_max", account.total_bytes(), "The node's memory limit. The kinds catalog, partitions and topics share half of it."),
+    ]);
 }
 
 #[rustfmt::skip]

@@ -2,7 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::broker::Broker;
+use laneway_http::{HttpOptions, HttpSettings};
+use laneway_node::Node;
+use laneway_node::memory::MemoryKind;
+
+use crate::broker::{Broker, node_options};
 
 /// `released_series.txt` is what version 0.1.0 exposed after the same requests, without values and help texts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,4 +83,19 @@ pub(crate) async fn page_with(broker: &Broker, lines: &[&str]) -> String {
         assert!(Instant::now() < deadline, "no {lines:?} in {page}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_is_shown_by_kind() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = Node::start(node_options(&dir)).await.unwrap();
+    let account = node.memory().clone();
+    let broker = Broker::serve(dir, node, HttpOptions::default(), HttpSettings::default()).await;
+    let _charge = account.charge(MemoryKind::Deliveries, 1234);
+    let limit = format!("laneway_memory_bytes_max {}", account.total_bytes());
+    page_with(
+        &broker,
+        &["laneway_memory_bytes{kind=\"deliveries\"} 1234", &limit],
+    )
+    .await;
 }

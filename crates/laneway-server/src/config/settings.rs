@@ -61,6 +61,11 @@ pub(super) struct RawSettings {
     ///
     /// Unit: level, from 0. Default: `0`.
     pub feature_level_max: u16,
+    /// Memory for stored state, which may take half, and for requests in flight. At the limit, writes that add get 429. 0 uses three
+    /// fifths of the container's or the machine's memory. The default sizes of caches follow from it.
+    ///
+    /// Unit: bytes, 0 or from 4194304. Default: `0`.
+    pub memory_bytes_max: u64,
     pub limits: RawLimitSettings,
     pub http: RawHttpSettings,
     pub tls: RawTls,
@@ -193,6 +198,7 @@ impl Default for RawSettings {
             trust_local_keys: false,
             clock_jump_ms_max: NodeSettings::default().clock_jump_ms_max,
             feature_level_max: 0,
+            memory_bytes_max: 0,
             limits: RawLimitSettings::default(),
             http: RawHttpSettings::default(),
             tls: RawTls::default(),

@@ -147,6 +147,10 @@ fn node_settings(
             ));
         }
     }
+    if raw.memory_bytes_max > 0 {
+        checker.at_least("memory_bytes_max", raw.memory_bytes_max, 4 * 1024 * 1024)?;
+        settings.memory_bytes_max = raw.memory_bytes_max;
+    }
     settings.trust_local_keys = raw.trust_local_keys;
     if !raw.zone.is_empty() {
         check::name("zone", &raw.zone, checker)?;

@@ -380,6 +380,7 @@ fn unclear_settings_name_the_cause() {
         ("node\u{a0}= 1", "no-break space"),
         ("limits.messages_in_flight_max = 0", "at least 1"),
         ("limits.entries_in_flight_max = 9", "from 1 to 8"),
+        ("memory_bytes_max = '512KiB'", "at least 4194304"),
         ("log_level = 'verbose'", "error, warn, info"),
         ("[http]\nlog_level = 'info'", "log_level belongs above"),
         ("http.allowed_origins = '*'", "no path or wildcard"),
