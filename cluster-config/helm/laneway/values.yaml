@@ -1,7 +1,7 @@
 image:
   # Required: the repository that you pushed cluster-config/Dockerfile to.
   repository: ""
-  # Defaults to the chart's appVersion.
+  # Defaults to the chart's appVersion. To return to an older release use `helm rollback`, because the probes differ.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -42,6 +42,7 @@ service:
 clusterDomain: cluster.local
 
 storage:
+  # To raise it later, see "Larger volumes" in docs/deployment.md.
   size: 20Gi
   className: ""
 

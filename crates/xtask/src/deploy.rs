@@ -1,26 +1,43 @@
-//! Checks `cluster-config/` without a container engine: lints and renders its files, and runs the result as processes.
+//! Checks `cluster-config/`: lints and renders its files, and runs the result as processes.
 
+mod buildah;
 mod compose;
 mod helm;
 mod image;
+mod kubernetes;
 mod monitoring;
 mod sandbox;
 mod unit;
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::Args;
+use laneway_rig::wait_for;
 use serde_json::Value;
 
 use self::sandbox::{Container, Sandbox};
 use crate::broker::scratch;
 use crate::repo::{self, say};
 
-pub(crate) fn check() -> Result<()> {
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+#[derive(Args, Debug)]
+pub(crate) struct DeployArgs {
+    /// Also install the chart on a Kubernetes control plane. Needs etcd, kube-apiserver, kube-controller-manager, kubectl and openssl.
+    #[arg(long)]
+    kubernetes: bool,
+    /// Also build and run the Dockerfile. Needs root, buildah and debootstrap.
+    #[arg(long)]
+    image: bool,
+}
+
+pub(crate) fn check(args: &DeployArgs) -> Result<()> {
     let dir = scratch("deploy")?;
     let image = image::read()?;
-    let deployments = [
+    let mut deployments = vec![
         ("image", vec![image.clone()]),
         ("compose", compose::render(&image)?),
         (
@@ -30,7 +47,18 @@ pub(crate) fn check() -> Result<()> {
         ("helm", helm::render(&image, "tyo.enabled=true")?),
     ];
     helm::lint("maintenance=true,onePerHost=false,tls.existingSecret=a,keys.existingSecret=b")?;
+    helm::check_names()?;
     monitoring::lint(&dir)?;
+    if args.kubernetes {
+        let pods =
+            kubernetes::check(&image, &dir.join("control-plane")).context("the chart on Kubernetes")?;
+        say("kubernetes: installed, upgraded, rolled back and resized the chart");
+        deployments.push(("kubernetes", pods));
+    }
+    if args.image {
+        buildah::check(&dir.join("buildah")).context("the image")?;
+        say("buildah: built the image, and its user kept a message through a restart");
+    }
     let binary = repo::release_binary()?;
     unit::check(&binary, &dir.join("unit")).context("the systemd unit")?;
     say("unit: started a node from `laneway init` in its state directory, and reloaded it");
@@ -98,6 +126,11 @@ fn output(command: &mut Command) -> Result<String> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(text)
+}
+
+fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    // One more attempt after the deadline gives the error.
+    wait_for(WAIT_MAX, || attempt().ok()).map_or_else(attempt, Ok)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

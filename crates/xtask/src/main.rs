@@ -58,7 +58,7 @@ enum Task {
     /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
     ///
     /// Needs helm, docker-compose 2 or later, promtool and curl.
-    DeployCheck,
+    DeployCheck(deploy::DeployArgs),
     /// Fuzzes one parser with libFuzzer until the time is up. Needs a C++ compiler.
     ///
     /// Starts from `crates/laneway-fuzz/corpus/TARGET/` and the golden files. A panic, a hang or an abort ends the run with exit
@@ -118,7 +118,7 @@ fn main() -> ExitCode {
         Task::Upgrade(args) => release::test_upgrade(args),
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
-        Task::DeployCheck => deploy::check(),
+        Task::DeployCheck(args) => deploy::check(&args),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),
         Task::QueenSuites(args) => queen_suites::run_all(args),

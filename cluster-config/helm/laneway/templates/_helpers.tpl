@@ -1,5 +1,26 @@
+{{/* A release's name may have dots and begin with a digit, and a service's may not. A service that a cluster did accept keeps its name. */}}
 {{- define "laneway.name" -}}
-{{- ternary .Release.Name (printf "%s-laneway" .Release.Name) (contains "laneway" .Release.Name) | trunc 52 | trimSuffix "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-laneway" .Release.Name) (contains "laneway" .Release.Name) | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- if and (regexMatch "^[0-9]" $name) (not (lookup "v1" "Service" .Release.Namespace $name)) -}}
+{{- $name = printf "laneway-%s" (trimSuffix "-laneway" $name) | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* Kubernetes forbids a new size in a StatefulSet's claim template. This stops the upgrade before it changes anything. */}}
+{{- define "laneway.checkStorageSize" -}}
+{{- $name := include "laneway.name" . }}
+{{- $size := .Values.storage.size }}
+{{- $installed := dig "metadata" "annotations" "laneway/storage-size" $size (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if ne $installed $size }}
+{{- $kubectl := printf "kubectl -n %s" .Release.Namespace }}
+{{- $patch := dict "spec" (dict "resources" (dict "requests" (dict "storage" $size))) | toJson }}
+{{- $lines := list (printf "storage.size changes from %s to %s. Volumes can only grow. Run these commands, which stop no pod, then upgrade again:" $installed $size) }}
+{{- range until (int .Values.nodes) }}
+{{- $lines = append $lines (printf "%s patch pvc data-%s-%d -p '%s'" $kubectl $name (add1 .) $patch) }}
+{{- end }}
+{{- fail (append $lines (printf "%s delete statefulset %s --cascade=orphan" $kubectl $name) | join "\n  ") }}
+{{- end }}
 {{- end }}
 
 {{- define "laneway.selector" -}}

@@ -1,10 +1,14 @@
 {{- $name := include "laneway.name" . }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
+{{- include "laneway.checkStorageSize" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "laneway.labels" . | nindent 4 }}
+  annotations:
+    # As it was written: Kubernetes may respell the size in the claim template.
+    laneway/storage-size: {{ .Values.storage.size | quote }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.nodes }}

@@ -10,8 +10,14 @@ use super::sandbox::Probe;
 use super::{Container, fields, items, output, text};
 use crate::repo;
 
-const CHART: &str = "cluster-config/helm/laneway";
-const NAMESPACE: &str = "queues";
+pub(super) const CHART: &str = "cluster-config/helm/laneway";
+pub(super) const NAMESPACE: &str = "queues";
+/// Helm accepts these as the names of releases, and Kubernetes would reject them as the names of services.
+pub(super) const AWKWARD_RELEASES: [&str; 3] = [
+    "shop.eu",
+    "2nd-laneway",
+    "9.aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa.aaaaaaa.a",
+];
 const POD_INDEX: &str = "metadata.labels['apps.kubernetes.io/pod-index']";
 const POD_ZONE: &str = "metadata.labels['topology.kubernetes.io/zone']";
 
@@ -33,15 +39,39 @@ pub(super) fn lint(values: &str) -> Result<()> {
     helm(&["lint", "--strict"], values).map(drop)
 }
 
+fn template(release: &str, values: &str) -> Result<Vec<Value>> {
+    let yaml = helm(&["template", release], values)?;
+    let documents = serde_norway::Deserializer::from_str(&yaml);
+    Ok(documents.map(Value::deserialize).collect::<Result<_, _>>()?)
+}
+
+/// Every object must be named by a DNS label (RFC 1035), whatever the release is called.
+pub(super) fn check_names() -> Result<()> {
+    for release in AWKWARD_RELEASES {
+        for object in template(release, "nodes=3")? {
+            let name = text(&object["metadata"]["name"]);
+            ensure!(
+                name.len() <= 63
+                    && name.starts_with(|first: char| first.is_ascii_lowercase())
+                    && !name.ends_with('-')
+                    && !name.contains('.'),
+                "the release {release} has an object named {name}"
+            );
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> {
     lint(values)?;
-    let yaml = helm(&["template", "laneway"], values)?;
-    let objects: Vec<Value> = serde_norway::Deserializer::from_str(&yaml)
-        .map(Value::deserialize)
-        .collect::<Result<_, _>>()?;
-    let set = &find(&objects, "StatefulSet", "laneway")?["spec"];
+    pods(image, &template("laneway", values)?)
+}
+
+/// The pods of the release `laneway`, given all its objects.
+pub(super) fn pods(image: &Container, objects: &[Value]) -> Result<Vec<Container>> {
+    let set = &find(objects, "StatefulSet", "laneway")?["spec"];
     let service = text(&set["serviceName"]);
-    let peers = &find(&objects, "Service", &service)?["spec"];
+    let peers = &find(objects, "Service", &service)?["spec"];
     ensure!(
         peers["publishNotReadyAddresses"] == true,
         "the nodes could not find each other"
@@ -49,8 +79,8 @@ pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> 
     for selector in [
         &peers["selector"],
         &set["selector"]["matchLabels"],
-        &find(&objects, "Service", "laneway")?["spec"]["selector"],
-        &find(&objects, "PodDisruptionBudget", "laneway")?["spec"]["selector"]["matchLabels"],
+        &find(objects, "Service", "laneway")?["spec"]["selector"],
+        &find(objects, "PodDisruptionBudget", "laneway")?["spec"]["selector"]["matchLabels"],
     ] {
         let labels = &set["template"]["metadata"]["labels"];
         ensure!(
@@ -70,7 +100,7 @@ pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> 
                 },
                 index,
                 set,
-                &objects,
+                objects,
             )
         })
         .collect()

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use laneway_rig::{Process, free_port, wait_for};
+use laneway_rig::{Process, free_port};
 
 use super::output;
-
-const WAIT_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Container {
@@ -198,6 +195,5 @@ fn on_loopback(text: &str, own_host: &str, ports: &BTreeMap<String, u16>) -> Res
 }
 
 fn retry(command: &mut Command) -> Result<String> {
-    // One more attempt after the deadline gives the error.
-    wait_for(WAIT_MAX, || output(command).ok()).map_or_else(|| output(command), Ok)
+    super::retry(|| output(command))
 }
