@@ -11,6 +11,7 @@
 //!
 //! **Invariants.** A location changes only after its new file and that file's name are durable; an old file goes only
 //! after every location has changed. A reader that overlaps such a change notices and looks up again.
+//! Files may overlap, but a message is in at most one run in memory and at most one row. Readers prefer the run.
 //!
 //! **Deliberately absent**: any knowledge of queues, groups or cursors, and durable state of its own beside the backlog
 //! files: locations in the WAL are part of the partition's checkpoint ([`PayloadCut`]), and later ones come again when
@@ -22,6 +23,7 @@ mod export;
 mod index;
 mod measure;
 mod read;
+mod recheck;
 mod restore;
 mod runs;
 mod scrub;
@@ -205,6 +207,7 @@ struct Shared {
     /// Messages of the longest run that was ever put in a row.
     longest_row: AtomicU32,
     open_files: OpenFiles,
+    failed_read: Mutex<Option<recheck::FailedRead>>,
     damage: Damage,
 }
 
@@ -280,11 +283,17 @@ impl PayloadStore {
             index: Mutex::new(index),
             maintenance: Mutex::new(maintenance),
             open_files: OpenFiles::default(),
+            failed_read: Mutex::default(),
             damage: Damage::default(),
         };
-        Ok(Self {
+        let store = Self {
             shared: Arc::new(shared),
-        })
+        };
+        // A replica that was deleted leaves its rows behind, and an empty store need not be restored.
+        if let Err(error) = store.shared.rows.remove_prefix(&partition.0.to_be_bytes()) {
+            store.rows_failed(&mut store.maintenance(), &error.into());
+        }
+        Ok(store)
     }
 
     /// Notes that `count` messages from `offset_first` on, all stamped `wall`, are the frames of `block`.

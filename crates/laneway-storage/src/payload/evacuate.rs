@@ -28,6 +28,9 @@ const SMALL_FILE_DIVISOR: u64 = 8;
 /// So many small files are gathered into one.
 const SMALL_FILES_MAX: usize = 8;
 
+/// A file this short is mostly header, index and footer, so rewriting it would never make it half alive.
+const REWRITTEN_BYTES_MIN: u64 = 256;
+
 /// What an evacuation did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EvacuateReport {
@@ -131,6 +134,7 @@ impl PayloadStore {
             return Err(PayloadError::NotRestored);
         }
         self.tend_rows(&mut maintenance);
+        self.recheck(&mut maintenance);
         let mut report = CompactReport::default();
         let file_bytes_max = self.shared.options.backlog_file_bytes_max;
         while report.bytes_written < file_bytes_max && report.files_written < COMPACT_FILES_MAX {
@@ -144,8 +148,7 @@ impl PayloadStore {
             let moved = if victims.spilled {
                 let moved = self.rewrite_spilled(&mut maintenance, victims.slots[0], victims.numbers[0]);
                 // What went wrong may have left rows of both files: they are written anew.
-                maintenance.rows.failed |= moved.is_err();
-                moved
+                moved.inspect_err(|error| self.rows_failed(&mut maintenance, error))
             } else {
                 self.move_out(&mut maintenance, &victims.slots, &victims.numbers)
             };
@@ -158,7 +161,8 @@ impl PayloadStore {
             let index = self.index();
             let left = victims.slots.iter().any(|slot| index.place(*slot).parts > 0);
             if left && victims.spilled {
-                // Rows were lost without a word.
+                let (partition, file) = (self.shared.partition, victims.numbers[0]);
+                tracing::error!(%partition, file, invariant = "rows", "a backlog file has fewer rows than were written");
                 maintenance.rows.failed = true;
             }
             assert!(
@@ -283,7 +287,7 @@ impl PayloadStore {
         if pieces.is_empty() {
             return Ok(None);
         }
-        pieces.sort_unstable_by_key(|(lane, piece)| (*lane, piece.run.first()));
+        sort_disjoint(&mut pieces);
         let shared = &self.shared;
         let number = maintenance.next_file;
         maintenance.next_file += 1;
@@ -308,6 +312,19 @@ impl PayloadStore {
             bytes,
         }))
     }
+}
+
+/// Sorts pieces and clips their overlaps. A message that the head passes during a scan is found in its run and as a pin.
+pub(super) fn sort_disjoint(pieces: &mut Vec<(LaneId, Piece)>) {
+    pieces.sort_unstable_by_key(|(lane, piece)| (*lane, piece.run.first()));
+    pieces.dedup_by(|(lane, piece), (kept_lane, kept)| {
+        if lane != kept_lane {
+            return false;
+        }
+        let rest = piece.run.clipped(kept.run.end(), piece.run.end());
+        piece.run = rest.unwrap_or(piece.run);
+        rest.is_none()
+    });
 }
 
 /// The run that a block of a new file is.
@@ -395,7 +412,7 @@ fn victims(
         if place.spilled && !with_spilled || damaged(number) {
             continue;
         }
-        if place.live.saturating_mul(2) < place.bytes {
+        if place.live.saturating_mul(2) < place.bytes && place.bytes >= REWRITTEN_BYTES_MIN {
             mostly_dead.push((number, slot, place.live, place.spilled));
         } else if !place.spilled && place.bytes < file_bytes_max / SMALL_FILE_DIVISOR {
             small.push((number, slot, place.live, false));

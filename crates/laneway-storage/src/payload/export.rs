@@ -4,7 +4,7 @@ use std::path::Path;
 
 use laneway_core::ids::LaneId;
 
-use super::evacuate::Copier;
+use super::evacuate::{Copier, sort_disjoint};
 use super::index::{Piece, PlaceKind, ScanCursor};
 use super::runs::{PlaceSlot, Run};
 use super::{Maintenance, PayloadError, PayloadStore};
@@ -115,7 +115,7 @@ impl PayloadStore {
             pieces.extend(found.drain(..).map(|found| (found.lane, index.piece(found.run))));
         }
         pieces.extend(self.pinned_pieces(within));
-        pieces.sort_unstable_by_key(|(lane, piece)| (*lane, piece.run.first()));
+        sort_disjoint(&mut pieces);
         Ok(pieces)
     }
 

@@ -229,31 +229,11 @@ impl Index {
             segment: block.segment,
             at: block.at + 1,
         });
-        if self.covered(lane, first) {
-            return;
-        }
         let place = self.slot_of(PlaceKind::Segment(block.segment), 0);
-        self.add(
-            lane,
-            Run::new(
-                first,
-                0,
-                count,
-                wall,
-                Stored {
-                    place,
-                    at,
-                    bytes: block.bytes,
-                },
-            ),
-        );
-    }
-
-    /// Whether the message is known in memory already: after a restart the log is replayed over what backlog files hold.
-    fn covered(&self, lane: LaneId, offset: Offset) -> bool {
-        self.lanes
-            .get(&lane)
-            .is_some_and(|runs| runs.last().end() > offset && runs.find(offset).is_some())
+        let bytes = block.bytes;
+        let run = Run::new(first, 0, count, wall, Stored { place, at, bytes });
+        self.add_uncovered(lane, run);
+        self.forget_if_dead(place);
     }
 
     /// Adds a run that nothing covers yet.
@@ -274,10 +254,17 @@ impl Index {
     /// Adds a run found at boot: what lies below `head` only as far as it is pinned, what is known already not again.
     pub(crate) fn adopt(&mut self, lane: LaneId, run: Run, head: Offset) {
         self.keep_pinned(lane, &run, head);
-        let Some(run) = run.clipped(head, run.end()) else {
-            return;
-        };
-        // Runs can overlap in part: the log stores a message again if its first copy is in the row store.
+        if let Some(run) = run.clipped(head, run.end()) {
+            self.add_uncovered(lane, run);
+        }
+    }
+
+    /// Adds the parts of a run that are not in memory yet. Files can overlap each other, and the log that is replayed over them.
+    fn add_uncovered(&mut self, lane: LaneId, run: Run) {
+        let last = self.lanes.get(&lane).map(LaneRuns::last);
+        if last.is_none_or(|last| last.end() <= run.first()) {
+            return self.add(lane, run);
+        }
         let mut at = run.first();
         while at < run.end() {
             let known = self.lanes.get(&lane).and_then(|runs| runs.from(at).next());

@@ -31,21 +31,20 @@ impl PayloadStore {
         in_memory + in_rows
     }
 
-    /// The first offset of `[from, to)` whose place is not known: what a missing file leaves. Memory only; of lanes with runs
-    /// in the row store it knows nothing, and says `None`.
+    /// The first offset of `[from, to)` whose place is not known: what a missing file leaves. For a lane with runs in the row
+    /// store it waits for maintenance and reads them, and says `None` while that store has failed.
     pub fn first_gap(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
-        let index = self.index();
-        if index.spilled.contains_key(&lane) {
-            return None;
+        let (at, has_rows) = {
+            let index = self.index();
+            (
+                index.located_until(lane, from, to),
+                index.spilled.contains_key(&lane),
+            )
+        };
+        if at < to && has_rows {
+            return self.first_gap_with_rows(lane, at, to);
         }
-        let mut covered = from;
-        for run in index.lane(lane).map(|runs| runs.from(from)).into_iter().flatten() {
-            if run.first() > covered || covered >= to {
-                break;
-            }
-            covered = covered.max(run.end());
-        }
-        (covered < to).then_some(covered)
+        (at < to).then_some(at)
     }
 
     /// End of the longest prefix of `[from, to)` that holds about `bytes_max` stored bytes: at least one message, if

@@ -40,7 +40,7 @@ pub(super) type Found = (Offset, WallTime, Frame);
 
 /// A read: which messages of which lane.
 #[derive(Clone, Copy, Debug)]
-struct Span {
+pub(super) struct Span {
     lane: LaneId,
     from: Offset,
     to: Offset,
@@ -164,6 +164,7 @@ impl PayloadStore {
         first_always: bool,
     ) -> Result<(Part, Offset), PayloadError> {
         self.settled_part(span, budget, first_always)
+            .inspect_err(|_| self.read_failed(span, budget))
             .map_err(|error| self.noted(error))
     }
 
@@ -175,17 +176,34 @@ impl PayloadStore {
         first_always: bool,
     ) -> Result<(Part, Offset), PayloadError> {
         for _ in 0..ATTEMPTS_UNLOCKED {
-            if let Some(result) = self.attempt(span, Part::new(budget, first_always)) {
-                return result;
+            match self.attempt(span, Part::new(budget, first_always)) {
+                // Maintenance may be rebuilding the rows right now.
+                Some(Err(PayloadError::RowsMissing { .. })) => break,
+                Some(result) => return result,
+                None => {}
             }
         }
-        // Locations can still die now, but none can move and no segment can be given up.
         let _still = self.maintenance();
+        self.locked_part(span, budget, first_always)
+    }
+
+    /// The caller holds the maintenance lock. Locations can still die, but none can move and no segment can be given up.
+    fn locked_part(
+        &self,
+        span: Span,
+        budget: Budget,
+        first_always: bool,
+    ) -> Result<(Part, Offset), PayloadError> {
         loop {
             if let Some(result) = self.attempt(span, Part::new(budget, first_always)) {
                 return result;
             }
         }
+    }
+
+    /// Repeats a read and discards the messages. The caller holds the maintenance lock.
+    pub(super) fn read_again(&self, span: Span, budget: Budget) -> Result<(), PayloadError> {
+        self.locked_part(span, budget, true).map(drop)
     }
 
     /// `None`: something moved meanwhile.

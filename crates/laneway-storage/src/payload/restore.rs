@@ -7,11 +7,9 @@ use laneway_core::ids::{LaneId, Offset};
 
 use super::cut::{CutRun, WalPosition};
 use super::evacuate::run_of;
-use super::index::{Index, PlaceKind};
+use super::index::PlaceKind;
 use super::runs::{PlaceSlot, Run, Stored};
 use super::{PayloadCut, PayloadError, PayloadStore};
-use crate::backlog::BacklogEntry;
-use crate::rows::{RowChange, RowStoreError};
 
 /// The heads of all lanes.
 type Heads = HashMap<LaneId, Offset>;
@@ -40,10 +38,10 @@ impl PayloadStore {
             .map_err(PayloadError::from)
             .and_then(|()| self.restore_runs(true, cut, &heads, &pins));
         match restored {
-            Err(PayloadError::Rows(error)) => {
+            Err(error @ PayloadError::Rows(_)) => {
                 // Say, the disk is full: memory must do for now, or the node could not start.
                 tracing::warn!(partition = %self.shared.partition, %error, "all payload locations are kept in memory");
-                maintenance.rows.failed = true;
+                self.rows_failed(&mut maintenance, &error);
                 self.restore_runs(false, cut, &heads, &pins)?;
             }
             other => other?,
@@ -87,23 +85,10 @@ impl PayloadStore {
             .map(|segment| segment.id)
             .collect();
         cut.each::<PayloadError>(WalPosition::default(), &mut |runs| {
-            let mut in_rows = Vec::new();
-            {
-                let mut index = self.index();
-                for run in runs.iter().filter(|run| segments.contains(&run.segment)) {
-                    let Some(&head) = heads.get(&run.lane) else {
-                        continue;
-                    };
-                    if index.spilled.contains_key(&run.lane) {
-                        in_rows.push((*run, head));
-                    } else {
-                        adopt(&mut index, run, head, false);
-                    }
+            for run in runs.iter().filter(|run| segments.contains(&run.segment)) {
+                if let Some(&head) = heads.get(&run.lane) {
+                    self.restore_from_log(run, head)?;
                 }
-            }
-            for (run, head) in in_rows {
-                let covered = self.rows_hold(&run, head)?;
-                adopt(&mut self.index(), &run, head, covered);
             }
             Ok(())
         })?;
@@ -137,7 +122,7 @@ impl PayloadStore {
         let mut sections = file.index();
         while let Some(entries) = sections.next_section()? {
             if to_rows {
-                self.restore_to_rows(number, slot, &entries, heads)?;
+                self.add_rows(number, slot, &entries, |_, lane| heads.get(&lane).copied())?;
                 continue;
             }
             let mut index = self.index();
@@ -150,64 +135,23 @@ impl PayloadStore {
         Ok(())
     }
 
-    fn restore_to_rows(
-        &self,
-        number: u64,
-        slot: PlaceSlot,
-        entries: &[BacklogEntry],
-        heads: &Heads,
-    ) -> Result<(), RowStoreError> {
-        let alive = |entry: &BacklogEntry| {
-            let head = *heads.get(&entry.lane)?;
-            let run = run_of(entry, slot);
-            Some((entry.lane, head, run.clipped(head, run.end())?))
+    /// Adds a run that is in the log, except for what a file holds too.
+    fn restore_from_log(&self, cut: &CutRun, head: Offset) -> Result<(), PayloadError> {
+        let place = self.index().slot_of(PlaceKind::Segment(cut.segment), 0);
+        let stored = Stored {
+            place,
+            at: cut.at,
+            bytes: cut.bytes,
         };
-        let runs: Vec<(LaneId, Offset, Run)> = entries.iter().filter_map(alive).collect();
-        let changes: Vec<RowChange> = runs
-            .iter()
-            .map(|(lane, _, run)| self.row_change(*lane, run, number))
-            .collect();
-        self.shared.rows.put_batch(&changes)?;
+        let run = Run::new(cut.first, cut.skip, cut.count, cut.wall, stored);
+        let parts = self.parts_without_rows(cut.lane, run)?;
         let mut index = self.index();
-        for entry in entries {
-            if let Some(&head) = heads.get(&entry.lane) {
-                index.keep_pinned(entry.lane, &run_of(entry, slot), head);
-            }
+        index.keep_pinned(cut.lane, &run, head);
+        for part in parts {
+            index.adopt(cut.lane, part, head);
         }
-        for (lane, head, run) in runs {
-            index.charge(slot, run.bytes);
-            index.count_spilled(lane, &run, head);
-        }
+        // This forgets the segment if nothing in it is alive.
+        index.let_go(place);
         Ok(())
     }
-
-    /// Whether what is alive of a run was evacuated since, to a file whose runs are in rows.
-    fn rows_hold(&self, run: &CutRun, head: Offset) -> Result<bool, PayloadError> {
-        let (first, end) = (run.first.max(head), run.first.plus(u64::from(run.count)));
-        if first >= end {
-            return Ok(false);
-        }
-        let last = Offset(end.0 - 1);
-        let rows_of = |offset: Offset| self.rows_within(run.lane, offset, offset.plus(1));
-        Ok(!rows_of(first)?.is_empty() || !rows_of(last)?.is_empty())
-    }
-}
-
-/// Adds a run that is in the log, or if it is `covered` only its pinned messages below the head.
-fn adopt(index: &mut Index, cut: &CutRun, head: Offset, covered: bool) {
-    let place = index.slot_of(PlaceKind::Segment(cut.segment), 0);
-    let stored = Stored {
-        place,
-        at: cut.at,
-        bytes: cut.bytes,
-    };
-    let run = Run::new(cut.first, cut.skip, cut.count, cut.wall, stored);
-    // Held, so that the segment is not forgotten before its first live run is there.
-    index.hold(place);
-    if covered {
-        index.keep_pinned(cut.lane, &run, head);
-    } else {
-        index.adopt(cut.lane, run, head);
-    }
-    index.let_go(place);
 }

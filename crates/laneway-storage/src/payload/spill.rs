@@ -3,6 +3,7 @@
 //! Key: partition ‖ lane ‖ first visible offset, big-endian. Value: file number ‖ position ‖ bytes ‖ messages ‖ newest wall
 //! stamp, little-endian. Rows below a lane's head are removed by maintenance; until then look-ups leave them out.
 
+mod add;
 mod tend;
 
 use std::ops::Range;
@@ -28,8 +29,8 @@ const NO_SLOT: PlaceSlot = PlaceSlot(u32::MAX);
 pub(super) struct RowsState {
     /// Rows must be written anew. Until then nobody knows how much of a spilled file is alive.
     pub(super) failed: bool,
-    /// Generation of the row store in which that was tried last.
-    tried: Option<u64>,
+    /// Generation in which the row store itself returned an error.
+    broken_in: Option<u64>,
     /// A file whose runs are partly in memory, partly in rows.
     unfinished: Option<u64>,
 }
@@ -161,8 +162,8 @@ impl PayloadStore {
         Ok(self.decode_rows(lane, row.into_iter().collect())?.pop())
     }
 
-    /// The row that holds `offset`. It need not be the last one before it: what a node had on disk when it received a snapshot, or
-    /// replays, may be in two files, cut into runs at other places.
+    /// The row that holds `offset`. It need not be the last one before it: while a file is rewritten, its old and new rows
+    /// overlap.
     fn row_holding(&self, lane: LaneId, offset: Offset) -> Result<Option<Row>, PayloadError> {
         let Some(nearest) = self.row_at_or_before(lane, offset)? else {
             return Ok(None);
@@ -250,6 +251,28 @@ impl PayloadStore {
             }
         }
         Ok((filled, range.end))
+    }
+
+    /// The first offset of `[from, to)` that is neither in memory nor in a row. `None` also if the rows cannot be trusted now.
+    pub(super) fn first_gap_with_rows(&self, lane: LaneId, from: Offset, to: Offset) -> Option<Offset> {
+        let maintenance = self.maintenance();
+        if maintenance.rows.failed {
+            return None;
+        }
+        let mut at = from;
+        while at < to {
+            let before = at;
+            for row in self.rows_from(lane, at, to).ok()? {
+                if row.run.first() <= at {
+                    at = at.max(row.run.end());
+                }
+            }
+            at = self.index().located_until(lane, at, to);
+            if at == before {
+                return Some(at);
+            }
+        }
+        None
     }
 
     /// Adds the runs in rows that cover the gap; returns how far.

@@ -71,6 +71,21 @@ impl Index {
         }
     }
 
+    /// The first offset from `from` on that no run and no pin in memory locates. It looks no further than `to`.
+    pub(crate) fn located_until(&self, lane: LaneId, from: Offset, to: Offset) -> Offset {
+        let mut at = from;
+        while at < to && matches!(self.pin(lane, at), Some(Some(_))) {
+            at = at.plus(1);
+        }
+        for run in self.lane(lane).map(|runs| runs.from(at)).into_iter().flatten() {
+            if run.first() > at || at >= to {
+                break;
+            }
+            at = run.end();
+        }
+        at
+    }
+
     /// Whether a piece looked up earlier is still where it was.
     pub(crate) fn still_there(&self, lane: LaneId, piece: &Piece) -> bool {
         let offset = piece.run.first();

@@ -60,8 +60,9 @@ impl Index {
 
 /// Runs in the row store.
 impl Index {
-    /// Notes that a run of the lane is in a row. `head` counts if the lane has none there yet.
-    pub(crate) fn count_spilled(&mut self, lane: LaneId, run: &Run, head: Offset) {
+    /// Charges a new row to its file and its lane. `head` counts if the lane has no row yet.
+    pub(crate) fn charge_row(&mut self, lane: LaneId, run: &Run, head: Offset) {
+        self.charge(run.place, run.bytes);
         let spilled = self.spilled.entry(lane).or_insert_with(|| SpilledLane {
             head,
             ..SpilledLane::default()

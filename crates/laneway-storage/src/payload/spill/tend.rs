@@ -15,7 +15,18 @@ use crate::payload::{Maintenance, PayloadError, PayloadStore};
 use crate::rows::RowChange;
 use crate::sealed;
 
+/// Matches no generation of the row store, so that readers do not take half-written rows for all.
+const REBUILDING: u64 = u64::MAX;
+
 impl PayloadStore {
+    /// Has the next [`Self::tend_rows`] write all rows again.
+    pub(in crate::payload) fn rows_failed(&self, maintenance: &mut Maintenance, error: &PayloadError) {
+        maintenance.rows.failed = true;
+        if let PayloadError::Rows(_) = error {
+            maintenance.rows.broken_in = Some(self.shared.rows.generation());
+        }
+    }
+
     /// Brings the row store up to date: removes dead rows, spills what is too much for memory, and writes all rows anew
     /// after a failure. A failure now leaves that to the next call; nothing is lost by it.
     pub(in crate::payload) fn tend_rows(&self, maintenance: &mut Maintenance) {
@@ -33,7 +44,10 @@ impl PayloadStore {
         let result = result
             .and_then(|()| self.settle_rows())
             .and_then(|()| self.spill_excess(maintenance));
-        maintenance.rows.failed = result.is_err();
+        match &result {
+            Ok(()) => maintenance.rows.failed = false,
+            Err(error) => self.rows_failed(maintenance, error),
+        }
         let partition = self.shared.partition;
         match result {
             Ok(()) if lost || failed_before => {
@@ -169,47 +183,46 @@ impl PayloadStore {
                 let own = within.filter(|run| run.place == slot && run.at == entry.at);
                 for run in own.copied().collect::<Vec<_>>() {
                     found.push((entry.lane, run));
-                    let end = run.end();
                     let new = SpilledLane {
                         head: lowest,
                         ..SpilledLane::default()
                     };
                     let spilled = index.spilled.entry(entry.lane).or_insert(new);
-                    spilled.end = spilled.end.max(end);
+                    // The log can store messages that had died before a snapshot's files were written.
+                    spilled.head = spilled.head.min(lowest);
                 }
             }
         }
-        let changes: Vec<RowChange> = found
-            .iter()
-            .map(|(lane, run)| self.row_change(*lane, run, number))
-            .collect();
-        self.shared.rows.put_batch(&changes)?;
-        let mut stale = Vec::new();
+        let written = self.write_new_rows(&found, number)?;
+        let (mut stale, mut has_changed) = (Vec::new(), false);
         {
             let mut index = self.index();
-            for (lane, run) in &found {
+            for ((lane, run), parts) in found.iter().zip(written) {
                 if index.spill(*lane, run) {
-                    index.count_spilled(*lane, run, run.first());
+                    index.discharge(slot, run.bytes);
+                    for part in &parts {
+                        index.charge_row(*lane, part, run.first());
+                    }
                 } else {
-                    stale.push((self.row_key(*lane, run.first()), None));
+                    has_changed = true;
+                    stale.extend(parts.iter().map(|part| (self.row_key(*lane, part.first()), None)));
                 }
             }
             found.iter().for_each(|(lane, _)| index.drop_unspilled(*lane));
         }
         self.shared.rows.put_batch(&stale)?;
-        Ok(!stale.is_empty())
+        Ok(has_changed)
     }
 
     /// Writes the rows of all spilled files anew, from the files' own indexes.
-    fn rebuild_rows(&self, maintenance: &mut Maintenance) -> Result<(), PayloadError> {
+    fn rebuild_rows(&self, maintenance: &Maintenance) -> Result<(), PayloadError> {
         let rows = &*self.shared.rows;
-        let failed_in = [Some(self.rows_generation()), maintenance.rows.tried];
-        if failed_in.contains(&Some(rows.generation())) {
-            // Nobody else has begun anew since ours failed.
+        self.shared.rows_generation.store(REBUILDING, Ordering::Release);
+        // Clearing costs every partition its rows, so it is only for a store that failed and that nobody has cleared since.
+        if maintenance.rows.broken_in == Some(rows.generation()) {
             rows.clear()?;
         }
         let generation = rows.generation();
-        maintenance.rows.tried = Some(generation);
         rows.remove_prefix(&self.shared.partition.0.to_be_bytes())?;
         let spilled: BTreeSet<(u64, PlaceSlot)> = {
             let mut index = self.index();
@@ -223,27 +236,9 @@ impl PayloadStore {
             let file = self.open_file(number)?;
             let mut sections = file.index();
             while let Some(entries) = sections.next_section()? {
-                let mut changes = Vec::new();
-                {
-                    let mut index = self.index();
-                    for entry in &entries {
-                        let Some(spilled) = index.spilled.get(&entry.lane).copied() else {
-                            continue;
-                        };
-                        let run = run_of(entry, slot);
-                        index.keep_pinned(entry.lane, &run, spilled.head);
-                        let Some(run) = run.clipped(spilled.head, run.end()) else {
-                            continue;
-                        };
-                        let in_memory = index.lane(entry.lane).and_then(|runs| runs.find(run.first()));
-                        if in_memory.is_none() {
-                            index.charge(slot, run.bytes);
-                            index.count_spilled(entry.lane, &run, spilled.head);
-                            changes.push(self.row_change(entry.lane, &run, number));
-                        }
-                    }
-                }
-                rows.put_batch(&changes)?;
+                self.add_rows(number, slot, &entries, |index, lane| {
+                    index.spilled.get(&lane).map(|spilled| spilled.head)
+                })?;
             }
         }
         self.index().spilled.retain(|_, spilled| spilled.runs > 0);
@@ -268,6 +263,9 @@ impl PayloadStore {
                 rows.extend(found.map(|row| (entry.lane, row)));
             }
         }
+        // Blocks of an earlier release can overlap within a file.
+        rows.sort_by_key(|(lane, row)| (*lane, row.run.first()));
+        rows.dedup_by_key(|(lane, row)| (*lane, row.run.first()));
         let within = |run: &Run| run.place == slot;
         let mut pieces: Vec<_> = rows.iter().map(|(lane, row)| (*lane, row.piece())).collect();
         pieces.extend(self.pinned_pieces(within));
@@ -298,19 +296,22 @@ impl PayloadStore {
         moved: &Moved,
         new_slot: PlaceSlot,
     ) -> Result<(), PayloadError> {
-        // Blocks that only hold pinned messages get no row.
-        let is_live = |entry: &&BacklogEntry| {
+        // Pinned messages at the front of a block get no row.
+        let live_part = |entry: &BacklogEntry| {
             let at = old.partition_point(|(lane, row)| (*lane, row.run.end()) <= (entry.lane, entry.first));
-            old.get(at)
-                .is_some_and(|(lane, row)| *lane == entry.lane && row.run.first() < entry.end())
+            let (lane, row) = old.get(at).filter(|(lane, _)| *lane == entry.lane)?;
+            Some((
+                *lane,
+                run_of(entry, new_slot).clipped(row.run.first(), entry.end())?,
+            ))
         };
-        let live: Vec<&BacklogEntry> = moved.entries.iter().filter(is_live).collect();
-        let mut changes = Vec::new();
-        for entry in &live {
-            changes.push(self.row_change(entry.lane, &run_of(entry, new_slot), moved.number));
-        }
+        let live: Vec<(LaneId, Run)> = moved.entries.iter().filter_map(live_part).collect();
+        let changes: Vec<RowChange> = live
+            .iter()
+            .map(|(lane, run)| self.row_change(*lane, run, moved.number))
+            .collect();
         self.shared.rows.put_batch(&changes)?;
-        let new: BTreeSet<(LaneId, Offset)> = live.iter().map(|entry| (entry.lane, entry.first)).collect();
+        let new: BTreeSet<(LaneId, Offset)> = live.iter().map(|(lane, run)| (*lane, run.first())).collect();
         let gone = old
             .iter()
             .filter(|(lane, row)| !new.contains(&(*lane, row.run.first())));
@@ -319,10 +320,8 @@ impl PayloadStore {
             .collect();
         self.shared.rows.put_batch(&changes)?;
         let mut index = self.index();
-        for entry in live {
-            let run = run_of(entry, new_slot);
-            index.charge(new_slot, run.bytes);
-            index.count_spilled(entry.lane, &run, entry.first);
+        for (lane, run) in &live {
+            index.charge_row(*lane, run, run.first());
         }
         for (lane, row) in old {
             index.discharge(old_slot, row.run.bytes);

@@ -1,10 +1,12 @@
 //! The payload store against its twin: random histories of pushes, deletions, pins, evacuations, compactions,
 //! checkpoints and restarts.
 
+use std::path::PathBuf;
+
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::time::WallTime;
 use laneway_storage::payload::PayloadOptions;
-use laneway_storage::vfs::Crash;
+use laneway_storage::vfs::{Crash, Vfs};
 use proptest::prelude::*;
 
 use super::world::{OPTIONS, Op, SPILLING, World, cases, rows_of};
@@ -52,7 +54,7 @@ pub(crate) fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-fn run(mut world: World, actions: Vec<Action>) -> World {
+pub(crate) fn run(mut world: World, actions: Vec<Action>) -> World {
     for action in actions {
         match action {
             Action::Log(op) => world.run(op).unwrap(),
@@ -97,7 +99,7 @@ proptest! {
     }
 }
 
-fn push(lane: u8, count: usize, bytes: u16) -> Op {
+pub(crate) fn push(lane: u8, count: usize, bytes: u16) -> Op {
     Op::Push {
         lane,
         sizes: vec![bytes; count],
@@ -270,12 +272,13 @@ fn short_row_hides_no_longer_one_that_began_before_it() {
     key[last] += 1;
     value[16..20].copy_from_slice(&1u32.to_le_bytes());
     let third = Offset(u64::from_be_bytes(*key.last_chunk().unwrap()) + 1);
-    world.rows.put_batch(&[(key, Some(value))]).unwrap();
+    world.rows.put_batch(&[(key.clone(), Some(value))]).unwrap();
     let read = world
         .store
         .read(LaneId(0), third, third.plus(1), u64::MAX)
         .unwrap();
     assert_eq!(read[0].offset, third);
+    world.rows.put_batch(&[(key, None)]).unwrap();
     world.check();
 }
 
@@ -296,6 +299,65 @@ fn lost_rows_are_noticed_and_rebuilt() {
     let rows = world.rows.range(&[], &[0xff; 20], 3).unwrap();
     world.rows.put_batch(&[(rows[0].0.clone(), None)]).unwrap();
     assert!(world.store.read(lane, Offset(0), Offset(50), u64::MAX).is_err());
+    // The failed read has them rebuilt, and the rows of other partitions stay.
+    let generation = world.rows.generation();
+    world.store.compact().unwrap();
+    assert_eq!(world.rows.generation(), generation);
+    assert!(!world.store.is_unreadable());
+    world.check();
+}
+
+fn backlog_path(number: usize, world: &World) -> PathBuf {
+    let files = world.vfs.files().into_iter().map(|(path, _)| path);
+    let mut files = files.filter(|path| path.extension().is_some_and(|ending| ending == "backlog"));
+    files.nth(number).unwrap()
+}
+
+#[test]
+fn store_is_unreadable_for_as_long_as_a_read_fails() {
+    let world = evacuated(OPTIONS, 150);
+    let (file, away) = (backlog_path(0, &world), PathBuf::from("/d/away"));
+    world.vfs.rename(&file, &away).unwrap();
+    assert!(world.store.read(LaneId(0), Offset(0), Offset(1), 1).is_err());
+    assert!(!world.store.is_unreadable(), "one failure may pass");
+    world.store.compact().unwrap();
+    assert!(world.store.is_unreadable());
+    assert_eq!(world.store.damaged()[0].file, file);
+    world.vfs.rename(&away, &file).unwrap();
+    world.store.compact().unwrap();
+    assert!(!world.store.is_unreadable());
+}
+
+#[test]
+fn deleted_file_leaves_a_gap_in_memory_in_rows_and_among_pins() {
+    for options in [OPTIONS, SPILLING] {
+        let mut world = evacuated(options, 400);
+        world.run(Op::Pin { lane: 0, ahead: 1 }).unwrap();
+        world.run(Op::Trim { lane: 0, count: 2 }).unwrap();
+        world.checkpoint(true).unwrap();
+        world.vfs.remove(&backlog_path(0, &world)).unwrap();
+        let store = world.reopen().store;
+        let gap = |from, to| store.first_gap(LaneId(0), Offset(from), Offset(to));
+        assert_eq!(
+            [gap(1, 2), gap(2, 130), gap(40, 130)],
+            [Some(Offset(1)), Some(Offset(2)), None]
+        );
+    }
+}
+
+#[test]
+fn file_with_one_short_message_is_not_rewritten_for_ever() {
+    let mut world = World::new(OPTIONS);
+    world.run(push(0, 1, 1)).unwrap();
+    for _ in 0..100 {
+        world.run(push(1, 1, 256)).unwrap();
+    }
+    world.run(Op::Drop { lane: 1 }).unwrap();
+    world.checkpoint(true).unwrap();
+    world.evacuate(false).unwrap();
+    assert_eq!(world.store.stats().backlog_files, 1);
+    assert_eq!(world.store.compact().unwrap().files_written, 0);
+    world.check();
 }
 
 #[test]

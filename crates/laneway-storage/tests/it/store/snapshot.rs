@@ -9,7 +9,7 @@ use laneway_storage::vfs::{Crash, SimVfs, Vfs};
 use laneway_storage::wal::{Wal, WalOptions};
 use proptest::prelude::*;
 
-use super::payload::{Action, action};
+use super::payload::{self, Action, action, push};
 use super::world::{OPTIONS, Op, P, SPILLING, World, cases};
 
 const BASE: &str = "/d/partition";
@@ -118,6 +118,86 @@ fn handed_over(options: PayloadOptions, before: Vec<Action>, after: Vec<Action>,
     world.check();
     sent.remove().unwrap();
     world.check();
+}
+
+/// A replica that received a snapshot during whose export the leader applied `during`, and then applied that too.
+fn caught_up(mut leader: World, options: PayloadOptions, during: Vec<Op>) -> World {
+    let sent = leader.export_during(&during);
+    let (there, offer) = (SimVfs::new(), sent.offer());
+    let received = IncomingSnapshot::open(arc(&there), PathBuf::from(BASE), offer.clone()).unwrap();
+    assert!(copy(&sent, &received, usize::MAX));
+    assert_eq!(received.check().unwrap(), []);
+    Generation::switch(&arc(&there), Path::new(BASE), offer.id, offer.applied).unwrap();
+    let mut replica = install(&there, options, leader.ops);
+    for op in during {
+        replica.run(op).unwrap();
+    }
+    replica
+}
+
+/// Moves all that is in the log to backlog files.
+fn flush_log(world: &mut World) {
+    for _ in 0..8 {
+        world.run(push(9, 1, 3000)).unwrap();
+    }
+    world.checkpoint(true).unwrap();
+    world.evacuate(false).unwrap();
+}
+
+fn assert_all_files_go(mut world: World) {
+    for lane in 0..10 {
+        world.run(Op::Drop { lane }).unwrap();
+    }
+    world.store.compact().unwrap();
+    world.check();
+    assert_eq!(world.store.stats().backlog_files, 0);
+}
+
+#[test]
+fn message_in_both_the_snapshot_and_the_log_gets_one_row() {
+    let mut leader = World::new(OPTIONS);
+    leader.run(push(0, 5, 400)).unwrap();
+    let mut replica = caught_up(leader, SPILLING, vec![push(0, 1, 400); 10]);
+    let generation = replica.rows.generation();
+    flush_log(&mut replica);
+    replica.run(Op::Trim { lane: 0, count: 10 }).unwrap();
+    replica.store.compact().unwrap();
+    assert_eq!(replica.rows.generation(), generation, "the rows were not lost");
+    replica.check();
+    let replica = payload::run(replica, vec![Action::LoseRows, Action::Check, Action::Restart]);
+    assert_all_files_go(replica);
+}
+
+#[test]
+fn push_whose_first_messages_died_during_the_export_is_read_once() {
+    let mut leader = World::new(OPTIONS);
+    leader.run(push(0, 1, 10)).unwrap();
+    let during = vec![push(0, 4, 10), Op::Trim { lane: 0, count: 3 }];
+    caught_up(leader, OPTIONS, during).check();
+}
+
+proptest! {
+    #![proptest_config(cases(150))]
+
+    #[test]
+    fn snapshot_of_a_busy_leader_agrees_with_its_twin(
+        before in prop::collection::vec(action(), 0..40),
+        during in prop::collection::vec(action(), 1..40),
+        after in prop::collection::vec(action(), 0..40),
+        runs_in_memory_max in prop::sample::select(vec![1, 8, 30, 10_000]),
+    ) {
+        let options = PayloadOptions { runs_in_memory_max, ..OPTIONS };
+        let mut leader = World::new(options);
+        leader.run(push(0, 2, 10)).unwrap();
+        run(&mut leader, before);
+        let during = during.into_iter().filter_map(|action| match action {
+            Action::Log(op) => Some(op),
+            _ => None,
+        });
+        let mut replica = payload::run(caught_up(leader, options, during.collect()), after.clone());
+        flush_log(&mut replica);
+        assert_all_files_go(payload::run(replica, after));
+    }
 }
 
 proptest! {

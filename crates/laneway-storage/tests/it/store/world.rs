@@ -387,6 +387,19 @@ impl World {
 
     /// Makes a snapshot of what is there now.
     pub(crate) fn export(&self) -> OutgoingSnapshot {
+        self.finish_export(self.begin_export())
+    }
+
+    /// Makes a snapshot whose payloads are exported only after `ops`, as on a busy leader.
+    pub(crate) fn export_during(&mut self, ops: &[Op]) -> OutgoingSnapshot {
+        let begun = self.begin_export();
+        for op in ops {
+            self.run(op.clone()).unwrap();
+        }
+        self.finish_export(begun)
+    }
+
+    fn begin_export(&self) -> (u64, PathBuf) {
         let vfs: Arc<dyn Vfs> = Arc::new(self.vfs.clone());
         let index = self.twin.applied - 1;
         let (id, dir) = OutgoingSnapshot::create(&*vfs, Path::new("/d")).unwrap();
@@ -396,8 +409,12 @@ impl World {
         writer
             .finish((index, 1, 7), Bytes::from_static(b"members"), Vec::new())
             .unwrap();
+        (id, dir)
+    }
+
+    fn finish_export(&self, (id, dir): (u64, PathBuf)) -> OutgoingSnapshot {
         self.store.export(&dir).unwrap();
-        OutgoingSnapshot::seal(vfs, dir, id, P).unwrap()
+        OutgoingSnapshot::seal(Arc::new(self.vfs.clone()), dir, id, P).unwrap()
     }
 
     fn write_rows(&self, writer: &mut CheckpointWriter, full: bool) -> Result<(), CheckpointError> {
@@ -448,12 +465,20 @@ impl World {
                 .read(*id, Offset(*offset), Offset(offset + 1), 1)
                 .unwrap();
             assert_eq!(
+                self.store.first_gap(*id, Offset(*offset), Offset(offset + 1)),
+                None
+            );
+            assert_eq!(
                 found,
                 self.expected(*id, &self.twin.lanes[id], *offset..offset + 1),
                 "pin {id}/{offset}"
             );
         }
         let stats = self.store.stats();
+        // A row store that has failed cannot be listed.
+        if let Ok(rows) = self.rows.range(&[], &[0xff; 20], usize::MAX) {
+            assert_eq!(stats.runs_in_rows, rows.len() as u64);
+        }
         assert_eq!(
             stats.wal_live_bytes + stats.backlog_live_bytes,
             self.store.retained_bytes_total()
@@ -491,6 +516,7 @@ impl World {
         );
         let head = Offset(lane.head);
         let tail = Offset(lane.tail());
+        assert_eq!(store.first_gap(id, head, tail), None);
         let headers = store.headers(id, head, tail, 5).unwrap();
         let expected = self.expected(id, lane, lane.head..lane.tail().min(lane.head + 5));
         let ids = |message: &StoredMessage| (message.offset, message.wall, message.transaction_id.clone());
