@@ -1,6 +1,7 @@
 //! Items that only Laneway's other crates use. They may change in any release.
 
 use std::fmt;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
@@ -13,4 +14,9 @@ pub trait PipelineFaults: fmt::Debug + Send + Sync {
     /// Called for each entry that a group proposes behind `in_flight` others. `Some` keeps the entry out of the log, as if Raft
     /// had rejected it. The leader learns of that only when the future ends.
     fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>>;
+
+    /// How long a partition goes on applying entries between a snapshot's checkpoint and the export of its payloads.
+    fn export_delay(&self) -> Option<Duration> {
+        None
+    }
 }

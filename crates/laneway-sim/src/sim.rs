@@ -90,6 +90,9 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         .collect();
     for (machine, drift) in machines.iter().zip(&settings.drift_ppm) {
         machine.drift_ppm.set(*drift);
+        if options.seed % 5 == 1 {
+            machine.spill_locations();
+        }
     }
     let (phase, phase_seen) = watch::channel(Phase::Setup);
     let shared = Rc::new(Shared {
@@ -232,6 +235,7 @@ impl Run<'_> {
             failures.push(format!("invariant {rule}: {undecided} undecided: {why}"));
         }
         failures.extend(self.shared.odd.borrow().iter().map(|what| format!("odd: {what}")));
+        failures.extend(self.trace.broken_invariant());
         let simulated = match outcome {
             Ok(simulated) => simulated,
             Err(why) => {

@@ -77,6 +77,10 @@ impl Round {
                 let stores = partition.stores().map_err(|_| RoundError::NoActor)?;
                 let epoch = partition.gate.epoch();
                 let manifest = self.write(&**partition, &store, export).await?;
+                let faults = export.and(context.settings.pipeline_faults.as_ref());
+                if let Some(delay) = faults.and_then(|faults| faults.export_delay()) {
+                    tokio::time::sleep(delay).await;
+                }
                 export.map_or(Ok(()), |into| {
                     for dedup in &manifest.dedup {
                         OutgoingSnapshot::link(&*context.vfs, &dir, into, &dedup.to_string())?;

@@ -68,6 +68,7 @@ pub(super) struct Machine {
     journals: SimVfs,
     pub(super) skew: Arc<WallSkew>,
     pub(super) drift_ppm: Cell<i64>,
+    spills: Cell<bool>,
     pub(super) disk: Arc<DiskPace>,
     pub(super) pipelines: Arc<Pipelines>,
     pub(super) process: RefCell<Process>,
@@ -109,6 +110,7 @@ impl Machine {
             journals: SimVfs::new(),
             skew: Arc::default(),
             drift_ppm: Cell::new(0),
+            spills: Cell::new(false),
             disk: Arc::new(DiskPace::new(seed)),
             pipelines: Arc::new(Pipelines::new(seed)),
             process: RefCell::new(Process::Down),
@@ -120,6 +122,12 @@ impl Machine {
             streams,
             steps,
         })
+    }
+
+    /// Keeps nearly all payload locations in the row store, reads every payload from disk, and needs snapshots sooner.
+    pub(super) fn spill_locations(&self) {
+        self.spills.set(true);
+        self.pipelines.delay_exports();
     }
 
     /// Gives the node something to do; false if none is up.
@@ -219,6 +227,11 @@ impl Machine {
         options.storage.tail_cache_bytes = 64 * 1024;
         options.storage.checkpoint_ms_max = 1_000;
         options.storage.runs_in_memory_max = 64;
+        if self.spills.get() {
+            options.storage.runs_in_memory_max = 2;
+            options.storage.tail_cache_bytes = 0;
+            options.storage.wal_segments_max = 2;
+        }
         options.storage.debug_journal_bytes_max = u64::MAX;
         options.limits.disk_free_bytes_min = 2 * WAL_SEGMENT_BYTES;
         options.limits.outcome_wait_ms = 5_000;

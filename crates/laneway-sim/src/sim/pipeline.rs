@@ -20,6 +20,7 @@ struct State {
     rng: StdRng,
     depth: u16,
     is_eager: bool,
+    delays_exports: bool,
     /// Share of the entries behind another that are rejected, in percent.
     rejected_percent: u32,
     /// Whether each group's newest entry was rejected.
@@ -33,6 +34,7 @@ impl Pipelines {
         Self(Mutex::new(State {
             depth: [1, 2, 4, 4, 8][rng.random_range(0..5)],
             is_eager: rng.random_bool(0.7),
+            delays_exports: false,
             rng,
             rejected_percent: 0,
             is_newest_rejected: BTreeMap::new(),
@@ -52,6 +54,11 @@ impl Pipelines {
         self.state().rejected_percent = percent;
     }
 
+    /// Without this an export takes no simulated time, so a snapshot never overlaps the log that follows it.
+    pub(super) fn delay_exports(&self) {
+        self.state().delays_exports = true;
+    }
+
     /// Rejected entries that had one before them, and were followed by one before their leader knew.
     pub(super) fn rejected_in_the_middle(&self) -> u64 {
         self.state().rejected_in_the_middle
@@ -61,6 +68,12 @@ impl Pipelines {
 impl PipelineFaults for Pipelines {
     fn is_eager(&self) -> bool {
         self.state().is_eager
+    }
+
+    fn export_delay(&self) -> Option<Duration> {
+        let state = &mut *self.state();
+        let delay = || Duration::from_millis(state.rng.random_range(50..=500));
+        state.delays_exports.then(delay)
     }
 
     fn reject(&self, group: PartitionId, in_flight: usize) -> Option<BoxFuture<'static, ()>> {

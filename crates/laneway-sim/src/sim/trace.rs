@@ -33,6 +33,7 @@ struct State {
     names: BTreeMap<u64, String>,
     entered: Vec<u64>,
     line: String,
+    broken_invariant: Option<String>,
 }
 
 impl fmt::Debug for Trace {
@@ -55,6 +56,7 @@ impl Trace {
             names: BTreeMap::new(),
             entered: Vec::new(),
             line: String::new(),
+            broken_invariant: None,
         };
         Ok(Self {
             state: Arc::new(Mutex::new(state)),
@@ -77,6 +79,11 @@ impl Trace {
     /// Adds a figure that is not written.
     pub(super) fn add_figure(&self, figure: u64) {
         self.state().hash.update(&figure.to_le_bytes());
+    }
+
+    /// The first event with the field `invariant`. A node logs one when it repairs what only a bug can cause.
+    pub(super) fn broken_invariant(&self) -> Option<String> {
+        self.state().broken_invariant.clone()
     }
 
     /// Hash and number of the lines so far.
@@ -193,6 +200,9 @@ impl Subscriber for Trace {
         // The log's writer limits this warning by the machine's own time, so a slow run repeats it more often.
         let is_timed = metadata.target() == "laneway_storage::wal::writer"
             && metadata.fields().field("left_out").is_some();
+        if metadata.fields().field("invariant").is_some() {
+            state.broken_invariant.get_or_insert_with(|| line.clone());
+        }
         state.add(&line, !openraft && !is_timed, show);
         state.line = line;
     }
