@@ -160,6 +160,16 @@ impl Replicas {
         })
     }
 
+    /// Whether reads of some partition's payloads keep failing here, with or without a damaged file.
+    #[doc(hidden)]
+    pub fn has_unreadable_payloads(&self) -> bool {
+        let mut stores = self
+            .partitions()
+            .into_iter()
+            .filter_map(|partition| partition.stores().ok());
+        stores.any(|stores| stores.payloads.is_unreadable())
+    }
+
     /// First step of a shutdown: actors that end are no longer restarted. The groups still run, so leadership can be transferred.
     pub async fn begin_shutdown(&self) {
         *self.hosting.lock().await = true;

@@ -311,6 +311,7 @@ impl Cluster {
     /// slow disk all of them late. A node that its peers cannot reach gets none of their requests.
     pub(crate) fn fitness(&self) -> Fitness {
         if self.replicas.damaged_files().next().is_some()
+            || self.replicas.has_unreadable_payloads()
             || self.replicas.disk.is_low()
             || self.is_unreachable()
         {

@@ -1,5 +1,8 @@
 //! Files that are gone or damaged.
 
+#[cfg(test)]
+mod payloads;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

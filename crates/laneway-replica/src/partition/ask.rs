@@ -210,14 +210,15 @@ impl PartitionHandle {
         std::mem::take(&mut *self.gaps.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The first message of `gaps` that is retained and still has no payload location.
-    pub async fn first_missing(&self, gaps: Vec<LaneId>) -> Result<Option<(LaneId, Offset)>, RequestError> {
+    /// The first payload in the lanes `gaps` that the state refers to and that still has no location.
+    pub async fn first_missing(
+        &self,
+        mut gaps: Vec<LaneId>,
+    ) -> Result<Option<(LaneId, Offset)>, RequestError> {
+        gaps.sort_unstable();
         let first_gap = move |running: &Running| {
-            gaps.into_iter().find_map(|lane| {
-                let (head, tail) = running.machine.retained_span(lane)?;
-                let offset = running.payloads().first_gap(lane, head, tail)?;
-                Some((lane, offset))
-            })
+            let is_wanted = |lane| gaps.binary_search(&lane).is_ok();
+            super::open::missing_payloads(&running.machine, running.payloads(), is_wanted).next()
         };
         self.look(first_gap).await
     }

@@ -1,9 +1,10 @@
 //! Recovers a partition's machine and stores from disk.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use laneway_core::ids::{LaneId, PartitionId};
+use laneway_core::ids::{LaneId, Offset, PartitionId};
 use laneway_core::partition::{LaneScan, Limits, PartitionMachine};
 use laneway_storage::dedup::{DedupOptions, DedupStore};
 use laneway_storage::payload::{PayloadOptions, PayloadStore};
@@ -31,7 +32,9 @@ pub(super) fn recover(driver: Driver<Running>, recovery: Recovery<'_>) -> Result
     let stores = Arc::new(open_stores(id, &recovery)?);
     if let Some(cut) = recovery.load(&mut machine)? {
         stores.payloads.restore(&cut, machine.heads(), machine.pins())?;
-        handle.set_gaps(lanes_with_gaps(&machine, &stores.payloads));
+        let missing = missing_payloads(&machine, &stores.payloads, |_| true);
+        let lanes: BTreeSet<LaneId> = missing.map(|(lane, _)| lane).collect();
+        handle.set_gaps(lanes.into_iter().collect());
     }
     recovery.finish()?;
     let bytes_max = context.storage.debug_journal_bytes_max;
@@ -102,11 +105,21 @@ fn open_stores(id: PartitionId, recovery: &Recovery<'_>) -> Result<Stores, OpenE
     })
 }
 
-/// The lanes that retain a message without a payload location. This is how a deleted backlog file is noticed.
-fn lanes_with_gaps(machine: &PartitionMachine, payloads: &PayloadStore) -> Vec<LaneId> {
-    let has_gap = |lane: &LaneId| {
-        let span = machine.retained_span(*lane);
-        span.is_some_and(|(head, tail)| payloads.first_gap(*lane, head, tail).is_some())
-    };
-    machine.heads().map(|(lane, _)| lane).filter(has_gap).collect()
+/// The payloads that the machine refers to and the store cannot locate: messages, dead letters and the state store's values.
+/// This is how a deleted backlog file is noticed. Of the messages from a lane's head on, only the first is named.
+pub(super) fn missing_payloads<'a>(
+    machine: &'a PartitionMachine,
+    payloads: &'a PayloadStore,
+    is_wanted: impl Fn(LaneId) -> bool + 'a,
+) -> impl Iterator<Item = (LaneId, Offset)> + 'a {
+    let spans = machine
+        .heads()
+        .filter_map(|(lane, _)| Some((lane, machine.payload_span(lane)?)));
+    let pins = machine
+        .pinned_payloads()
+        .map(|(lane, offset)| (lane, (offset, offset.plus(1))));
+    spans
+        .chain(pins)
+        .filter(move |(lane, _)| is_wanted(*lane))
+        .filter_map(|(lane, (from, to))| Some((lane, payloads.first_gap(lane, from, to)?)))
 }

@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use super::StateTable;
 use crate::command::Block;
+use crate::controls::REASON_EXPIRED;
 use crate::ids::{LaneId, Offset, QueueId, Slot};
 use crate::partition::{LoadError, PartitionMachine};
 use crate::reply::StoreChange;
@@ -74,6 +75,31 @@ impl PartitionMachine {
             changes.push(StoreChange::HeadMoved { lane, head });
             self.slot_state_mut(slot).head = head;
         }
+    }
+}
+
+impl PartitionMachine {
+    /// Like [`Self::retained_span`], and also for the lanes that hold the state store's values.
+    #[doc(hidden)]
+    pub fn payload_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
+        if lane != value_lane(lane.slot()) {
+            return self.retained_span(lane);
+        }
+        let state = self.tables.state.slots.get(&lane.slot())?;
+        Some((state.head, state.tail))
+    }
+
+    /// The pinned payloads of live lanes that must exist.
+    #[doc(hidden)]
+    pub fn pinned_payloads(&self) -> impl Iterator<Item = (LaneId, Offset)> + '_ {
+        // Retention can delete a message between the proposal and the entry that dead-letters it for its expired leases.
+        let letters = self.tables.dead_letters.values();
+        letters
+            .filter(|letter| letter.reason != REASON_EXPIRED)
+            .map(|letter| (letter.lane, letter.offset))
+            .chain(self.messages().pins())
+            .chain(self.tables.state.pins())
+            .filter(|(lane, _)| self.payload_span(*lane).is_some())
     }
 }
 
