@@ -118,7 +118,8 @@ impl Topics {
     }
 
     async fn post(&self, subscription: &Subscription, url: &str, delivery: Delivery<'_>) -> Verdict {
-        let (headers, body) = self.for_url(delivery, url);
+        let (mut headers, body) = self.for_url(delivery, url);
+        headers.push(("content-type", self.content_type(subscription)));
         let post = Post {
             project: &subscription.topic.project,
             subscription: subscription.id,
@@ -139,7 +140,7 @@ impl Topics {
         let policy = subscription.settings.retry.or_else(of_topic).unwrap_or_default();
         let verdict = match policy.delay_after(delivery.notification.receive_count) {
             _ if error.is_local => Verdict::wait_unless_old(delivery),
-            Some(seconds) => Verdict::RetryAfter(seconds),
+            Some(seconds) => Verdict::RetryAfter(seconds.max(error.retry_after_seconds.unwrap_or(0))),
             None => Verdict::Undeliverable,
         };
         if is_confirmation && verdict == Verdict::Undeliverable {

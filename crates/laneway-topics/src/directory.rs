@@ -3,12 +3,14 @@
 //! A row's key is a hash of what must be unique: a topic's name, or a subscription's topic and endpoint. Deleting a topic
 //! is one write. Its subscriptions stay as orphans, which no lookup returns, until the janitor removes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
+use laneway_node::Node;
+use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::ResourceId;
-use laneway_node::registry::{Entry, Registry, Table, tables};
+use laneway_node::registry::{Entry, Table, tables};
 use serde::{Deserialize, Serialize};
 
 use crate::filter::FilterIndex;
@@ -39,6 +41,8 @@ pub(crate) struct Stored<T> {
     pub(crate) key: u128,
     pub(crate) revision: u64,
     pub(crate) value: Arc<T>,
+    /// See [`Row::memory_bytes`].
+    pub(crate) bytes: u64,
 }
 
 /// The confirmed subscriptions of a topic at one moment.
@@ -71,10 +75,12 @@ struct Members {
 struct Project {
     topics: BTreeMap<String, Stored<Topic>>,
     subscriptions: BTreeMap<ResourceId, Stored<Subscription>>,
+    bytes: u64,
 }
 
-#[derive(Default)]
 pub(crate) struct Directory {
+    /// Pays for all rows.
+    charge: MemoryCharge,
     revision: u64,
     topics: BTreeMap<u128, Stored<Topic>>,
     subscriptions: BTreeMap<u128, Stored<Subscription>>,
@@ -84,64 +90,96 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Catches up with this node's replica of the table.
-    pub(crate) fn refresh(&mut self, registry: &Registry) {
+    pub(crate) fn new(node: &Node) -> Self {
+        Self {
+            charge: node.memory().charge(MemoryKind::Topics, 0),
+            revision: 0,
+            topics: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            projects: BTreeMap::new(),
+            members: BTreeMap::new(),
+        }
+    }
+
+    /// Catches up with this node's replica of the table, and tells the quotas what each project's rows take.
+    pub(crate) fn refresh(&mut self, node: &Node) {
+        let registry = node.registry();
         let revision = registry.revision(TABLE);
         if revision == self.revision {
             return;
         }
+        let mut changed = BTreeSet::new();
         if let Some(keys) = registry.changes(TABLE, self.revision, revision) {
             for key in keys {
-                self.remove(key);
+                changed.extend(self.remove(key));
                 if let Some(entry) = registry.get(TABLE, key) {
-                    self.insert(key, &entry);
+                    changed.extend(self.insert(key, &entry));
                 }
             }
         } else {
-            *self = Self::default();
+            changed.extend(std::mem::replace(self, Self::new(node)).projects.into_keys());
             for (key, entry) in registry.entries(TABLE) {
-                self.insert(key, &entry);
+                changed.extend(self.insert(key, &entry));
             }
+        }
+        for project in changed {
+            let bytes = self.projects.get(&project).map_or(0, |own| own.bytes);
+            node.message_queues().set_topic_bytes(&project, bytes);
         }
         self.revision = revision;
     }
 
-    fn insert(&mut self, key: u128, entry: &Entry) {
-        let revision = entry.revision;
-        match serde_json::from_slice(&entry.value) {
-            Ok(Row::Topic(topic)) => {
-                let project = self.projects.entry(topic.project.clone()).or_default();
+    /// Returns the row's project.
+    fn insert(&mut self, key: u128, entry: &Entry) -> Option<String> {
+        let row: Row = serde_json::from_slice(&entry.value)
+            .inspect_err(|error| tracing::error!(%error, "a stored topic or subscription is unreadable"))
+            .ok()?;
+        let (revision, bytes) = (entry.revision, row.memory_bytes(entry.value.len()));
+        let project_name = row.project().to_owned();
+        let project = self.projects.entry(project_name.clone()).or_default();
+        project.bytes += bytes;
+        self.charge.resize(self.charge.bytes() + bytes);
+        match row {
+            Row::Topic(topic) => {
                 let (name, value) = (topic.name.clone(), Arc::new(topic));
-                let stored = Stored { key, revision, value };
+                let stored = Stored {
+                    key,
+                    revision,
+                    value,
+                    bytes,
+                };
                 project.topics.insert(name, stored.clone());
                 self.topics.insert(key, stored);
             }
-            Ok(Row::Subscription(one)) => {
-                let project = self.projects.entry(one.topic.project.clone()).or_default();
+            Row::Subscription(one) => {
                 let members = self.members.entry(one.topic_id).or_default();
                 let (id, value) = (one.id, Arc::new(one));
-                let stored = Stored { key, revision, value };
+                let stored = Stored {
+                    key,
+                    revision,
+                    value,
+                    bytes,
+                };
                 project.subscriptions.insert(id, stored.clone());
                 members.subscriptions.insert(id, stored.clone());
                 members.routes = None;
                 self.subscriptions.insert(key, stored);
             }
-            Err(error) => tracing::error!(%error, "a stored topic or subscription is unreadable"),
         }
+        Some(project_name)
     }
 
-    fn remove(&mut self, key: u128) {
-        if let Some(Stored { value: topic, .. }) = self.topics.remove(&key)
-            && let Some(project) = self.projects.get_mut(&topic.project)
-        {
+    /// Returns the row's project.
+    fn remove(&mut self, key: u128) -> Option<String> {
+        let bytes = self.bytes_at(key);
+        self.charge.resize(self.charge.bytes() - bytes);
+        if let Some(Stored { value: topic, .. }) = self.topics.remove(&key) {
+            let project = self.projects.get_mut(&topic.project)?;
             project.topics.remove(&topic.name);
+            project.bytes -= bytes;
+            return Some(topic.project.clone());
         }
-        let Some(Stored { value: one, .. }) = self.subscriptions.remove(&key) else {
-            return;
-        };
-        if let Some(project) = self.projects.get_mut(&one.topic.project) {
-            project.subscriptions.remove(&one.id);
-        }
+        let one = self.subscriptions.remove(&key)?.value;
         if let Some(members) = self.members.get_mut(&one.topic_id) {
             members.subscriptions.remove(&one.id);
             members.routes = None;
@@ -149,6 +187,17 @@ impl Directory {
                 self.members.remove(&one.topic_id);
             }
         }
+        let project = self.projects.get_mut(&one.topic.project)?;
+        project.subscriptions.remove(&one.id);
+        project.bytes -= bytes;
+        Some(one.topic.project.clone())
+    }
+
+    /// The memory of a row, or 0 if it is absent.
+    pub(crate) fn bytes_at(&self, key: u128) -> u64 {
+        let of_topic = self.topics.get(&key).map(|stored| stored.bytes);
+        let of_subscription = || self.subscriptions.get(&key).map(|stored| stored.bytes);
+        of_topic.or_else(of_subscription).unwrap_or(0)
     }
 
     pub(crate) fn topic(&self, topic: &TopicRef) -> Option<&Stored<Topic>> {

@@ -105,6 +105,8 @@ async fn start_workers(topics: &Topics, phase: &watch::Receiver<Phase>, tasks: &
         if topics.0.registry.revision(TABLE) == 0 {
             continue;
         }
+        // Rows that other nodes wrote must be charged here too, even if no request reads them.
+        drop(topics.directory());
         let current = Some(messages.catalog_version());
         if version != current {
             (queues, version) = (topics.holding_queues(), current);

@@ -47,7 +47,6 @@ impl Topics {
         let Delivery { notification, target } = delivery;
         let (record, message) = (&notification.record, &notification.record.message);
         let mut headers = vec![
-            ("content-type", "text/plain; charset=UTF-8".to_owned()),
             ("x-amz-sns-message-id", notification.stamp.id.to_string()),
             ("x-amz-sns-topic-arn", self.topic_arn(&record.topic)),
         ];

@@ -1,4 +1,5 @@
 //! Copies a batch from an inbox to its subscribers. A copy that its queue does not take at once goes to a backlog.
+//! If that has no room either, the message waits in the inbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,17 +7,18 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use laneway_node::internal::Job;
-use laneway_node::messages::{
-    Error, ErrorCode, MessageId, NewMessage, Queue, QueueRef, ResourceId, SettleAction,
-};
+use laneway_node::memory::{MemoryCharge, MemoryKind};
+use laneway_node::messages::{Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::dispatcher::Outcome;
+use crate::error::Error as TopicError;
+use crate::progress::Unsent;
 use crate::queues::{Holder, named};
 use crate::record::{Delivery, Notification};
 use crate::status::total;
-use crate::topics::{COPIES_BYTES_MAX, Topics};
+use crate::topics::Topics;
 use crate::types::TopicRef;
 
 /// Subscribers that one batch sends to at a time.
@@ -27,12 +29,15 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a backlog is tried before the message returns to the inbox, from where all its copies are sent again.
+/// How long a backlog is tried before the message returns to the inbox.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKLOG_PAUSE: Duration = Duration::from_millis(100);
 
-/// The size of an envelope without its message, roughly.
-const COPY_OVERHEAD_BYTES: usize = 1_024;
+/// A copy in flight exists as a message, as a command and as a log entry.
+const FORMS_IN_FLIGHT: u64 = 3;
+
+/// What a backlog stores beside the message, roughly.
+const RECORD_OVERHEAD_BYTES: usize = 128;
 
 /// Whether sending the same copy again would fail the same way.
 pub(crate) fn is_permanent(error: &Error) -> bool {
@@ -48,47 +53,68 @@ struct Share<'a> {
     subscription: ResourceId,
     queue: Option<&'a str>,
     deliveries: Vec<Delivery<'a>>,
+    /// Whether the copies wait in the inbox while the project's backlogs are at its quota.
+    obeys_quota: bool,
 }
 
 impl Topics {
     pub(crate) async fn fan_out(&self, project: &str, inbox: &Queue, batch: &[Notification]) -> Outcome {
-        let mut shares = BTreeMap::new();
-        for delivery in batch.iter().flat_map(Notification::deliveries) {
-            let Delivery { notification, target } = delivery;
+        let Ok(deliveries) = self.remaining(project, inbox, batch).await else {
+            return Outcome::stalled(batch.len());
+        };
+        let (mut shares, obeys_quota) = (BTreeMap::new(), self.records_progress(inbox));
+        for delivery in &deliveries {
+            let Delivery { notification, target } = *delivery;
             let share = shares.entry(target.subscription).or_insert_with(|| Share {
                 topic: TopicRef::new(project, &notification.record.topic),
                 subscription: target.subscription,
                 queue: target.queue.as_deref(),
                 deliveries: Vec::new(),
+                obeys_quota,
             });
-            share.deliveries.push(delivery);
+            share.deliveries.push(*delivery);
         }
         let Ok(behind) = self.behind(inbox, &shares).await else {
             return Outcome::stalled(batch.len());
         };
         let mut sends = Vec::new();
-        for (id, share) in shares {
-            sends.push(self.deliver_share(share, behind.contains(&id)));
+        for (id, share) in &mut shares {
+            sends.push(self.deliver_share(share, behind.contains(id)));
         }
-        let unsent: Vec<MessageId> = stream::iter(sends)
+        stream::iter(sends)
             .buffer_unordered(PARALLEL_SENDS_MAX)
-            .concat()
+            .count()
             .await;
-        let unsent = BTreeSet::from_iter(unsent);
-        let action = |notification: &Notification| {
-            if !unsent.contains(&notification.stamp.id) {
-                return SettleAction::Ack;
-            }
-            // Each round repeats the copies of the other subscribers, so the rounds get rarer.
-            SettleAction::Nack {
-                delay_seconds: Some(notification.receive_count.saturating_pow(2).min(60)),
-                error: None,
-            }
-        };
+        // An inbox that alone is over the quota, because that was lowered, would never find room.
+        let left: usize = shares.values().map(|share| share.deliveries.len()).sum();
+        if left == deliveries.len()
+            && let Some(share) = shares.values_mut().next()
+            && self.backlogs_are_empty(project).await
+        {
+            share.obeys_quota = false;
+            drop(self.move_to_backlog(share).await);
+        }
+        let mut unsent = Unsent::new();
+        for share in shares.values() {
+            unsent.extend(share.deliveries.iter().map(Delivery::id));
+        }
         Outcome {
-            actions: batch.iter().map(action).collect(),
+            actions: self
+                .record_progress((project, inbox), batch, &deliveries, &unsent)
+                .await,
             is_stalled: false,
         }
+    }
+
+    async fn backlogs_are_empty(&self, project: &str) -> bool {
+        let backlogs = self.messages().local_queues(|queue| {
+            Holder::of(queue).is_some_and(|(owner, holder)| owner == project && holder != Holder::Inbox)
+        });
+        if backlogs.is_empty() {
+            return true;
+        }
+        let counted = timeout(COUNT_TIMEOUT, self.messages().counts(&backlogs)).await;
+        matches!(counted, Ok(Ok(counts)) if counts.iter().all(|counts| total(*counts) == 0))
     }
 
     /// The FIFO subscriptions that may have earlier messages in their backlog, which later ones must not overtake.
@@ -120,8 +146,8 @@ impl Topics {
         Ok(ids.into_iter().collect())
     }
 
-    /// Returns the messages that neither the subscriber nor its backlog took.
-    async fn deliver_share(&self, mut share: Share<'_>, is_behind: bool) -> Vec<MessageId> {
+    /// Leaves in `share` the copies that neither the subscriber nor its backlog took.
+    async fn deliver_share(&self, share: &mut Share<'_>, is_behind: bool) {
         let failures = &self.0.failures;
         if let Some(queue) = share.queue
             && !is_behind
@@ -142,21 +168,17 @@ impl Topics {
         }
         let started = Instant::now();
         while !share.deliveries.is_empty() {
-            let Err(error) = self.move_to_backlog(&mut share).await else {
-                return Vec::new();
+            let Err(error) = self.move_to_backlog(share).await else {
+                return;
             };
-            if started.elapsed() >= BACKLOG_TIMEOUT {
+            let is_full = matches!(&error, TopicError::Cluster(cause) if cause.code == ErrorCode::LimitReached.as_str());
+            if is_full && share.obeys_quota || started.elapsed() >= BACKLOG_TIMEOUT {
                 let text = format!("cannot store copies in the backlog: {error}");
                 self.report(&share.topic, share.subscription, text);
                 break;
             }
             sleep(BACKLOG_PAUSE).await;
         }
-        let ids = share
-            .deliveries
-            .iter()
-            .map(|delivery| delivery.notification.stamp.id);
-        ids.collect()
     }
 
     async fn move_to_backlog(&self, share: &mut Share<'_>) -> crate::error::Result<()> {
@@ -164,7 +186,18 @@ impl Topics {
             .find_subscription(&share.topic.project, share.subscription)
             .await?;
         // A deleted subscription has no backlog.
-        let Some(subscription) = found else { return Ok(()) };
+        let Some(subscription) = found else {
+            share.deliveries.clear();
+            return Ok(());
+        };
+        let size =
+            |one: &Delivery<'_>| (one.notification.record.message.bytes() + RECORD_OVERHEAD_BYTES) as u64;
+        let bytes = share.deliveries.iter().map(size).sum();
+        let _quota = if share.obeys_quota {
+            Some(Box::pin(self.messages().reserve_for_backlog(&share.topic.project, bytes)).await?)
+        } else {
+            None
+        };
         let backlog = self.open(&share.topic, Holder::backlog(&subscription)).await?;
         let _room = self.room_for(&share.deliveries).await;
         let to_message = |delivery: &Delivery<'_>| delivery.to_backlog(backlog.is_fifo());
@@ -225,11 +258,17 @@ impl Topics {
         }
     }
 
-    async fn room_for(&self, deliveries: &[Delivery<'_>]) -> SemaphorePermit<'_> {
-        let size =
-            |delivery: &Delivery<'_>| delivery.notification.record.message.bytes() + COPY_OVERHEAD_BYTES;
-        let bytes = u32::try_from(deliveries.iter().map(size).sum::<usize>()).unwrap_or(u32::MAX);
-        let room = self.0.copies.acquire_many(bytes.min(COPIES_BYTES_MAX)).await;
-        room.expect("the semaphore is never closed")
+    /// Waits until the node may have these copies in flight, and charges them.
+    async fn room_for(&self, deliveries: &[Delivery<'_>]) -> (SemaphorePermit<'_>, MemoryCharge) {
+        let size = |delivery: &Delivery<'_>| FORMS_IN_FLIGHT * delivery.notification.copy_bytes();
+        let bytes: u64 = deliveries.iter().map(size).sum();
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let room = self
+            .0
+            .copies
+            .acquire_many(permits.min(self.0.copies_bytes_max))
+            .await;
+        let charge = self.0.node.memory().charge(MemoryKind::Deliveries, bytes);
+        (room.expect("the semaphore is never closed"), charge)
     }
 }

@@ -20,6 +20,10 @@ const COMBINATIONS_MAX: usize = 150;
 /// Nested objects and `$or` lists together.
 const NESTING_MAX: usize = 32;
 
+/// The memory of a rule and of a condition, each with its entries in a [`FilterIndex`].
+const RULE_BYTES: usize = 1_280;
+const CONDITION_BYTES: usize = 384;
+
 /// The part of a message that a policy looks at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
@@ -38,9 +42,16 @@ pub struct FilterPolicy {
 #[derive(Clone, Debug)]
 enum Rule {
     /// The key's value meets one of the conditions.
-    Leaf(String, Vec<Condition>),
-    Nested(String, Vec<Rule>),
+    Leaf(Key, Vec<Condition>),
+    Nested(Key, Vec<Rule>),
     Or(Vec<Vec<Rule>>),
+}
+
+#[derive(Clone, Debug)]
+struct Key {
+    text: String,
+    /// In a body, each dot may also step into an object.
+    is_path: bool,
 }
 
 impl FilterPolicy {
@@ -70,6 +81,11 @@ impl FilterPolicy {
         Ok(Self { scope, rules })
     }
 
+    /// The memory that it takes in a [`FilterIndex`], at most.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        memory_bytes(&self.rules)
+    }
+
     pub fn matches(&self, subject: &Subject<'_>) -> bool {
         let holds = |root: &Value| root.is_object() && all_hold(&self.rules, root, subject);
         self.rules.is_empty() || holds(subject.json(self.scope))
@@ -86,6 +102,10 @@ fn parse_rules(members: &Map<String, Value>, scope: Scope, nesting: usize) -> Re
         Value::Object(members) if !members.is_empty() => parse_rules(members, scope, nesting + 1),
         _ => Err("a nested filter policy must be an object with at least one key".into()),
     };
+    let key_of = |text: &str| Key {
+        text: text.to_owned(),
+        is_path: scope == Scope::Body && text.contains('.'),
+    };
     let parse = |(key, value): (&String, &Value)| match (key.as_str(), value) {
         ("$or", Value::Array(branches)) if branches.len() >= 2 => {
             branches.iter().map(inner).collect::<Result<_, _>>().map(Rule::Or)
@@ -93,9 +113,9 @@ fn parse_rules(members: &Map<String, Value>, scope: Scope, nesting: usize) -> Re
         ("$or", _) => Err("$or in a filter policy needs a list of at least two policies".into()),
         (_, Value::Array(list)) if !list.is_empty() => {
             let conditions = list.iter().map(Condition::parse).collect::<Result<_, _>>()?;
-            Ok(Rule::Leaf(key.clone(), conditions))
+            Ok(Rule::Leaf(key_of(key), conditions))
         }
-        (_, Value::Object(_)) if scope == Scope::Body => Ok(Rule::Nested(key.clone(), inner(value)?)),
+        (_, Value::Object(_)) if scope == Scope::Body => Ok(Rule::Nested(key_of(key), inner(value)?)),
         (_, Value::Object(_)) => Err("only a filter policy on the message body can nest".into()),
         _ => Err("each key of a filter policy needs a list of at least one condition".into()),
     };
@@ -115,24 +135,67 @@ fn combinations(rules: &[Rule], depth: usize) -> usize {
     rules.iter().map(of_rule).fold(1, usize::saturating_mul)
 }
 
+fn memory_bytes(rules: &[Rule]) -> usize {
+    let of_condition = |condition: &Condition| CONDITION_BYTES + condition.heap_bytes();
+    let of_rule = |rule: &Rule| match rule {
+        Rule::Leaf(key, conditions) => {
+            2 * key.text.len() + conditions.iter().map(of_condition).sum::<usize>()
+        }
+        Rule::Nested(key, rules) => 2 * key.text.len() + memory_bytes(rules),
+        Rule::Or(branches) => branches.iter().map(|rules| memory_bytes(rules)).sum(),
+    };
+    rules.iter().map(|rule| RULE_BYTES + of_rule(rule)).sum()
+}
+
 /// A `parent` that is not an object has no keys.
 fn all_hold(rules: &[Rule], parent: &Value, subject: &Subject<'_>) -> bool {
-    rules.iter().all(|rule| match rule {
-        Rule::Leaf(key, conditions) => match parent.get(key) {
-            Some(value) => any_item(value, &mut |item| {
-                let item = item.into();
-                subject.spend(conditions.len()) || conditions.iter().any(|condition| condition.accepts(&item))
-            }),
-            None => conditions.iter().any(Condition::accepts_absence),
-        },
-        Rule::Nested(key, rules) => match parent.get(key) {
-            Some(value) if value.as_array().is_none_or(|items| !items.is_empty()) => {
-                any_item(value, &mut |item| {
-                    subject.spend(rules.len()) || all_hold(rules, item, subject)
-                })
+    rules.iter().all(|rule| {
+        let mut is_present = false;
+        match rule {
+            Rule::Leaf(key, conditions) => {
+                let holds = any_value(parent, &key.text, key.is_path, subject, &mut |value| {
+                    is_present = true;
+                    any_item(value, &mut |item| {
+                        let item = item.into();
+                        subject.spend(conditions.len())
+                            || conditions.iter().any(|condition| condition.accepts(&item))
+                    })
+                });
+                holds || !is_present && conditions.iter().any(Condition::accepts_absence)
             }
-            _ => all_hold(rules, &Value::Null, subject),
-        },
-        Rule::Or(branches) => branches.iter().any(|rules| all_hold(rules, parent, subject)),
+            Rule::Nested(key, rules) => {
+                let holds = any_value(parent, &key.text, key.is_path, subject, &mut |value| {
+                    is_present |= value.as_array().is_none_or(|items| !items.is_empty());
+                    any_item(value, &mut |item| {
+                        subject.spend(rules.len()) || all_hold(rules, item, subject)
+                    })
+                });
+                holds || !is_present && all_hold(rules, &Value::Null, subject)
+            }
+            Rule::Or(branches) => branches.iter().any(|rules| all_hold(rules, parent, subject)),
+        }
     })
+}
+
+/// Whether `test` holds for any value that `key` names in `parent`. A path names one for each way to split it at its dots.
+fn any_value(
+    parent: &Value,
+    key: &str,
+    is_path: bool,
+    subject: &Subject<'_>,
+    test: &mut dyn FnMut(&Value) -> bool,
+) -> bool {
+    if parent.get(key).is_some_and(&mut *test) {
+        return true;
+    }
+    // Searching a long key for dots is work too.
+    is_path
+        && (subject.spend(1 + key.len() / 16)
+            || key.match_indices('.').any(|(at, _)| {
+                let mut below = |item| any_value(item, &key[at + 1..], true, subject, test);
+                subject.spend(1)
+                    || parent
+                        .get(&key[..at])
+                        .is_some_and(|value| any_item(value, &mut below))
+            }))
 }

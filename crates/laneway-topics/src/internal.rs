@@ -1,5 +1,6 @@
 //! Items that other Laneway crates need. They may change in any release.
 
+pub use crate::attributes::is_content_type;
 pub use crate::dispatcher::Dispatcher;
 pub use crate::error::{Error, Result};
 pub use crate::filter::{FilterIndex, FilterPolicy, Scope, Subject};

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::directory::TABLE;
 use crate::error::Result;
+use crate::progress::POSITIONS;
 use crate::queues::Holder;
 use crate::status::ERRORS;
 use crate::topics::Topics;
@@ -39,6 +40,7 @@ impl Topics {
     async fn clean_up(&self) -> Result<()> {
         // These are listed before the sync, so a subscription that is missing after it was deleted, and is not merely new.
         let (queues, errors) = (self.holding_queues(), self.0.registry.entries(ERRORS));
+        let positions = self.0.registry.entries(POSITIONS);
         self.sync().await?;
         let (mut live, mut dead) = (BTreeSet::new(), Vec::new());
         {
@@ -61,6 +63,11 @@ impl Topics {
                     Err(error) if error.code != ErrorCode::QueueNotFound => return Err(error.into()),
                     _ => {}
                 }
+            }
+        }
+        for (key, _) in positions {
+            if self.directory().bytes_at(key) == 0 {
+                self.write_positions(key, None).await?;
             }
         }
         for (id, _) in errors {

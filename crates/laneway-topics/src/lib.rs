@@ -2,7 +2,8 @@
 //!
 //! Topics and subscriptions are registry entries. A publish applies the filters and stores the message once, in its
 //! project's inbox. Workers on every node copy it to the subscribed queues. A copy for a URL, or one that its queue does not
-//! take, goes to the subscription's own backlog and is delivered from there.
+//! take, goes to the subscription's own backlog and is delivered from there. While a backlog has no room, the message
+//! waits in the inbox for those subscribers alone.
 //!
 //! **Invariants**
 //! * A message leaves an inbox or a backlog only after its next place has stored it, or after it was counted as dropped.
@@ -11,6 +12,7 @@
 //!
 //! **Deliberately absent**: permissions and protocols (`laneway-http`).
 
+mod attributes;
 mod backlog;
 mod directory;
 mod dispatcher;
@@ -18,10 +20,12 @@ mod envelope;
 mod error;
 mod fan_out;
 mod filter;
+mod footprint;
 mod ids;
 #[doc(hidden)]
 pub mod internal;
 mod janitor;
+mod progress;
 mod publish;
 mod queues;
 mod record;

@@ -6,17 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use laneway_node::internal::Job;
+use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{MessageId, NewMessage, SentMessage};
 
 use crate::directory::Routes;
 use crate::error::{Error, Result};
 use crate::filter::{COMPARISONS_MAX, Subject};
 use crate::ids::{hash_hex, new_id, sha256_hex};
-use crate::queues::{Holder, holding_project, named};
+use crate::queues::{Holder, named};
 use crate::record::{Record, Target};
 use crate::topics::Topics;
 use crate::types::{Publish, Topic, TopicRef};
 use crate::validate;
+
+/// The most that one send to a queue takes. The lists of subscribers can make a small publish larger.
+const SEND_BYTES_MAX: usize = 16 << 20;
 
 /// A topic and its subscriptions as they are now. It is for one request.
 pub struct Publisher {
@@ -30,6 +34,13 @@ struct Plan {
     /// Subscriptions whose filters withheld it.
     filtered: u64,
     is_stored: bool,
+}
+
+/// The records of a publish, for the inbox.
+#[derive(Default)]
+struct Records {
+    messages: Vec<(NewMessage, Job)>,
+    charges: Vec<MemoryCharge>,
 }
 
 impl Topics {
@@ -59,8 +70,8 @@ impl Publisher {
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage>>> {
         validate::batch(&messages)?;
-        let (plans, stored) = self.plan(messages, origin);
-        let mut sent = self.store(stored, key).await?.into_iter();
+        let (plans, stored) = self.plan(messages, origin)?;
+        let mut sent = self.store(stored.messages, key).await?.into_iter();
         let counters = self.topics.counters();
         let complete = |plan: Result<Plan>| {
             let Plan { filtered, is_stored } = plan?;
@@ -82,9 +93,9 @@ impl Publisher {
         Ok(plans.into_iter().map(complete).collect())
     }
 
-    fn plan(&self, messages: Vec<Publish>, origin: &str) -> (Vec<Result<Plan>>, Vec<(NewMessage, Job)>) {
+    fn plan(&self, messages: Vec<Publish>, origin: &str) -> Result<(Vec<Result<Plan>>, Records)> {
         let (topic, queues) = (&*self.topic, self.topics.messages());
-        let (mut plans, mut stored, mut encrypted) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut plans, mut stored, mut encrypted) = (Vec::new(), Records::default(), BTreeMap::new());
         for message in messages {
             if let Err(error) = validate::message(topic, &message, queues.attribute_prefix()) {
                 plans.push(Err(error));
@@ -112,17 +123,22 @@ impl Publisher {
                     .or_insert_with(|| find().is_some_and(|queue| queue.is_encrypted()))
             });
             if is_stored {
-                stored.push(self.to_inbox(Record {
+                let record = self.to_inbox(Record {
                     topic: topic.name.clone(),
                     origin: origin.to_owned(),
                     message,
                     targets,
                     is_encrypted,
                     ..Record::default()
-                }));
+                });
+                let (memory, bytes) = (self.topics.0.node.memory(), record.0.body.len() as u64);
+                stored
+                    .charges
+                    .push(memory.try_charge(MemoryKind::Requests, bytes)?);
+                stored.messages.push(record);
             }
         }
-        (plans, stored)
+        Ok((plans, stored))
     }
 
     /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO inbox.
@@ -157,7 +173,7 @@ impl Publisher {
 
     async fn store(
         &self,
-        messages: Vec<(NewMessage, Job)>,
+        mut messages: Vec<(NewMessage, Job)>,
         key: Option<&str>,
     ) -> Result<Vec<Result<SentMessage>>> {
         if messages.is_empty() {
@@ -168,14 +184,30 @@ impl Publisher {
             .iter()
             .map(|(message, _)| message.body.len() as u64)
             .sum();
-        topics
-            .messages()
-            .check_held_bytes(&holding_project(project), project, bytes)
-            .await?;
+        let _quota = Box::pin(topics.messages().reserve_for_inbox(project, bytes)).await?;
         let inbox = topics.open(&self.topic.to_ref(), Holder::Inbox).await?;
         // The records name the subscribers. After a change of those, a retry would be refused as a different request.
-        let key = key.map(|key| hash_hex(&(self.topic.id, self.routes.fingerprint, key)));
-        let results = topics.store(&inbox, messages, key.as_deref()).await?;
+        let mut key = key.map(|key| hash_hex(&(self.topic.id, self.routes.fingerprint, key)));
+        let (mut results, count) = (Vec::new(), messages.len());
+        while !messages.is_empty() {
+            let mut sum = 0;
+            let is_over = |(message, _): &(NewMessage, Job)| {
+                sum += message.body.len();
+                sum > SEND_BYTES_MAX
+            };
+            let end = messages.iter().position(is_over).unwrap_or(messages.len());
+            let rest = messages.split_off(end.max(1));
+            match topics.store(&inbox, messages, key.as_deref()).await {
+                Ok(sent) => results.extend(sent),
+                Err(error) if results.is_empty() => return Err(error.into()),
+                // The later ones fail too, so that none overtakes these.
+                Err(error) => {
+                    results.resize(count, Err(error));
+                    break;
+                }
+            }
+            (messages, key) = (rest, key.map(|key| hash_hex(&key)));
+        }
         Ok(results.into_iter().map(|result| Ok(result?)).collect())
     }
 }

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use laneway_node::internal::Job;
 use laneway_node::messages::{
-    Error, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId, SentMessage,
+    Error, Messages, NewMessage, NewQueue, Queue, QueueKey, QueuePatch, QueueRef, QueueType, ResourceId,
+    SentMessage,
 };
 
 use crate::topics::Topics;
 use crate::types::{Endpoint, Subscription, TopicRef};
 use crate::validate::MESSAGE_BYTES_MAX;
 
-const PROJECT_PREFIX: &str = "topics:";
+const PROJECT_PREFIX: &str = Messages::TOPICS_PROJECT_PREFIX;
 const QUEUE_BACKLOG_PREFIX: &str = "to-queue-";
 const URL_BACKLOG_PREFIX: &str = "to-url-";
 
@@ -62,7 +63,7 @@ impl Holder {
     }
 }
 
-pub(crate) fn holding_project(project: &str) -> String {
+fn holding_project(project: &str) -> String {
     format!("{PROJECT_PREFIX}{project}")
 }
 

@@ -10,6 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Endpoint, Publish, Subscription};
 
+/// An envelope without its message, roughly.
+const ENVELOPE_BYTES: usize = 1_024;
+
+/// A target with the longest queue name, and its entries in the lists of a fan-out.
+const TARGET_BYTES: u64 = 256;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The topic's name.
@@ -21,7 +27,7 @@ pub(crate) struct Record {
     pub(crate) targets: Vec<Target>,
     /// Some target is an encrypted queue, so the record is stored encrypted too.
     pub(crate) is_encrypted: bool,
-    /// Set in a backlog. In an inbox, the queue's message has these values.
+    /// `None` in the record that the publish stored, where the queue's message has these values.
     pub(crate) stamp: Option<Stamp>,
     /// Makes the record a request to confirm the subscription.
     pub(crate) token: Option<String>,
@@ -58,6 +64,20 @@ impl Target {
 }
 
 impl Record {
+    /// The same message for some of its subscribers.
+    pub(crate) fn of(notification: &Notification, targets: Vec<Target>) -> Self {
+        let Notification { record, stamp, .. } = notification;
+        Self {
+            topic: record.topic.clone(),
+            origin: record.origin.clone(),
+            message: record.message.clone(),
+            targets,
+            is_encrypted: record.is_encrypted,
+            stamp: Some(*stamp),
+            token: None,
+        }
+    }
+
     pub(crate) fn to_message(&self) -> (NewMessage, Job) {
         let message = NewMessage {
             body: codec::encode(self).into(),
@@ -78,9 +98,12 @@ pub(crate) struct Notification {
     pub(crate) stamp: Stamp,
     /// Attempts so far, including this one.
     pub(crate) receive_count: u32,
+    /// Its tenant in a standard inbox.
+    pub(crate) tenant: Option<String>,
     /// What the copies for queues share: the raw body, and the envelope up to its last field.
     pub(crate) raw_body: OnceLock<Bytes>,
     pub(crate) envelope_start: OnceLock<Vec<u8>>,
+    copy_bytes: u64,
 }
 
 /// One message for one subscription.
@@ -100,11 +123,23 @@ impl Notification {
         };
         Ok(Self {
             stamp: record.stamp.unwrap_or(own),
+            copy_bytes: copy_bytes(&record.message),
             record,
             receive_count: message.receive_count,
+            tenant: message.group_id.clone(),
             raw_body: OnceLock::new(),
             envelope_start: OnceLock::new(),
         })
+    }
+
+    /// The size of one copy with its envelope, at most.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        self.copy_bytes
+    }
+
+    /// The decoded record, what its copies share, and the lists that fan-out makes of them.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        2 * self.copy_bytes + self.record.targets.len() as u64 * TARGET_BYTES
     }
 
     pub(crate) fn deliveries(&self) -> impl Iterator<Item = Delivery<'_>> {
@@ -118,19 +153,19 @@ impl Notification {
 impl Delivery<'_> {
     /// The message for the subscription's backlog. A FIFO backlog is one group, and drops a repeat.
     pub(crate) fn to_backlog(self, is_fifo: bool) -> (NewMessage, Job) {
-        let Notification { record, stamp, .. } = self.notification;
-        let own = Record {
-            topic: record.topic.clone(),
-            origin: record.origin.clone(),
-            message: record.message.clone(),
-            targets: vec![self.target.clone()],
-            is_encrypted: record.is_encrypted,
-            stamp: Some(*stamp),
-            token: None,
-        };
+        let own = Record::of(self.notification, vec![self.target.clone()]);
         let (mut message, job) = own.to_message();
         message.group_id = is_fifo.then(|| "all".to_owned());
-        message.dedup_id = is_fifo.then(|| stamp.id.to_string());
+        message.dedup_id = is_fifo.then(|| self.notification.stamp.id.to_string());
         (message, job)
     }
+}
+
+/// JSON writes up to six bytes for one.
+fn copy_bytes(message: &Publish) -> u64 {
+    let text = message.queue_body.as_ref().unwrap_or(&message.body).as_bytes();
+    let values = message.attributes.iter().map(|attribute| &attribute.value[..]);
+    let needs_escape = |byte: &&u8| matches!(**byte, ..b' ' | b'"' | b'\\');
+    let escapes = values.chain([text]).flatten().filter(needs_escape).count();
+    (ENVELOPE_BYTES + message.bytes() + 5 * escapes) as u64
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use laneway_node::FeatureLevel;
 use laneway_node::messages::{ErrorCode, Page, PageRequest, ResourceId};
 
 use crate::directory::{Row, Stored, subscription_key};
@@ -101,7 +102,9 @@ impl Topics {
         edit: impl Fn(&mut SubscriptionSettings),
     ) -> Result<Subscription> {
         loop {
-            let Stored { key, revision, value } = self.stored_subscription(project, id).await?;
+            let Stored {
+                key, revision, value, ..
+            } = self.stored_subscription(project, id).await?;
             let mut changed = Subscription::clone(&value);
             edit(&mut changed.settings);
             if changed == *value {
@@ -181,7 +184,14 @@ impl Topics {
             Endpoint::Url(_) if subscription.topic.is_fifo() => {
                 Err(Error::invalid("only queues can subscribe to a fifo topic"))
             }
-            Endpoint::Url(url) => self.0.options.outbound.check_url(url).map_err(Error::Invalid),
+            Endpoint::Url(url) => {
+                let has_credentials = self.0.options.outbound.check_url(url).map_err(Error::Invalid)?;
+                if has_credentials {
+                    let action = "subscribing a URL with a user name or password";
+                    Box::pin(self.0.node.require_level(FeatureLevel::RELEASE_0_4, action)).await?;
+                }
+                Ok(())
+            }
         }
     }
 

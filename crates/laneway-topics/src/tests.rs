@@ -4,6 +4,7 @@ use laneway_node::messages::{Attribute, MessageId, ResourceId, WallTime};
 use laneway_storage::codec;
 
 use crate::directory::{Row, subscription_key, topic_key};
+use crate::progress::Positions;
 use crate::record::{Record, Stamp, Target};
 use crate::types::{Endpoint, Publish, RetryPolicy, TopicRef};
 
@@ -63,6 +64,14 @@ fn record_is_golden() {
         \x01\x01g\x01\x01d\x01\x01e\x01\x01r\x01\x07\x01\x01x\x01\x01\x01\x08\x09\x0a\x01\x01k";
     assert_eq!(codec::encode(&record), stored);
     assert_eq!(codec::decode::<Record>(stored).unwrap(), record);
+}
+
+#[test]
+fn positions_are_golden() {
+    let positions = Positions::from([(ResourceId(7), (8, WallTime(9)))]);
+    let stored = b"\x01\x01\x07\x08\x09";
+    assert_eq!(codec::encode(&positions), stored);
+    assert_eq!(codec::decode::<Positions>(stored).unwrap(), positions);
 }
 
 #[test]

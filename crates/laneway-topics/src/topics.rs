@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use laneway_node::budget::ResponseBudget;
+use laneway_node::memory::MemoryKind;
 use laneway_node::messages::{Messages, Page, PageRequest, ResourceId};
 use laneway_node::registry::{Registry, Write, WriteError};
 use laneway_node::{FeatureLevel, Node, RequestError};
@@ -24,8 +25,8 @@ const TOPICS_PER_PROJECT_MAX: usize = 20_000;
 /// One topic or subscription as it is stored, with its tags, filter and metadata.
 const ROW_BYTES_MAX: usize = 64 * 1024;
 
-/// Copies that a node is sending to queues at one time.
-pub(crate) const COPIES_BYTES_MAX: u32 = 64 << 20;
+/// Copies that a node is sending to queues at one time, unless an eighth of its memory is less.
+const COPIES_BYTES_MAX: u32 = 64 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -45,7 +46,7 @@ pub struct Options {
 pub struct Topics(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
-    node: Node,
+    pub(crate) node: Node,
     pub(crate) registry: Registry,
     pub(crate) options: Options,
     directory: Mutex<Directory>,
@@ -53,8 +54,9 @@ pub(crate) struct Shared {
     last_sync: tokio::sync::Mutex<Option<(Instant, Result<(), RequestError>)>>,
     pub(crate) counters: Counters,
     pub(crate) failures: Failures,
-    /// One permit for each byte of [`COPIES_BYTES_MAX`].
+    /// One permit for each byte of `copies_bytes_max`.
     pub(crate) copies: Semaphore,
+    pub(crate) copies_bytes_max: u32,
 }
 
 impl fmt::Debug for Topics {
@@ -66,15 +68,18 @@ impl fmt::Debug for Topics {
 impl Topics {
     /// Nothing is delivered from this node until a [`crate::internal::Dispatcher`] runs.
     pub fn new(node: Node, options: Options) -> Self {
+        let share = u32::try_from(node.memory().total_bytes() / 8).unwrap_or(u32::MAX);
+        let copies_bytes_max = share.clamp(1, COPIES_BYTES_MAX);
         Self(Arc::new(Shared {
             registry: node.registry(),
+            directory: Mutex::new(Directory::new(&node)),
             node,
             options,
-            directory: Mutex::default(),
             last_sync: tokio::sync::Mutex::default(),
             counters: Counters::default(),
             failures: Failures::default(),
-            copies: Semaphore::new(COPIES_BYTES_MAX as usize),
+            copies: Semaphore::new(copies_bytes_max as usize),
+            copies_bytes_max,
         }))
     }
 
@@ -142,7 +147,9 @@ impl Topics {
         edit: impl Fn(&mut TopicSettings),
     ) -> Result<TopicDetails> {
         loop {
-            let Stored { key, revision, value } = self.stored_topic(name).await?;
+            let Stored {
+                key, revision, value, ..
+            } = self.stored_topic(name).await?;
             let mut topic = Topic::clone(&value);
             edit(&mut topic.settings);
             validate::topic(&topic)?;
@@ -191,7 +198,7 @@ impl Topics {
     /// What this node's replica of the catalog holds. Call [`Self::sync`] first unless that may lag.
     pub(crate) fn directory(&self) -> MutexGuard<'_, Directory> {
         let mut directory = self.0.directory.lock().unwrap_or_else(PoisonError::into_inner);
-        directory.refresh(&self.0.registry);
+        directory.refresh(&self.0.node);
         directory
     }
 
@@ -215,11 +222,25 @@ impl Topics {
 
     /// Sets or deletes a row. Returns false if it no longer has `revision`, which is 0 for an absent row.
     pub(crate) async fn write(&self, key: u128, revision: u64, row: Option<Row>) -> Result<bool> {
-        let value = row.map(|row| serde_json::to_vec(&row).expect("all maps have string keys"));
+        let value = row
+            .as_ref()
+            .map(|row| serde_json::to_vec(row).expect("all maps have string keys"));
         if value.as_ref().is_some_and(|value| value.len() > ROW_BYTES_MAX) {
             return Err(Error::invalid(format!(
                 "the settings, with tags and policies, exceed {ROW_BYTES_MAX} bytes"
             )));
+        }
+        let mut room = None;
+        if let Some((row, json)) = row.as_ref().zip(value.as_ref()) {
+            let before = self.directory().bytes_at(key);
+            let growth = row.memory_bytes(json.len()).saturating_sub(before);
+            if growth > 0 {
+                let quota = Box::pin(self.messages().reserve_for_topics(row.project(), growth)).await?;
+                room = Some((
+                    quota,
+                    self.0.node.memory().try_charge(MemoryKind::Topics, growth)?,
+                ));
+            }
         }
         let write = Write {
             table: TABLE,
@@ -228,7 +249,11 @@ impl Topics {
             if_revision: Some(revision),
             ttl_seconds: None,
         };
-        match Box::pin(self.0.registry.write(write)).await? {
+        let written = Box::pin(self.0.registry.write(write)).await?;
+        // The directory charges the row before its reservation ends.
+        drop(self.directory());
+        drop(room);
+        match written {
             Ok(()) => Ok(true),
             Err(WriteError::Conflict) => Ok(false),
             Err(error) => Err(Error::LimitReached(format!(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_node::budget::Charge;
+use laneway_node::memory::MemoryKind;
 use laneway_node::messages::{
     Error, ErrorCode, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage, SettleAction, SettleError,
     SettleRequest,
@@ -158,6 +159,8 @@ impl Worker {
         if receipts.is_empty() {
             return true;
         }
+        let bytes = notifications.iter().map(Notification::memory_bytes).sum();
+        let _decoded = self.topics.0.node.memory().charge(MemoryKind::Deliveries, bytes);
         let deliver = async {
             match self.holder.subscription() {
                 None => {

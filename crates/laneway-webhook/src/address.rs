@@ -118,15 +118,21 @@ impl AddressPolicy {
 
     /// Checks all that needs no DNS lookup. Host names are checked by [`Self::filter`] at each connection.
     pub(crate) fn parse_url(&self, text: &str) -> Result<Url, UrlError> {
+        let url = self.parse_url_with_credentials(text)?;
+        if has_credentials(&url) {
+            return Err(UrlError::Credentials);
+        }
+        Ok(url)
+    }
+
+    /// Like [`Self::parse_url`], but accepts a user name and password.
+    pub(crate) fn parse_url_with_credentials(&self, text: &str) -> Result<Url, UrlError> {
         if text.len() > URL_BYTES_MAX {
             return Err(UrlError::TooLong);
         }
         let url = Url::parse(text)?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(UrlError::Scheme);
-        }
-        if !url.username().is_empty() || url.password().is_some() {
-            return Err(UrlError::Credentials);
         }
         let known: Vec<IpAddr> = match url.host() {
             Some(Host::Ipv4(address)) => vec![address.into()],
@@ -164,6 +170,10 @@ impl AddressPolicy {
             None => Ok(permitted),
         }
     }
+}
+
+pub(crate) fn has_credentials(url: &Url) -> bool {
+    !url.username().is_empty() || url.password().is_some()
 }
 
 /// Keeps the scheme, host and port of a URL. Any other part may hold a token.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use laneway_node::messages::ResourceId;
 use reqwest::header::{HeaderName, HeaderValue};
 
-use crate::address::AddressPolicy;
+use crate::address::{AddressPolicy, has_credentials};
 use crate::dispatcher::Options;
 use crate::sender::{Cause, Sender};
 use crate::shares::{Account, Amount, Shares};
@@ -39,6 +39,8 @@ pub struct PostError {
     pub message: String,
     /// The fault is this node's, and nothing was sent.
     pub is_local: bool,
+    /// The response's `Retry-After`, capped.
+    pub retry_after_seconds: Option<u32>,
 }
 
 impl Outbound {
@@ -59,10 +61,12 @@ impl Outbound {
         self.sender.get_or_init(build).as_ref()
     }
 
-    /// Checks a URL without resolving its host.
-    pub fn check_url(&self, url: &str) -> Result<(), String> {
-        let parsed = self.policy.parse_url(url);
-        parsed.map(drop).map_err(|error| error.to_string())
+    /// Checks a URL without resolving its host, and returns whether it has a user name or password.
+    pub fn check_url(&self, url: &str) -> Result<bool, String> {
+        let parsed = self.policy.parse_url_with_credentials(url);
+        parsed
+            .map(|url| has_credentials(&url))
+            .map_err(|error| error.to_string())
     }
 
     /// Waits until the subscription may send, and returns how many requests and bytes. It reserves nothing.
@@ -76,6 +80,7 @@ impl Outbound {
         let sender = self.sender().map_err(|error| PostError {
             message: format!("this node has no HTTP client: {error}"),
             is_local: true,
+            retry_after_seconds: None,
         })?;
         let account = Account::of(post.project, post.subscription);
         let _permit = self.shares.acquire(&account, post.body.len() as u64).await;
@@ -86,6 +91,7 @@ impl Outbound {
         sent.map(drop).map_err(|error| PostError {
             message: error.to_string(),
             is_local: error.cause() == Cause::Local,
+            retry_after_seconds: error.retry_after(),
         })
     }
 }

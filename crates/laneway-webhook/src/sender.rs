@@ -150,10 +150,10 @@ impl Sender {
 
     /// An IP address in the URL never reaches the resolver, and the policy may have changed since the URL was accepted.
     pub(crate) fn check_url(&self, url: &str) -> Result<Url, SendError> {
-        Ok(self.policy.parse_url(url)?)
+        Ok(self.policy.parse_url_with_credentials(url)?)
     }
 
-    /// Returns the status if a 2xx arrives within `timeout`.
+    /// Returns the status if a 2xx arrives within `timeout`. The client sends a URL's user and password as Basic authentication.
     pub(crate) async fn post(
         &self,
         url: &str,

@@ -1,8 +1,10 @@
-//! Attributes of topics and subscriptions. Text that is only echoed is stored in their metadata.
+//! Attributes of topics and subscriptions. Those that `/v1` lacks are stored in their metadata, as they were given.
 
 use std::collections::BTreeMap;
 
-use laneway_topics::internal::{RetryPolicy, SubscriptionSettings, TopicDetails, TopicSettings};
+use laneway_topics::internal::{
+    RetryPolicy, SubscriptionSettings, TopicDetails, TopicSettings, is_content_type,
+};
 use serde_json::{Value, json};
 
 use crate::names::quoted;
@@ -21,6 +23,10 @@ const DELAY_SECONDS_MAX: u32 = 3_600;
 /// The members that lead to the retry policy in each kind of `DeliveryPolicy`.
 const TOPIC_RETRY: &[&str] = &["http", "defaultHealthyRetryPolicy"];
 const SUBSCRIPTION_RETRY: &[&str] = &["healthyRetryPolicy"];
+
+/// The members that lead to the request policy.
+const TOPIC_REQUEST: &[&str] = &["http", "defaultRequestPolicy"];
+const SUBSCRIPTION_REQUEST: &[&str] = &["requestPolicy"];
 
 /// The input of SetTopicAttributes and SetSubscriptionAttributes. An absent value is empty.
 pub(super) fn single(params: &Params) -> Result<Attributes> {
@@ -46,7 +52,10 @@ pub(super) fn edit_topic(settings: &mut TopicSettings, is_fifo: bool, given: &At
             ("FifoThroughputScope", "Topic" | "MessageGroup") if is_fifo => {
                 settings.dedup_per_group = text == "MessageGroup";
             }
-            ("DeliveryPolicy", _) => settings.retry = parse_retry(text, TOPIC_RETRY)?,
+            ("DeliveryPolicy", _) => {
+                check_content_type(text, TOPIC_REQUEST)?;
+                settings.retry = parse_retry(text, TOPIC_RETRY)?;
+            }
             ("Policy", _) => _ = parse_object(name, text)?,
             ("DisplayName" | "KmsMasterKeyId", _)
             | ("SignatureVersion", "" | "1" | "2")
@@ -122,6 +131,7 @@ pub(super) fn edit_subscription(settings: &mut SubscriptionSettings, given: &Att
                 store(&mut settings.metadata, name, text);
             }
             ("DeliveryPolicy", _) => {
+                check_content_type(text, SUBSCRIPTION_REQUEST)?;
                 settings.retry = parse_retry(text, SUBSCRIPTION_RETRY)?;
                 store(&mut settings.metadata, name, text);
             }
@@ -160,7 +170,7 @@ pub(super) fn describe_subscription(call: &Call, settings: &SubscriptionSettings
         Some(text) if parse_retry(text, SUBSCRIPTION_RETRY).is_ok_and(|retry| retry == settings.retry) => {
             text.into()
         }
-        _ => settings.retry.map(describe_retry).into(),
+        text => describe_delivery(settings.retry, text).into(),
     };
 }
 
@@ -219,11 +229,27 @@ fn parse_redrive(text: &str) -> Result<Option<String>> {
         .transpose()
 }
 
-fn parse_retry(text: &str, path: &[&str]) -> Result<Option<RetryPolicy>> {
+/// One object within a `DeliveryPolicy`. It is empty if absent.
+fn parse_delivery(text: &str, path: &[&str]) -> Result<Params> {
     let mut policy = parse_object("DeliveryPolicy", text)?.unwrap_or_default();
     for name in path {
         policy = Params(policy.map(name)?);
     }
+    Ok(policy)
+}
+
+fn check_content_type(text: &str, path: &[&str]) -> Result<()> {
+    let policy = parse_delivery(text, path)?;
+    if policy.text("headerContentType")?.is_none_or(is_content_type) {
+        return Ok(());
+    }
+    Err(invalid(
+        "headerContentType must be a media type of at most 256 characters, such as application/json",
+    ))
+}
+
+fn parse_retry(text: &str, path: &[&str]) -> Result<Option<RetryPolicy>> {
+    let policy = parse_delivery(text, path)?;
     if policy.0.is_empty() {
         return Ok(None);
     }
@@ -243,11 +269,19 @@ fn parse_retry(text: &str, path: &[&str]) -> Result<Option<RetryPolicy>> {
     }))
 }
 
-fn describe_retry(retry: RetryPolicy) -> String {
-    let policy = json!({
-        "numRetries": retry.retries,
-        "minDelayTarget": retry.delay_seconds_min,
-        "maxDelayTarget": retry.delay_seconds_max,
-    });
-    json!({"healthyRetryPolicy": policy}).to_string()
+/// For a subscription whose retries were set through another API. The request policy that was `given` still applies.
+fn describe_delivery(retry: Option<RetryPolicy>, given: Option<&str>) -> Option<String> {
+    let mut policy = Value::Null;
+    if let Some(retry) = retry {
+        policy["healthyRetryPolicy"] = json!({
+            "numRetries": retry.retries,
+            "minDelayTarget": retry.delay_seconds_min,
+            "maxDelayTarget": retry.delay_seconds_max,
+        });
+    }
+    let given = given.and_then(|text| serde_json::from_str::<Value>(text).ok());
+    if let Some(request) = given.as_ref().and_then(|given| given.get("requestPolicy")) {
+        policy["requestPolicy"] = request.clone();
+    }
+    (!policy.is_null()).then(|| policy.to_string())
 }

@@ -2,6 +2,8 @@
 
 mod access;
 mod client;
+mod limits;
+mod urls;
 
 use self::client::Sns;
 use crate::broker::Broker;

@@ -7,6 +7,9 @@ use laneway_replica::ready::{Consumer, ReadyKey};
 
 use super::{Messages, Queue, QueueRef};
 use crate::api::RequestError;
+use crate::quotas::Quotas;
+
+type Reserved = Result<Box<dyn Send + Sync>, RequestError>;
 
 impl Messages {
     /// Rises when a queue is created, changed or deleted.
@@ -42,10 +45,32 @@ impl Messages {
         !self.waiters.ready_partitions(&key).is_empty()
     }
 
-    /// Checks that `bytes` more in the adapter's project `holder` stay within the `storedBytes` quota of `owner`.
+    /// Followed by a project's name, it names the project of the queues behind that one's topics.
     #[doc(hidden)]
-    pub async fn check_held_bytes(&self, holder: &str, owner: &str, bytes: u64) -> Result<(), RequestError> {
-        self.quotas.admit_held(holder, owner, bytes).await.map(drop)
+    pub const TOPICS_PROJECT_PREFIX: &str = Quotas::TOPICS_PROJECT_PREFIX;
+
+    /// Sets how much of the project's `storedBytes` quota its topics and their subscriptions take.
+    #[doc(hidden)]
+    pub fn set_topic_bytes(&self, project: &str, bytes: u64) {
+        self.quotas.set_topic_bytes(project, bytes);
+    }
+
+    /// Reserves `storedBytes` for a topic or subscription. Hold the result until the write has ended.
+    #[doc(hidden)]
+    pub async fn reserve_for_topics(&self, project: &str, bytes: u64) -> Reserved {
+        Ok(Box::new(self.quotas.admit_topic(project, bytes).await?))
+    }
+
+    /// The same, for published messages.
+    #[doc(hidden)]
+    pub async fn reserve_for_inbox(&self, project: &str, bytes: u64) -> Reserved {
+        Ok(Box::new(self.quotas.admit_to_inbox(project, bytes).await?))
+    }
+
+    /// The same, for their copies in backlogs.
+    #[doc(hidden)]
+    pub async fn reserve_for_backlog(&self, project: &str, bytes: u64) -> Reserved {
+        Ok(Box::new(self.quotas.admit_to_backlog(project, bytes).await?))
     }
 
     /// The project's `subscriptions` quota.

@@ -1,5 +1,7 @@
 //! What each kind of request needs of its project's quotas. Without a limit, a check costs one lookup.
 
+pub(crate) mod topics;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -47,20 +49,6 @@ impl Quotas {
             lanes.iter().map(key).collect()
         };
         Box::pin(self.ledger(&queue.project).reserve(limits, wanted, keys))
-            .await
-            .map(Some)
-    }
-
-    /// Admits bytes that an adapter holds for `owner` in its project `holder`. They are counted apart from the owner's
-    /// queues, or else they could fill the quota that their own delivery needs.
-    pub(crate) async fn admit_held(&self, holder: &str, owner: &str, bytes: u64) -> Admitted {
-        let (mut limits, mut wanted) = (Limits::default(), Amounts::default());
-        limits[Quota::StoredBytes] = self.limits(owner)[Quota::StoredBytes];
-        if limits[Quota::StoredBytes].is_none() {
-            return Ok(None);
-        }
-        wanted[Quota::StoredBytes] = bytes;
-        Box::pin(self.ledger(holder).reserve(limits, wanted, Vec::new))
             .await
             .map(Some)
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use laneway_core::ids::PartitionId;
 use tokio::time::{Instant, sleep};
 
+use super::admit::topics::PROJECT_PREFIX;
 use super::measure::{self, LaneKey, Share};
 use super::{Amounts, Limits, Quota, limit_reached};
 use crate::api::RequestError;
@@ -47,6 +48,8 @@ struct State {
     in_flight: Amounts,
     /// Reserved by requests that ended after the measurement began.
     finished: Amounts,
+    /// Of the project's topics and their subscriptions, which every node knows.
+    topic_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -81,6 +84,10 @@ impl Ledger {
             state: Mutex::default(),
             measuring: Arc::default(),
         }
+    }
+
+    pub(super) fn set_topic_bytes(&self, bytes: u64) {
+        self.state().topic_bytes = bytes;
     }
 
     /// Reserves `wanted`, whose count of lanes assumes that all of `lanes` are new.
@@ -236,7 +243,7 @@ impl Ledger {
         } = excess;
         limit_reached(format!(
             "project {} is at its {} quota: the limit is {limit}, {used} are in use and the request needs {wanted} more; free some, or have an admin raise the quota",
-            self.project,
+            self.project.strip_prefix(PROJECT_PREFIX).unwrap_or(&self.project),
             quota.as_str()
         ))
     }
@@ -253,7 +260,12 @@ impl State {
     }
 
     fn measured(&self, quota: Quota) -> u64 {
-        self.measurement.as_ref().map_or(0, |last| last.total[quota])
+        let of_topics = if quota == Quota::StoredBytes {
+            self.topic_bytes
+        } else {
+            0
+        };
+        of_topics + self.measurement.as_ref().map_or(0, |last| last.total[quota])
     }
 
     fn estimate(&self, quota: Quota) -> u64 {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::{Number, Value};
@@ -20,8 +21,8 @@ pub(super) enum Condition {
     Suffix(String),
     /// Holds lower case.
     EqualsIgnoreCase(String),
-    /// Sorted.
-    NoneOf(Vec<Scalar<'static>>),
+    /// Sorted, and shared with the index.
+    NoneOf(Arc<[Scalar<'static>]>),
     NotPrefix(String),
     Numeric(RangeInclusive<i128>),
     Exists(bool),
@@ -113,6 +114,25 @@ impl Condition {
         }
     }
 
+    /// What it and its clone in the index allocate.
+    pub(super) fn heap_bytes(&self) -> usize {
+        let of_scalar = |scalar: &Scalar<'_>| match scalar {
+            Scalar::Text(text) => text.len() + 16,
+            _ => 0,
+        };
+        match self {
+            Self::Equals(scalar) => 2 * of_scalar(scalar),
+            Self::Prefix(text)
+            | Self::Suffix(text)
+            | Self::EqualsIgnoreCase(text)
+            | Self::NotPrefix(text) => 2 * text.len(),
+            Self::NoneOf(excluded) => {
+                size_of_val(&**excluded) + excluded.iter().map(of_scalar).sum::<usize>()
+            }
+            Self::Numeric(_) | Self::Exists(_) | Self::Cidr(_) => 0,
+        }
+    }
+
     pub(super) fn accepts_absence(&self) -> bool {
         matches!(self, Self::Exists(false))
     }
@@ -142,7 +162,8 @@ fn parse_anything_but(operand: &Value) -> Option<Condition> {
     };
     let mut excluded = values.iter().map(parse_scalar).collect::<Option<Vec<_>>>()?;
     excluded.sort();
-    Some(Condition::NoneOf(excluded))
+    excluded.dedup();
+    Some(Condition::NoneOf(excluded.into()))
 }
 
 fn parse_range(operand: &Value) -> Option<RangeInclusive<i128>> {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::condition::{Condition, Item, Scalar};
 use super::subject::any_item;
-use super::{FilterPolicy, Rule, Scope, Subject};
+use super::{FilterPolicy, Key, Rule, Scope, Subject};
 
 #[derive(Debug)]
 pub struct FilterIndex<T> {
@@ -112,8 +112,8 @@ impl Field {
         }
     }
 
-    fn child(&mut self, key: &str) -> &mut Self {
-        self.children.entry(key.to_owned()).or_default()
+    fn child(&mut self, key: &Key) -> &mut Self {
+        self.children.entry(key.text.clone()).or_default()
     }
 
     fn visit(&self, value: &Value, missing: &mut [u32], subject: &Subject<'_>) {
@@ -141,9 +141,10 @@ impl Field {
     }
 }
 
-/// False if the rule can hold for a message that has none of its keys.
+/// False if the rule can hold for a message that has none of its keys. The walk does not follow paths, so it may miss theirs.
 fn needs_value(rule: &Rule) -> bool {
     match rule {
+        Rule::Leaf(key, _) | Rule::Nested(key, _) if key.is_path => false,
         Rule::Leaf(_, conditions) => !conditions.iter().any(Condition::accepts_absence),
         Rule::Nested(_, rules) => rules.iter().any(needs_value),
         Rule::Or(branches) => branches.iter().all(|rules| rules.iter().any(needs_value)),

@@ -1,0 +1,72 @@
+//! How topics count towards a project's `storedBytes`.
+//!
+//! Topics and subscriptions count with the project's queues. Undelivered messages are in a project of their own and are
+//! limited apart, or else they could fill the quota that their own delivery needs. The usage that is shown has both.
+
+use std::sync::{Arc, PoisonError};
+
+use super::Admitted;
+use crate::quotas::ledger::Ledger;
+use crate::quotas::{Amounts, Limits, Quota, Quotas, limit_reached};
+
+/// Followed by a project's name, it names the project of that one's inboxes and backlogs.
+pub(crate) const PROJECT_PREFIX: &str = "topics:";
+
+/// A copy is stored before its original leaves the inbox, so copies need room beyond a full inbox.
+const BACKLOG_FACTOR: u64 = 2;
+
+pub(crate) fn holder_of(project: &str) -> String {
+    format!("{PROJECT_PREFIX}{project}")
+}
+
+impl Quotas {
+    pub(crate) const TOPICS_PROJECT_PREFIX: &str = PROJECT_PREFIX;
+
+    pub(crate) fn set_topic_bytes(&self, project: &str, bytes: u64) {
+        self.ledger(project).set_topic_bytes(bytes);
+    }
+
+    /// Admits a new or larger topic or subscription.
+    pub(crate) async fn admit_topic(&self, project: &str, bytes: u64) -> Admitted {
+        reserve(self.ledger(project), self.limits(project), bytes).await
+    }
+
+    pub(crate) async fn admit_to_inbox(&self, project: &str, bytes: u64) -> Admitted {
+        reserve(
+            self.ledger(&holder_of(project)),
+            self.held_limits(project, 1),
+            bytes,
+        )
+        .await
+    }
+
+    pub(crate) async fn admit_to_backlog(&self, project: &str, bytes: u64) -> Admitted {
+        // A ledger measures again whenever it is given other limits, so these have their own.
+        let ledger = {
+            let mut ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+            let new = || Arc::new(Ledger::new(Arc::clone(&self.router), &holder_of(project)));
+            Arc::clone(ledgers.entry(format!("backlogs:{project}")).or_insert_with(new))
+        };
+        let reserved = reserve(ledger, self.held_limits(project, BACKLOG_FACTOR), bytes).await;
+        reserved.map_err(|_| {
+            limit_reached(format!(
+                "the undelivered messages of project {project} are at its storedBytes quota"
+            ))
+        })
+    }
+
+    fn held_limits(&self, project: &str, factor: u64) -> Limits {
+        let (mut limits, quota) = (Limits::default(), self.limits(project)[Quota::StoredBytes]);
+        limits[Quota::StoredBytes] = quota.map(|quota| quota.saturating_mul(factor));
+        limits
+    }
+}
+
+async fn reserve(ledger: Arc<Ledger>, limits: Limits, bytes: u64) -> Admitted {
+    if limits[Quota::StoredBytes].is_none() {
+        return Ok(None);
+    }
+    let mut wanted = Amounts::default();
+    wanted[Quota::StoredBytes] = bytes;
+    Box::pin(ledger.reserve(limits, wanted, Vec::new)).await.map(Some)
+}

@@ -1,0 +1,37 @@
+//! The attributes of SNS that affect delivery. Its adapter stores them in the metadata, as they were given.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::topics::Topics;
+use crate::types::Subscription;
+
+const DELIVERY_POLICY: &str = "sns.DeliveryPolicy";
+
+const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=UTF-8";
+
+impl Topics {
+    /// The `Content-Type` of the POSTs to a subscription's URL.
+    pub(crate) fn content_type(&self, subscription: &Subscription) -> String {
+        let of_topic = || {
+            let topic = self.directory().topic(&subscription.topic)?.clone().value;
+            content_type(&topic.settings.metadata, "/http/defaultRequestPolicy")
+        };
+        content_type(&subscription.settings.metadata, "/requestPolicy")
+            .or_else(of_topic)
+            .unwrap_or_else(|| DEFAULT_CONTENT_TYPE.to_owned())
+    }
+}
+
+/// Whether the text can be sent as a `Content-Type`.
+pub fn is_content_type(text: &str) -> bool {
+    text.len() <= 256 && text.contains('/') && text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
+}
+
+fn content_type(metadata: &BTreeMap<String, String>, pointer: &str) -> Option<String> {
+    let policy: Value = serde_json::from_str(metadata.get(DELIVERY_POLICY)?).ok()?;
+    let text = policy.pointer(pointer)?.get("headerContentType")?.as_str()?;
+    // Release 0.3 stored any value.
+    is_content_type(text).then(|| text.to_owned())
+}
