@@ -172,6 +172,7 @@ impl Quotas {
     pub(crate) async fn describe(&self, project: String) -> ProjectQuotas {
         let shares = measure::all_partitions(&self.router, &project, true).await;
         let mut used = Amounts::default();
+        used[Quota::StoredBytes] = self.topic_bytes(&project) + Box::pin(self.held_bytes(&project)).await;
         for (_, share) in shares.iter().flatten() {
             used[Quota::Lanes] += share.lanes;
             used[Quota::StoredBytes] += share.bytes;

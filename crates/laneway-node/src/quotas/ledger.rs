@@ -90,6 +90,10 @@ impl Ledger {
         self.state().topic_bytes = bytes;
     }
 
+    pub(super) fn topic_bytes(&self) -> u64 {
+        self.state().topic_bytes
+    }
+
     /// Reserves `wanted`, whose count of lanes assumes that all of `lanes` are new.
     pub(super) async fn reserve(
         self: Arc<Self>,

@@ -1,6 +1,6 @@
 //! The usage of all projects at once, for metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::admit::topics::holder_of;
 use super::measure::{self, Measure, Share};
 use super::schedule_runs::SCHEDULE_RUNS;
 use super::{DEFAULT_PROJECT, Quota, Quotas, is_project_name};
@@ -47,7 +48,16 @@ impl Quotas {
         let request = self.usage_request();
         let totals = self.totals(&request).await?;
         let mut all = Vec::new();
-        for (Measure { project, with_bytes }, total) in request.0.into_iter().zip(totals) {
+        let (mut projects, mut held) = (Vec::new(), BTreeMap::new());
+        for (measure, total) in request.0.into_iter().zip(totals) {
+            if is_project_name(&measure.project) {
+                projects.push((measure, total));
+            } else {
+                held.insert(measure.project, total.bytes);
+            }
+        }
+        for (Measure { project, with_bytes }, total) in projects {
+            let of_topics = self.topic_bytes(&project) + held.get(&holder_of(&project)).unwrap_or(&0);
             all.push(QuotaUsage {
                 project: project.clone(),
                 quota: SCHEDULE_RUNS,
@@ -61,7 +71,7 @@ impl Quotas {
                     Quota::Queues => measure::queue_count(&catalog, &project),
                     Quota::Subscriptions => measure::subscription_count(&catalog, &project),
                     Quota::Lanes => total.lanes,
-                    Quota::StoredBytes if with_bytes => total.bytes,
+                    Quota::StoredBytes if with_bytes => total.bytes + of_topics,
                     Quota::StoredBytes => continue,
                 };
                 all.push(QuotaUsage {
@@ -86,7 +96,14 @@ impl Quotas {
             with_bytes: self.limits(&project)[Quota::StoredBytes].is_some(),
             project,
         };
-        MeasureProjects(projects.into_iter().map(measure).collect())
+        let mut all: Vec<Measure> = projects.into_iter().map(measure).collect();
+        let of_holder = |own: &Measure| Measure {
+            project: holder_of(&own.project),
+            with_bytes: true,
+        };
+        let holders: Vec<Measure> = all.iter().filter(|own| own.with_bytes).map(of_holder).collect();
+        all.extend(holders);
+        MeasureProjects(all)
     }
 
     async fn totals(&self, request: &MeasureProjects) -> Result<Vec<Share>, RequestError> {

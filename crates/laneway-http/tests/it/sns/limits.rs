@@ -220,6 +220,11 @@ async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
                 .unwrap(),
         );
     }
+    let is_reported = |page: &Value| {
+        page.to_string()
+            .contains("project default is at its queues quota")
+    };
+    broker.until("/v1/topics/t/subscriptions", is_reported).await;
     assert_eq!(take(broker, "q").await, "a");
     assert!(used_bytes(broker).await > 50_000);
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError};
 
 use super::Admitted;
 use crate::quotas::ledger::Ledger;
-use crate::quotas::{Amounts, Limits, Quota, Quotas, limit_reached};
+use crate::quotas::{Amounts, Limits, Quota, Quotas, limit_reached, measure};
 
 /// Followed by a project's name, it names the project of that one's inboxes and backlogs.
 pub(crate) const PROJECT_PREFIX: &str = "topics:";
@@ -24,6 +24,22 @@ impl Quotas {
 
     pub(crate) fn set_topic_bytes(&self, project: &str, bytes: u64) {
         self.ledger(project).set_topic_bytes(bytes);
+    }
+
+    pub(crate) fn topic_bytes(&self, project: &str) -> u64 {
+        let ledgers = self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+        ledgers.get(project).map_or(0, |ledger| ledger.topic_bytes())
+    }
+
+    /// Measures the undelivered messages in the partitions that respond.
+    pub(crate) async fn held_bytes(&self, project: &str) -> u64 {
+        let holder = holder_of(project);
+        let queues = measure::queue_count(&self.router.replicas.catalog.machine(), &holder);
+        if queues == 0 {
+            return 0;
+        }
+        let shares = measure::all_partitions(&self.router, &holder, true).await;
+        shares.iter().flatten().map(|(_, share)| share.bytes).sum()
     }
 
     /// Admits a new or larger topic or subscription.
