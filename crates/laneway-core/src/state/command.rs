@@ -110,6 +110,12 @@ pub enum Action {
         ttl_seconds: u64,
         token: u64,
     },
+    /// Like `Acquire`, but permits with a number beyond the limit count too. Needs feature level 4.
+    AcquireCounted {
+        owner: Option<String>,
+        ttl_seconds: u64,
+        limit: u32,
+    },
 }
 
 impl Action {

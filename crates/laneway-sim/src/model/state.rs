@@ -147,6 +147,18 @@ impl Model {
                     limit,
                 },
             ) => return self.acquire(part, key, owner.clone(), *ttl_seconds, *limit),
+            (
+                _,
+                Action::AcquireCounted {
+                    owner,
+                    ttl_seconds,
+                    limit,
+                },
+            ) => {
+                let is_full = self.holders(key)?.len() >= *limit as usize;
+                let numbers = if is_full { 0 } else { *limit };
+                return self.acquire(part, key, owner.clone(), *ttl_seconds, numbers);
+            }
             (_, action) => match self.updated(self.new_record(part, key), action.clone(), old.clone()) {
                 Ok(new) if old.is_some() && matches!(action, Action::Schedule { .. }) => {
                     return self.put(part, Verdict::Repeated, new);

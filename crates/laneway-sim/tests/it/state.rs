@@ -254,6 +254,11 @@ impl World {
         let key = Key::permit(&format!("{}-{}", self.seed, self.rng.random_range(0..2)), None);
         let action = match self.rng.random_range(0..4) {
             0 => Action::Holders,
+            limit if self.rng.random() => Action::AcquireCounted {
+                owner: self.owner(),
+                ttl_seconds: self.rng.random_range(1..8),
+                limit,
+            },
             limit => Action::Acquire {
                 owner: self.owner(),
                 ttl_seconds: self.rng.random_range(1..8),

@@ -200,6 +200,21 @@ fn state_commands_are_golden() {
 }
 
 #[test]
+fn counted_acquire_is_golden() {
+    let acquire = Action::AcquireCounted {
+        owner: Some("me".to_owned()),
+        ttl_seconds: 5,
+        limit: 2,
+    };
+    let entry = Entry {
+        commands: vec![whole(vec![(Key::permit("l", None), acquire)], Vec::new())],
+        ..entry()
+    };
+    let stored = golden("acquire-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
 fn state_rows_are_golden() {
     let (mut machine, entry) = (PartitionMachine::new(PartitionId(0), Limits::default()), entry());
     machine.begin_entry(entry.stamps);

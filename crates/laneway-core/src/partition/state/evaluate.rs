@@ -98,6 +98,7 @@ impl Evaluator<'_> {
             | Action::Incr { .. }
             | Action::Schedule { .. }
             | Action::Acquire { .. }
+            | Action::AcquireCounted { .. }
             | Action::Holders
             | Action::Renew { .. } => None,
         };
@@ -149,7 +150,12 @@ impl Evaluator<'_> {
                 ref owner,
                 ttl_seconds,
                 limit,
-            } => self.acquire(key, owner.as_ref(), ttl_seconds, limit),
+            }
+            | Action::AcquireCounted {
+                ref owner,
+                ttl_seconds,
+                limit,
+            } => self.acquire(key, owner.as_ref(), ttl_seconds, limit, action),
             Action::Holders => Ok(OpResult {
                 verdict: Verdict::Applied,
                 records: self.holders(key)?,

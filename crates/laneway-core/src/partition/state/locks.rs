@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::evaluate::{Evaluator, result};
-use crate::state::{Key, OpResult, Permit, Record, Rejection, Value, Verdict};
+use crate::state::{Action, Key, OpResult, Permit, Record, Rejection, Value, Verdict};
 
 impl Evaluator<'_> {
     /// The live permits of a lock, by number.
@@ -28,6 +28,7 @@ impl Evaluator<'_> {
         owner: Option<&String>,
         ttl_seconds: u64,
         limit: u32,
+        action: &Action,
     ) -> Result<OpResult, Rejection> {
         let (records, deadline) = (self.holders(prefix)?, self.expiry(prefix, Some(ttl_seconds)));
         if let Some(own) = records.iter().find(|record| is_owned_by(record, owner)) {
@@ -38,7 +39,9 @@ impl Evaluator<'_> {
             return Ok(result(Verdict::Repeated, Some(extended)));
         }
         let taken: BTreeSet<_> = records.iter().map(|record| record.key.lock().1).collect();
-        let Some(free) = (0..limit).map(Some).find(|number| !taken.contains(number)) else {
+        let is_full = matches!(action, Action::AcquireCounted { .. }) && taken.len() >= limit as usize;
+        let free = (0..limit).map(Some).find(|number| !taken.contains(number));
+        let Some(free) = free.filter(|_| !is_full) else {
             return Ok(OpResult {
                 verdict: Verdict::Exists,
                 records,

@@ -428,3 +428,26 @@ fn stream_state_keeps_its_lane_and_goes_with_its_generation_or_queue() {
         rejected(Rejection::LaneUnknown)
     );
 }
+
+#[test]
+fn permits_beyond_a_lower_limit_count_against_it() {
+    let (mut driver, lock) = (Driver::new(), Key::permit("l", None));
+    let acquire = |owner: &str, limit| Action::AcquireCounted {
+        owner: Some(owner.to_owned()),
+        ttl_seconds: 10,
+        limit,
+    };
+    let release = |driver: &mut Driver, number| {
+        driver.run(&Key::permit("l", Some(number)), Action::Delete { expect: None });
+    };
+    for owner in ["a", "b", "c", "d"] {
+        assert_eq!(driver.run(&lock, acquire(owner, 4)).0, Verdict::Applied);
+    }
+    release(&mut driver, 0);
+    release(&mut driver, 1);
+    let verdicts = ["e", "f", "c"].map(|owner| driver.run(&lock, acquire(owner, 2)).0);
+    assert_eq!(verdicts, [Verdict::Exists, Verdict::Exists, Verdict::Repeated]);
+    release(&mut driver, 2);
+    let verdicts = ["e", "f"].map(|owner| driver.run(&lock, acquire(owner, 2)).0);
+    assert_eq!(verdicts, [Verdict::Applied, Verdict::Exists]);
+}

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
 use laneway_core::internal::state::{Action, Key, LOCK_NAMESPACE, Value, Verdict};
+use laneway_node::FeatureLevel;
 use laneway_node::access::Permission;
 use laneway_node::internal::state::{Fetch, Found, StateResult};
 use laneway_wire::state::*;
@@ -179,6 +180,22 @@ fn within(reason: &'static str, field: &str, given: Option<i64>, first: u32) -> 
     number.ok_or_else(|| LOCKS.invalid(reason, format!("{field} must be from {first} to {last}")))
 }
 
+/// Nodes of release 0.3 know only the acquire that overlooks permits with a number beyond its limit.
+fn at_level(action: Action, level: FeatureLevel) -> Action {
+    match action {
+        Action::Acquire {
+            owner,
+            ttl_seconds,
+            limit,
+        } if level >= FeatureLevel::RELEASE_0_4 => Action::AcquireCounted {
+            owner,
+            ttl_seconds,
+            limit,
+        },
+        other => other,
+    }
+}
+
 async fn run_one(gateway: &Gateway, index: usize, operation: &LockOp) -> Result<LockResult, ApiError> {
     let run = async |key, action| {
         Ok::<_, ApiError>(
@@ -188,7 +205,8 @@ async fn run_one(gateway: &Gateway, index: usize, operation: &LockOp) -> Result<
                 .remove(0),
         )
     };
-    let StateResult { verdict, mut found } = run(operation.key.clone(), operation.action.clone()).await?;
+    let action = at_level(operation.action.clone(), gateway.node.feature_level());
+    let StateResult { verdict, mut found } = run(operation.key.clone(), action).await?;
     let (op, name, applied) = (operation.op, operation.key.lock().0, verdict.is_applied());
     let mut result = LockResult {
         index,

@@ -111,3 +111,24 @@ async fn bad_operation_refuses_the_whole_call() {
             .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holders_under_a_higher_limit_fill_a_lower_one() {
+    let broker = Broker::start().await;
+    let call = async |changes| {
+        let operation = with(&json!({"name": "l", "ttlSeconds": 600}), &changes);
+        broker.call("locks", json!([operation])).await[0].take()
+    };
+    let mut permits = Vec::new();
+    for _ in 0..4 {
+        permits.push(call(json!({"op": "acquire", "limit": 4})).await);
+    }
+    for permit in &permits[..2] {
+        call(json!({"op": "release", "slot": permit["slot"], "token": permit["token"]})).await;
+    }
+    let refused = call(json!({"op": "acquire", "limit": 2})).await;
+    assert_eq!(
+        (&refused["acquired"], column(&refused["holders"], "slot")),
+        (&json!(false), json!([2, 3]))
+    );
+}

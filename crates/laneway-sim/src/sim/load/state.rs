@@ -180,7 +180,7 @@ async fn contend(mut client: Client, scope: &str, latest: &Cell<Grant>) -> Check
         let (key, action) = match own {
             None => (
                 &lock,
-                Action::Acquire {
+                Action::AcquireCounted {
                     owner: name,
                     ttl_seconds,
                     limit: 1,
