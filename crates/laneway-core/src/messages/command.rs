@@ -87,6 +87,7 @@ impl MessageCommand {
                 | JobOperation::Fence(_)
                 | JobOperation::Cancel(_)
                 | JobOperation::Expire
+                | JobOperation::Supersede
                 | JobOperation::Retention(_)
                 | JobOperation::ForgetSource(_),
             ) => Vec::new(),

@@ -90,6 +90,8 @@ pub enum JobOperation {
     Transfer(Vec<Transfer>, Vec<MovedKey>),
     /// Forgets the last sequence number of a source.
     ForgetSource(u128),
+    /// Deletes delayed messages whose replacement is due, a bounded number at a time. Needs feature level 4.
+    Supersede,
 }
 
 impl Operation {

@@ -110,6 +110,7 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
             JobOperation::Receive(..)
             | JobOperation::Fence(_)
             | JobOperation::Expire
+            | JobOperation::Supersede
             | JobOperation::Retention(_)
             | JobOperation::ForgetSource(_),
         ) => true,

@@ -9,6 +9,7 @@ use laneway_core::internal::jobs::{Flag, JobOperation};
 use laneway_core::messages::{Age, ExpiredPrefix, MessageCommand, Operation, Position};
 use laneway_core::partition::MessageTables;
 use laneway_core::time::{Stamps, WallTime};
+use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 
 use super::Messages;
@@ -36,6 +37,8 @@ struct Work {
     expiries: Vec<(QueueId, WallTime)>,
     /// Queues that have messages with a priority, such as dead letters, and do not know yet.
     priorities: Vec<QueueId>,
+    /// Queues in which a due replacement waits for a delayed message.
+    superseded: Vec<QueueId>,
     throttled: Vec<(QueueId, Wait)>,
     trim: bool,
 }
@@ -56,6 +59,8 @@ impl Work {
             if !queue.has(Flag::Priorities) && !tables.priority_counts(id).is_empty() {
                 work.priorities.push(id);
             }
+            work.superseded
+                .extend(tables.has_superseded(id, now.wall).then_some(id));
             work.throttled
                 .extend(Wait::of_keys(tables, id, None).map(|limit| (id, limit)));
         }
@@ -87,6 +92,12 @@ async fn pass(owner: &Messages, partition: &PartitionHandle) -> Result<Work, Req
     }
     for &queue in work.priorities.iter().filter(|_| owner.has_jobs()) {
         owner.enable_priorities(queue).await;
+    }
+    if owner.router.feature_level() >= FeatureLevel::RELEASE_0_4 {
+        for &queue in &work.superseded {
+            let supersede = leader.run(queue, Operation::Job(JobOperation::Supersede));
+            drop(supersede.await.inspect_err(log));
+        }
     }
     for &(queue, cutoff) in &work.expiries {
         drop(

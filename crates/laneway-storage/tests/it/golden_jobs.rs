@@ -127,6 +127,18 @@ fn job_commands_are_golden() {
 }
 
 #[test]
+fn supersede_is_golden() {
+    let command = MessageCommand::on(QUEUE, Operation::Job(JobOperation::Supersede));
+    let entry = Entry {
+        stamps: Stamps::default(),
+        commands: vec![Command::Messages(command)],
+        blob: Bytes::new(),
+    };
+    let stored = golden("supersede-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
 fn job_rows_replies_and_settings_are_golden() {
     let job = Job {
         tag: 1,

@@ -110,6 +110,7 @@ impl Engine<'_> {
             }
             self.forget_jobs(position, position.offset.plus(1));
         }
+        self.tables.classify_successors_of(queue, page);
     }
 
     /// Edits unsettled messages in the given order, and refreshes their lanes. Unread ones first get a record.

@@ -9,6 +9,7 @@ pub(super) mod keys;
 pub(super) mod query;
 mod requeue;
 mod send;
+mod supersede;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -50,6 +51,7 @@ impl Engine<'_> {
                 state.fence = state.fence.max(token);
             }
             JobOperation::Expire => self.expire_jobs(queue),
+            JobOperation::Supersede => self.supersede(queue),
             JobOperation::Retention(prefixes) => self.expire_counted(queue, &prefixes),
             JobOperation::ForgetSource(source) => {
                 let hash = send::source_hash(source);
@@ -101,6 +103,9 @@ impl Engine<'_> {
             self.tables.index.set_job(queue, position, &old, false);
         }
         self.tables.index.set_job(queue, position, &job, true);
+        if let Some(key) = job.unique {
+            self.tables.classify_successor(queue, key);
+        }
     }
 
     /// Removes a row without freeing its unique key, which the caller passes on.
@@ -109,6 +114,9 @@ impl Engine<'_> {
         let queue = self.tables.lanes[&position.lane].queue;
         self.tables.index.set_job(queue, position, &job, false);
         self.remove_row(MessageKey::Job(position));
+        if let Some(key) = job.unique {
+            self.tables.classify_successor(queue, key);
+        }
         Some(job)
     }
 

@@ -107,6 +107,15 @@ impl MessageModel {
                     message.job.spared_until = now.plus_seconds(1);
                 }
             }
+            JobOperation::Supersede => {
+                let due = self
+                    .of(queue)
+                    .filter(|it| it.job.is_successor && it.job.due <= now);
+                let keys: Vec<_> = due.map(|it| it.job.unique).collect();
+                self.remove(id, |it| {
+                    !it.job.is_successor && matches!(it.state, Delayed(_)) && keys.contains(&it.job.unique)
+                });
+            }
             JobOperation::Retention(prefixes) => self.apply_retention(queue, &prefixes),
             JobOperation::ForgetSource(source) => {
                 self.sources.retain(|key, _| (key.0, key.2) != (id, source))

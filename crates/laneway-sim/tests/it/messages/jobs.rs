@@ -32,7 +32,11 @@ impl Generator {
                 JobOperation::Requeue(vec![self.requeue(from, to)])
             }
             73..80 => JobOperation::Cancel(self.any_message(id)?.position),
-            80..88 => JobOperation::Expire,
+            80..88 => self.pick(&[
+                JobOperation::Expire,
+                JobOperation::Expire,
+                JobOperation::Supersede,
+            ]),
             88..92 => JobOperation::Fence(self.token(id)),
             92..99 => {
                 let (receipt, target) = (self.any_message(id)?, self.pick(&self.queues.clone()));

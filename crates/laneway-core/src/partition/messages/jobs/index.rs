@@ -20,6 +20,10 @@ pub(in crate::partition::messages) struct JobIndex {
     /// The id tags of the messages that are scheduled or have a row.
     pub(in crate::partition::messages) ids: BTreeSet<(u64, Position)>,
     pub(super) unique: BTreeSet<(u128, Position)>,
+    /// Messages that wait for the other one with their unique key.
+    pub(super) successors: u64,
+    /// The due times and keys of those whose predecessor is delayed.
+    pub(super) behind_delayed: BTreeSet<(WallTime, u128)>,
     pub(super) rows: u64,
     pub(super) scheduled: u64,
     /// Without priority 0.
@@ -69,6 +73,12 @@ impl Index {
             set_member(&mut index.ids, (job.tag, position), exists);
             if let Some(key) = job.unique {
                 set_member(&mut index.unique, (key, position), exists);
+                if job.follows && exists {
+                    index.successors += 1;
+                } else if job.follows {
+                    index.successors -= 1;
+                    index.behind_delayed.remove(&(job.due, key));
+                }
             }
             if let Some(check) = job.check {
                 set_member(&mut index.checks, (check, position), exists);
@@ -105,13 +115,18 @@ impl MessageTables {
                 self.index.queue_mut(queue).jobs.ids.extend(ids);
             }
         }
+        let mut successors = Vec::new();
         for (position, job) in &self.jobs {
             let wrong = LoadError::Lane { lane: position.lane };
             self.lanes.get(&position.lane).ok_or(wrong)?;
             if let Some(queue) = self.live_lane(position.lane).map(|lane| lane.queue) {
                 self.message_at(queue, *position).ok_or(wrong)?;
                 self.index.set_job(queue, *position, job, true);
+                successors.extend(job.unique.filter(|_| job.follows).map(|key| (queue, key)));
             }
+        }
+        for (queue, key) in successors {
+            self.classify_successor(queue, key);
         }
         Ok(())
     }

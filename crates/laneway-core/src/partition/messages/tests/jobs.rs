@@ -300,3 +300,45 @@ fn source_sends_each_sequence_number_once_and_deleting_the_queue_leaves_no_rows(
         "only the lane counter stays"
     );
 }
+
+#[test]
+fn replacement_runs_at_its_own_time_while_its_predecessor_backs_off() {
+    let mut driver = Driver::new(QueueType::Standard);
+    let supersede = |driver: &mut Driver| {
+        let is_due = driver
+            .tables()
+            .has_superseded(SOURCE, driver.machine.stamps().wall);
+        driver.job(JobOperation::Supersede);
+        (is_due, driver.release_due().len(), driver.counts(SOURCE))
+    };
+    driver.send_job(unique(OnDuplicate::Replace));
+    let running = driver.receive(SOURCE, 1);
+    driver.send_job(unique(OnDuplicate::Replace));
+    assert_eq!(supersede(&mut driver), (false, 0, [0, 1, 1]), "in flight");
+    driver.send_job(JobItem {
+        due: Some(Due::AfterSeconds(10)),
+        ..unique(OnDuplicate::Replace)
+    });
+    let backoff = SettleAction::Nack {
+        delay_seconds: Some(3_600),
+        error: None,
+    };
+    driver.settle(&running, backoff).unwrap();
+    driver.pass(9);
+    assert_eq!(supersede(&mut driver), (false, 0, [0, 0, 2]), "not due");
+    driver.pass(1);
+    assert_eq!(supersede(&mut driver), (true, 1, [1, 0, 0]));
+    assert_eq!(driver.receive(SOURCE, 9)[0].receive_count, 1);
+}
+
+#[test]
+fn message_is_counted_once_while_it_falls_due() {
+    let mut driver = Driver::new(QueueType::Standard);
+    driver.send("", &[1]);
+    driver.send_job(later(1));
+    assert_eq!(driver.counts(SOURCE), [0, 0, 2]);
+    driver.pass(1);
+    assert_eq!(driver.counts(SOURCE), [1, 0, 1]);
+    driver.release_due();
+    assert_eq!(driver.counts(SOURCE), [2, 0, 0]);
+}
