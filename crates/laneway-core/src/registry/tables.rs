@@ -55,4 +55,6 @@ tables! {
     RENEWED_MAX_WAITS = 207,
     /// The quotas of projects on schedule runs.
     SCHEDULE_QUOTAS = 208,
+    /// The dispatcher of each limited queue, and its partitions' shares of the limit.
+    QUEUE_SHARES = 210,
 }

@@ -2,9 +2,10 @@
 //!
 //! A dispatcher surveys the partitions, grants each receive a number of messages in one of them, and leases those. For limits,
 //! the leader of the queue's home partition is the only dispatcher, and its fence makes the partitions reject all others.
-//! For priorities alone, each gateway is its own.
+//! While that partition is down, the next one stands in. For priorities alone, each gateway is its own.
 
 mod ledger;
+mod shares;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,12 +17,13 @@ use futures_util::future::join_all;
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
 use laneway_core::internal::jobs::{FencingToken, Grant, JobOperation};
 use laneway_core::messages::{Operation, Rejection};
+use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::ledger::{Ledger, Question, Status, Verdict};
+use self::ledger::{Ledger, Question, Status, Verdict, Wanted};
 use super::job_status::Wait;
 use super::leader::Leader;
 use super::lease::{GrantedLease, Lease};
@@ -68,6 +70,8 @@ pub(super) struct Dispatcher {
     turn: tokio::sync::Mutex<()>,
     /// The holder of the turn waits for a limit.
     is_throttled: AtomicBool,
+    /// A task is giving raised shares back.
+    is_watched: AtomicBool,
     /// A receive has arrived or a grant has ended, which may have made room.
     poke: Notify,
     ledger: Mutex<Option<Ledger>>,
@@ -79,6 +83,11 @@ pub(super) struct Dispatcher {
 impl Dispatcher {
     fn ledger(&self) -> MutexGuard<'_, Option<Ledger>> {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The caller has the turn, and has made a ledger.
+    fn with_ledger<T>(&self, act: impl FnOnce(&mut Ledger) -> T) -> T {
+        act(self.ledger().as_mut().expect("a ledger is never removed"))
     }
 }
 
@@ -120,6 +129,7 @@ impl Messages {
         let new = || Dispatcher {
             turn: tokio::sync::Mutex::default(),
             is_throttled: AtomicBool::new(false),
+            is_watched: AtomicBool::new(false),
             poke: Notify::new(),
             ledger: Mutex::default(),
             waiting: Semaphore::new(WAITING_MAX),
@@ -139,16 +149,54 @@ impl Messages {
             return self.dispatch_here(lease, wait).await;
         }
         let (router, request) = (&self.router, Dispatch(lease, wait));
-        let home = router.partition_of_slot(queue.home_slot());
+        let partition = self.dispatching_partition(queue, &router.slots());
         router
-            .at_group_with(self, router.leader_deadline(), home, request)
+            .at_group_with(self, router.leader_deadline(), partition, request)
             .await?
+    }
+
+    /// Whether the catalog records the queue's shares.
+    fn has_shares(&self, queue: &Queue) -> bool {
+        queue.limit().is_set() && self.router.feature_level() >= FeatureLevel::RELEASE_0_4
+    }
+
+    /// The partition whose leader dispatches a limited queue: the first from its home on that is up.
+    fn dispatching_partition(&self, queue: &Queue, table: &RouteTable) -> PartitionId {
+        let home = table.owner(queue.home_slot());
+        if !self.has_shares(queue) {
+            return home;
+        }
+        let mut in_turn = (home.0..table.count()).chain(0..home.0).map(PartitionId);
+        in_turn
+            .find(|id| self.router.why_unavailable(*id).is_none())
+            .unwrap_or(home)
+    }
+
+    fn may_dispatch(&self, queue: &Queue, table: &RouteTable) -> bool {
+        !queue.limit().is_set() || self.replicas.leads(self.dispatching_partition(queue, table))
+    }
+
+    fn is_current(&self, ledger: &Ledger, queue: &Queue, table: &RouteTable) -> bool {
+        (ledger.version, ledger.partitions(), ledger.has_shares)
+            == (queue.version, table.routes().len(), self.has_shares(queue))
+            && ledger.superseded_by.is_none()
+    }
+
+    fn new_ledger(&self, old: Option<&Ledger>, queue: &Queue, table: &RouteTable) -> Ledger {
+        let last = old.map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
+        let epoch = self.now().0.max(last + 1);
+        let mut ledger = Ledger::new(queue.version, queue.limit(), epoch, table.ids());
+        ledger.has_shares = self.has_shares(queue);
+        ledger
     }
 
     async fn dispatch_here(&self, mut lease: Lease, wait: Duration) -> Result<Dispatched, Error> {
         self.router.catalog_reaches(lease.version.0).await?;
         let (dispatcher, deadline) = (self.dispatcher(lease.queue), Instant::now() + wait.min(WAIT_MAX));
-        let wanted = lease.receive.messages_max;
+        let wanted = Wanted {
+            messages_max: lease.receive.messages_max,
+            in_one_grant: lease.replay_key.is_some(),
+        };
         for _ in 0..ATTEMPTS_MAX {
             let mut permit = match self
                 .await_grant(&dispatcher, lease.queue, wanted, deadline)
@@ -175,8 +223,8 @@ impl Messages {
                     let next = dispatcher
                         .ledger()
                         .as_ref()
-                        .map(|ledger| ledger.decide(1, Instant::now()));
-                    let has_more = is_short || matches!(next, Some(Verdict::Grant(..)));
+                        .map(|ledger| ledger.decide(Wanted::up_to(1), Instant::now()));
+                    let has_more = is_short || matches!(next, Some(Verdict::Grant(..) | Verdict::Borrow(..)));
                     return Ok((messages?, if has_more { Outcome::More } else { Outcome::Done }));
                 }
             }
@@ -186,9 +234,9 @@ impl Messages {
 
     async fn await_grant<'a>(
         &self,
-        dispatcher: &'a Dispatcher,
+        dispatcher: &'a Arc<Dispatcher>,
         id: QueueId,
-        wanted: u32,
+        wanted: Wanted,
         deadline: Instant,
     ) -> Result<Result<Permit<'a>, Outcome>, Error> {
         dispatcher.poke.notify_one();
@@ -215,6 +263,11 @@ impl Messages {
                 Err(Some(Verdict::Rate(wait))) => (Wait::Rate, wait.max(PAUSE_MIN)),
                 Err(Some(Verdict::InFlight)) if surveys > 0 => (Wait::MaxInFlight, pause),
                 Err(Some(Verdict::Empty)) if surveys > 0 => return Ok(Err(Outcome::Empty)),
+                Err(Some(Verdict::Borrow(shares))) if surveys > 0 => {
+                    Box::pin(self.set_shares(dispatcher, id, shares)).await?;
+                    self.watch_shares(dispatcher, id);
+                    continue;
+                }
                 Err(Some(Verdict::Unfenced(partition))) if surveys > 0 => {
                     return Err(retry(format!(
                         "the queue's limits cannot be kept while partition {partition} is unavailable"
@@ -225,7 +278,8 @@ impl Messages {
                 }
                 Err(_) => {
                     surveys += 1;
-                    Box::pin(self.survey(dispatcher, &queue, &table)).await;
+                    Box::pin(self.survey(dispatcher, &queue, &table)).await?;
+                    self.watch_shares(dispatcher, id);
                     continue;
                 }
             };
@@ -246,37 +300,33 @@ impl Messages {
         dispatcher: &'a Dispatcher,
         queue: &Queue,
         table: &RouteTable,
-        wanted: u32,
+        wanted: Wanted,
         is_surveyed: bool,
     ) -> Result<Result<Permit<'a>, Option<Verdict>>, Error> {
         let (mut slot, now) = (dispatcher.ledger(), Instant::now());
-        let is_current = |ledger: &Ledger| {
-            (ledger.version, ledger.partitions(), ledger.superseded_by)
-                == (queue.version, table.routes().len(), None)
-        };
-        let Some(ledger) = slot.as_mut().filter(|ledger| is_current(ledger)) else {
-            if queue.limit().is_set() && !self.replicas.leads(table.owner(queue.home_slot())) {
+        let Some(ledger) = slot
+            .as_mut()
+            .filter(|ledger| self.is_current(ledger, queue, table))
+        else {
+            if !self.may_dispatch(queue, table) {
                 return Err(retry("another node dispatches the queue by now; retry"));
             }
-            let last = slot
-                .as_ref()
-                .map_or(0, |old| old.superseded_by.unwrap_or(old.token.epoch));
-            *slot = Some(Ledger::new(
-                queue.version,
-                queue.limit(),
-                self.now().0.max(last + 1),
-                table.ids(),
-            ));
+            *slot = Some(self.new_ledger(slot.as_ref(), queue, table));
             return Ok(Err(None));
         };
         let Some(surveyed) = ledger.surveyed.or_else(|| is_surveyed.then_some(now)) else {
             return Ok(Err(None));
         };
+        let is_stale = !is_surveyed && now - surveyed > SURVEY_AGE_MAX;
+        // A partition that is back may have used less than was assumed.
+        if is_stale && ledger.misses_partition() {
+            return Ok(Err(None));
+        }
         let verdict = ledger.decide(wanted, now);
         let Verdict::Grant(partition, count, grant) = verdict else {
             return Ok(Err(Some(verdict)));
         };
-        if !is_surveyed && now - surveyed > SURVEY_AGE_MAX {
+        if is_stale {
             return Ok(Err(None));
         }
         ledger.reserve(partition, count);
@@ -294,15 +344,22 @@ impl Messages {
         }))
     }
 
-    /// The caller has the turn, so the ledger stays the same one.
-    async fn survey(&self, dispatcher: &Dispatcher, queue: &Queue, table: &RouteTable) {
-        let questions = dispatcher
-            .ledger()
-            .as_mut()
-            .map(|ledger| ledger.begin_survey(Instant::now()));
+    /// Returns how many partitions responded. The caller has the turn, so the ledger stays the same one.
+    async fn survey(
+        &self,
+        dispatcher: &Dispatcher,
+        queue: &Queue,
+        table: &RouteTable,
+    ) -> Result<usize, Error> {
+        let (has_shares, is_claimed) =
+            dispatcher.with_ledger(|ledger| (ledger.has_shares, ledger.is_claimed));
+        if has_shares && !is_claimed {
+            Box::pin(self.claim_shares(dispatcher, queue.queue_id(), table)).await?;
+        }
+        let questions = dispatcher.with_ledger(|ledger| ledger.begin_survey(Instant::now()));
         let ask = async |(route, question): (Route, Question)| {
             if self.router.why_unavailable(route.partition()).is_some() {
-                return;
+                return false;
             }
             let survey = Survey {
                 queue: queue.queue_id(),
@@ -314,16 +371,23 @@ impl Messages {
                 self.router.at_route_by(Instant::now(), route, survey),
             )
             .await;
-            if let (Ok(Ok(status)), Some(ledger)) = (status, dispatcher.ledger().as_mut()) {
-                ledger.report(question, status, Instant::now());
-            }
+            let Ok(Ok(status)) = status else { return false };
+            dispatcher.with_ledger(|ledger| ledger.report(question, status, Instant::now()));
+            true
         };
-        let calls: Vec<_> = table
-            .routes()
-            .zip(questions.unwrap_or_default())
-            .map(ask)
-            .collect();
-        join_all(calls).await;
+        let calls: Vec<_> = table.routes().zip(questions).map(ask).collect();
+        let responses = join_all(calls)
+            .await
+            .into_iter()
+            .filter(|responded| *responded)
+            .count();
+        // Shares bound what two dispatchers put in flight, but each would spend the whole rate.
+        if has_shares && queue.limit().rate.is_some() && responses < table.routes().len() {
+            let surveyed = dispatcher.with_ledger(|ledger| ledger.surveyed.take());
+            Box::pin(self.confirm_claim(dispatcher, queue.queue_id())).await?;
+            dispatcher.with_ledger(|ledger| ledger.surveyed = surveyed);
+        }
+        Ok(responses)
     }
 }
 

@@ -4,6 +4,8 @@ mod cluster;
 mod delivery;
 mod growth;
 #[cfg(test)]
+mod jobs;
+#[cfg(test)]
 mod recovery;
 mod redrive;
 mod tasks;

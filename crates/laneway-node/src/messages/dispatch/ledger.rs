@@ -2,6 +2,10 @@
 //!
 //! **Invariant.** A partition has at most `in_flight + granted + lost` messages in flight, because only this ledger's grants
 //! can add one. Tokens are spent when a grant's outcome is known, and count as taken until then.
+//! A partition that it has not fenced has at most its share in the catalog: see [`super::shares`].
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
@@ -36,6 +40,37 @@ struct Share {
     leased: u64,
     visible: u64,
     top_priority: Option<u8>,
+    /// The most messages that it may have in flight, as the catalog records.
+    recorded: u64,
+    /// The most that it has used since shares were last lowered.
+    peak: u64,
+}
+
+impl Share {
+    /// The most messages that it can have in flight.
+    fn used(&self) -> u64 {
+        if self.is_fenced {
+            self.in_flight + u64::from(self.granted + self.lost)
+        } else {
+            self.recorded
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    pub(super) messages_max: u32,
+    /// The receive cannot fill its batch from a second partition.
+    pub(super) in_one_grant: bool,
+}
+
+impl Wanted {
+    pub(super) fn up_to(messages_max: u32) -> Self {
+        Self {
+            messages_max,
+            in_one_grant: false,
+        }
+    }
 }
 
 /// One partition's part of a survey that is under way.
@@ -47,9 +82,11 @@ pub(super) struct Question {
     lost: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Grant(PartitionId, u32, Grant),
+    /// The limit has room, but the catalog must first record these shares.
+    Borrow(Vec<u64>),
     Empty,
     /// The rate has no token for this long.
     Rate(Duration),
@@ -70,6 +107,13 @@ pub(super) struct Ledger {
     pub(super) surveyed: Option<Instant>,
     /// The epoch of a later dispatcher that a partition has reported.
     pub(super) superseded_by: Option<u64>,
+    /// The catalog records its shares, so it need not fence every partition.
+    pub(super) has_shares: bool,
+    /// The catalog has named it as the queue's dispatcher.
+    pub(super) is_claimed: bool,
+    has_predecessor: bool,
+    /// When the bucket is full again if the predecessor emptied it. It counts while a partition's debt is unknown.
+    assumed_busy_until: Option<Instant>,
 }
 
 impl Ledger {
@@ -95,6 +139,10 @@ impl Ledger {
             busy_until: Instant::now(),
             surveyed: None,
             superseded_by: None,
+            has_shares: false,
+            is_claimed: false,
+            has_predecessor: false,
+            assumed_busy_until: None,
         }
     }
 
@@ -102,12 +150,18 @@ impl Ledger {
         self.shares.len()
     }
 
+    pub(super) fn misses_partition(&self) -> bool {
+        self.shares.values().any(|share| !share.is_fenced)
+    }
+
     fn debt_us(&self, now: Instant) -> u64 {
-        u64::try_from(self.busy_until.saturating_duration_since(now).as_micros()).unwrap_or(u64::MAX)
+        let assumed = self.assumed_busy_until.filter(|_| self.misses_partition());
+        let busy_until = assumed.map_or(self.busy_until, |assumed| assumed.max(self.busy_until));
+        u64::try_from(busy_until.saturating_duration_since(now).as_micros()).unwrap_or(u64::MAX)
     }
 
     fn spend(&mut self, tokens: u32, now: Instant) {
-        if let Some(rate) = self.limit.rate {
+        if let Some(rate) = self.limit.rate.filter(|_| tokens > 0) {
             self.busy_until = now + Duration::from_micros(rate.spend(self.debt_us(now), tokens));
         }
     }
@@ -162,35 +216,129 @@ impl Ledger {
             // The debt may be that of an earlier, slower rate.
             let debt = Duration::from_micros(status.debt_us.min(rate.per_us()));
             self.busy_until = self.busy_until.max(now + debt);
+            if self.has_predecessor {
+                let emptied = Duration::from_micros(rate.spend(0, rate.count));
+                self.assumed_busy_until.get_or_insert(now + emptied);
+            }
         }
     }
 
+    /// Takes over from the dispatcher in the catalog, if there is one, and returns the shares to record.
+    pub(super) fn inherit(
+        &mut self,
+        epoch: Option<u64>,
+        share_of: impl Fn(PartitionId) -> Option<u64>,
+    ) -> Vec<u64> {
+        // Fences must have the order of the claims, or a predecessor could take a partition back.
+        self.token.epoch = self.token.epoch.max(epoch.map_or(0, |epoch| epoch + 1));
+        self.has_predecessor = epoch.is_some();
+        let Some(limit) = self.limit.in_flight_max else {
+            return Vec::new();
+        };
+        // Without a record, a partition holds only what it delivered before the limit was set.
+        let even = u64::from(limit) / self.shares.len() as u64;
+        for (id, share) in &mut self.shares {
+            share.recorded = share_of(*id).unwrap_or(even);
+        }
+        self.shares.values().map(|share| share.recorded).collect()
+    }
+
+    /// The share that a partition has without borrowing. `None` if no shares are recorded.
+    fn even_share(&self) -> Option<u64> {
+        let limit = self.limit.in_flight_max.filter(|_| self.has_shares)?;
+        Some(u64::from(limit).div_ceil(self.shares.len() as u64))
+    }
+
+    pub(super) fn has_borrowed(&self) -> bool {
+        self.even_share().is_some_and(|even| {
+            let mut fenced = self.shares.values().filter(|share| share.is_fenced);
+            fenced.any(|share| share.recorded.max(share.used()) > even)
+        })
+    }
+
+    /// The shares that cover the use since the last call, unless those are recorded already.
+    pub(super) fn lowered_shares(&mut self) -> Option<Vec<u64>> {
+        let (even, mut shares, mut differ) = (self.even_share()?, Vec::new(), false);
+        for share in self.shares.values_mut() {
+            let used = share.used();
+            let peak = std::mem::replace(&mut share.peak, used).max(used);
+            let needed = if share.is_fenced { peak.max(even) } else { used };
+            differ |= needed != share.recorded;
+            shares.push(needed);
+        }
+        differ.then_some(shares)
+    }
+
+    /// Combines each recorded share with its new value.
+    pub(super) fn set_shares(&mut self, shares: &[u64], combine: fn(u64, u64) -> u64) {
+        for (share, new) in self.shares.values_mut().zip(shares) {
+            share.recorded = combine(share.recorded, *new);
+        }
+    }
+
+    /// The shares with which a partition can take `count` more messages. Its share at least doubles, which saves writes.
+    fn raised_shares(&self, partition: PartitionId, count: u32, even: u64) -> Vec<u64> {
+        let limit = u64::from(self.limit.in_flight_max.unwrap_or(u32::MAX));
+        let shares = self.shares.iter().map(|(id, share)| {
+            let (used, recorded) = (share.used(), share.recorded);
+            if *id == partition {
+                (used + u64::from(count)).max(limit.min(2 * recorded)).max(even)
+            } else if share.is_fenced {
+                recorded.max(used).max(even)
+            } else {
+                recorded
+            }
+        });
+        shares.collect()
+    }
+
+    /// Chooses among the partitions of the top priority, and returns how many messages it may get without borrowing.
+    /// That is `None` if borrowing is the only way to fill the batch.
+    fn choose(&self, wanted: Wanted) -> Option<(PartitionId, &Share, Option<u64>)> {
+        let top = self
+            .shares
+            .values()
+            .filter_map(|share| share.top_priority)
+            .max()?;
+        let best = || {
+            self.shares
+                .iter()
+                .filter(|(_, share)| share.top_priority == Some(top))
+        };
+        if let Some(even) = self.even_share().filter(|_| !wanted.in_one_grant) {
+            let room = |share: &Share| share.recorded.max(even).saturating_sub(share.used());
+            let with_room = || best().filter(|(_, share)| room(share) > 0);
+            if let Some((id, share)) = with_room().choose(&mut rand::rng()) {
+                return Some((*id, share, with_room().nth(1).map(|_| room(share))));
+            }
+        }
+        let (id, share) = best().choose(&mut rand::rng())?;
+        Some((*id, share, None))
+    }
+
     /// Follow a grant with [`Self::reserve`], and later [`Self::complete`].
-    pub(super) fn decide(&self, messages_max: u32, now: Instant) -> Verdict {
+    pub(super) fn decide(&self, wanted: Wanted, now: Instant) -> Verdict {
         let ready = || {
             self.shares
                 .iter()
                 .filter(|(_, share)| share.top_priority.is_some())
         };
-        let top = ready().filter_map(|(_, share)| share.top_priority).max();
-        let best = ready()
-            .filter(|(_, share)| share.top_priority == top)
-            .choose(&mut rand::rng());
-        if let Some((&partition, _)) = self.shares.iter().find(|(_, share)| !share.is_fenced) {
+        let unfenced = self.shares.iter().find(|(_, share)| !share.is_fenced);
+        if let Some((&partition, _)) = unfenced.filter(|_| !self.is_claimed) {
             return Verdict::Unfenced(partition);
         }
-        let Some((&partition, share)) = best else {
+        let Some((partition, share, share_room)) = self.choose(wanted) else {
             return Verdict::Empty;
         };
         let open: u32 = self.shares.values().map(|share| share.granted + share.lost).sum();
-        let in_flight = self.shares.values().map(|share| share.in_flight).sum::<u64>() + u64::from(open);
+        let in_flight: u64 = self.shares.values().map(Share::used).sum();
         let room = self
             .limit
             .in_flight_max
             .map_or(u64::MAX, |max| u64::from(max).saturating_sub(in_flight));
-        let mut count = u32::try_from(room.min(share.visible))
+        let mut count = u32::try_from(room.min(share.visible).min(share_room.unwrap_or(u64::MAX)))
             .unwrap_or(u32::MAX)
-            .min(messages_max);
+            .min(wanted.messages_max);
         if room == 0 {
             return Verdict::InFlight;
         }
@@ -202,6 +350,11 @@ impl Ledger {
                 return Verdict::Rate(Duration::from_micros(wait_us));
             }
             debt_us = rate.spend(self.debt_us(now), open + count);
+        }
+        if let Some(even) = self.even_share()
+            && share.used() + u64::from(count) > share.recorded
+        {
+            return Verdict::Borrow(self.raised_shares(partition, count, even));
         }
         let others = ready().filter(|(other, _)| **other != partition);
         let grant = Grant {
@@ -222,6 +375,7 @@ impl Ledger {
     pub(super) fn reserve(&mut self, partition: PartitionId, count: u32) {
         let share = self.share(partition);
         share.granted += count;
+        share.peak = share.peak.max(share.used());
         share.visible -= u64::from(count);
         share.top_priority.take_if(|_| share.visible == 0);
     }
@@ -237,128 +391,5 @@ impl Ledger {
         if leased != Some(count) {
             self.surveyed = None;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use laneway_core::internal::jobs::Rate;
-
-    use super::*;
-
-    const FIVE: Limit = Limit {
-        rate: None,
-        in_flight_max: Some(5),
-    };
-
-    fn ledger(limit: Limit) -> Ledger {
-        Ledger::new(
-            CatalogVersion(1),
-            limit,
-            7,
-            [PartitionId(0), PartitionId(1)].into_iter(),
-        )
-    }
-
-    fn status(ledger: &Ledger, in_flight: u64, top_priority: Option<u8>) -> Status {
-        Status {
-            fence: ledger.token,
-            in_flight,
-            visible: 100,
-            top_priority,
-            debt_us: 0,
-        }
-    }
-
-    fn survey(ledger: &mut Ledger, statuses: [(u64, Option<u8>); 2]) {
-        for (question, (in_flight, top)) in ledger.begin_survey(Instant::now()).into_iter().zip(statuses) {
-            ledger.report(question, status(ledger, in_flight, top), Instant::now());
-        }
-    }
-
-    fn grant(ledger: &mut Ledger) -> (u16, u32, Grant) {
-        let verdict = ledger.decide(100, Instant::now());
-        let Verdict::Grant(partition, count, grant) = verdict else {
-            panic!("{verdict:?}")
-        };
-        ledger.reserve(partition, count);
-        (partition.0, count, grant)
-    }
-
-    #[test]
-    fn grants_nothing_until_every_partition_is_fenced() {
-        let mut ledger = ledger(FIVE);
-        let questions = ledger.begin_survey(Instant::now());
-        ledger.report(questions[0], status(&ledger, 0, Some(0)), Instant::now());
-        assert_eq!(
-            ledger.decide(1, Instant::now()),
-            Verdict::Unfenced(PartitionId(1))
-        );
-        survey(&mut ledger, [(0, Some(0)), (3, None)]);
-        assert_eq!(grant(&mut ledger).1, 2);
-        assert_eq!(ledger.decide(1, Instant::now()), Verdict::InFlight);
-    }
-
-    #[test]
-    fn survey_that_misses_a_grant_frees_nothing() {
-        let mut ledger = ledger(FIVE);
-        survey(&mut ledger, [(0, Some(0)), (0, None)]);
-        grant(&mut ledger);
-        let questions = ledger.begin_survey(Instant::now());
-        ledger.complete(PartitionId(0), 5, Some(5), Instant::now());
-        ledger.report(questions[0], status(&ledger, 0, Some(0)), Instant::now());
-        assert_eq!(ledger.decide(1, Instant::now()), Verdict::InFlight);
-    }
-
-    #[test]
-    fn lost_grant_counts_until_its_partition_is_fenced_again() {
-        let mut ledger = ledger(FIVE);
-        survey(&mut ledger, [(0, Some(0)), (0, None)]);
-        let (_, count, lost) = grant(&mut ledger);
-        ledger.complete(PartitionId(0), count, None, Instant::now());
-        let questions = ledger.begin_survey(Instant::now());
-        assert!(questions[0].fence > lost.token && questions[1].fence.is_none());
-        ledger.report(questions[1], status(&ledger, 0, Some(0)), Instant::now());
-        assert_eq!(ledger.decide(1, Instant::now()), Verdict::InFlight);
-        survey(&mut ledger, [(1, None), (0, Some(0))]);
-        assert_eq!(grant(&mut ledger).1, 4);
-    }
-
-    #[test]
-    fn successor_inherits_the_debt_and_ends_its_predecessor() {
-        let rate = Some(Rate {
-            count: 10,
-            per_seconds: 3600,
-        });
-        let (mut old, mut new) = (
-            ledger(Limit {
-                rate,
-                in_flight_max: None,
-            }),
-            ledger(Limit {
-                rate,
-                in_flight_max: None,
-            }),
-        );
-        survey(&mut old, [(0, Some(0)), (0, None)]);
-        let (_, count, Grant { debt_us, .. }) = grant(&mut old);
-        let inherited = Status {
-            debt_us,
-            ..status(&new, 0, Some(0))
-        };
-        for question in new.begin_survey(Instant::now()) {
-            new.report(question, inherited, Instant::now());
-            old.report(question, inherited, Instant::now());
-        }
-        assert!(matches!(new.decide(1, Instant::now()), Verdict::Rate(wait) if wait.as_secs() > 300));
-        assert_eq!((count, old.superseded_by), (10, Some(7)));
-    }
-
-    #[test]
-    fn highest_priority_goes_first_and_stops_at_the_next_partitions() {
-        let mut ledger = ledger(Limit::default());
-        survey(&mut ledger, [(0, Some(4)), (0, Some(9))]);
-        let (partition, _, grant) = grant(&mut ledger);
-        assert_eq!((partition, grant.priority_min, grant.token), (1, 4, None));
     }
 }
