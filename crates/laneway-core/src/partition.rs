@@ -28,6 +28,7 @@ mod ownership;
 mod parking;
 mod push;
 mod query;
+mod ranking;
 mod reclaim;
 mod recovery;
 mod scan;
@@ -44,6 +45,8 @@ pub use checkpoint::LoadError;
 pub use counts::{LaneCounts, QueueCounts, Totals};
 pub use messages::{MessageCounts, MessageTables, MessageView};
 pub use query::{GroupView, LaneView};
+#[doc(hidden)]
+pub use ranking::StuckRanking;
 pub use scan::{LaneScan, Visit};
 
 use crate::command::Command;

@@ -8,6 +8,8 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 
 use super::index::{GroupNumber, QueueIndex};
+use super::query::view;
+use super::ranking::{StuckHeads, StuckRanking};
 use super::{GroupView, LaneView, PartitionMachine};
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::rows::{GroupState, LaneRow, Lease, Standing};
@@ -164,6 +166,13 @@ impl PartitionMachine {
             })
     }
 
+    /// The stuck lanes of a lane queue, or the stuck groups of a FIFO queue.
+    #[doc(hidden)]
+    pub fn stuck_ranking(&self, queue: QueueId) -> Option<&StuckRanking> {
+        let of_lanes = self.index.queues.get(&queue).map(|index| &index.stuck);
+        of_lanes.or_else(|| self.messages().stuck_ranking(queue))
+    }
+
     /// Figures of the whole partition.
     pub fn totals(&self) -> Totals {
         let meta = &self.tables.meta;
@@ -187,6 +196,7 @@ impl PartitionMachine {
             if let Some(queue) = self.index.queues.get_mut(&lane.queue) {
                 let share = share(lane, queue);
                 queue.sums.subtract(&share);
+                queue.stuck.remove(id);
             }
         }
     }
@@ -197,11 +207,38 @@ impl PartitionMachine {
             let Some(lane) = self.tables.lanes.get(&id) else {
                 continue;
             };
+            let stuck = self.stuck_heads(id, lane);
             if let Some(queue) = self.index.queues.get_mut(&lane.queue) {
                 let share = share(lane, queue);
                 queue.sums.add(&share);
+                queue.stuck.set(id, stuck);
             }
         }
+    }
+
+    fn stuck_heads(&self, id: LaneId, lane: &LaneRow) -> StuckHeads {
+        let mut heads = StuckHeads::default();
+        let delivered = lane
+            .groups
+            .iter()
+            .enumerate()
+            .filter(|(_, state)| state.attempt > 0);
+        for (at, state) in delivered {
+            let Some(queue) = self.index.queues.get(&lane.queue) else {
+                break;
+            };
+            // An index follows from the rows alone, so a lease counts until it is swept.
+            let group = GroupView {
+                lease: state.lease.as_deref().copied(),
+                ..self.view_group(state)
+            };
+            let name = &queue.groups[at].name;
+            if self.is_stuck(id, view(lane), name, group) {
+                let is_parked = self.parking(id, name).is_some_and(|row| row.parked.is_some());
+                heads.add(is_parked, lane.tail.0 - state.cursor.max(lane.head).0);
+            }
+        }
+        heads
     }
 }
 

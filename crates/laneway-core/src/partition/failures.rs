@@ -186,6 +186,7 @@ impl PartitionMachine {
             ControlKey::Failures(lane),
             self.name_of_group(lane, group).to_owned(),
         );
+        self.uncount_lane(lane);
         self.touch(RowKey::Controls(key));
         let mut groups = match self.tables.controls.remove(key) {
             Some(ControlRow::Failures(groups)) => groups,

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::bundle::weight;
 use super::counts::QueueCounts;
+use super::ranking::StuckRanking;
 use crate::command::RequestKey;
 use crate::ids::{DeadLetterId, LaneId, LeaseId, Offset, QueueId};
 use crate::rows::{BundleRow, BundleState, Lease, Standing};
@@ -68,6 +69,8 @@ pub(super) struct QueueIndex {
     pub(super) queue_mode: Option<GroupNumber>,
     /// Sums over its lanes, without dead letters.
     pub(super) sums: QueueCounts,
+    /// Like the sums, it leaves out the uncounted lanes.
+    pub(super) stuck: StuckRanking,
 }
 
 /// A group of a queue.

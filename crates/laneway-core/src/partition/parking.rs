@@ -172,6 +172,7 @@ impl PartitionMachine {
         if self.parking_of(lane, group) == parking.as_ref() {
             return;
         }
+        self.uncount_lane(lane);
         let (key, name) = (ControlKey::Parking(lane), self.name_of_group(lane, group));
         let mut groups = self.lane_parking(lane).cloned().unwrap_or_default();
         match parking {

@@ -138,7 +138,7 @@ impl PartitionMachine {
         })
     }
 
-    fn view_group(&self, state: &GroupState) -> GroupView {
+    pub(super) fn view_group(&self, state: &GroupState) -> GroupView {
         GroupView {
             cursor: state.cursor,
             lease: state.live_lease(self.now()),
@@ -384,7 +384,7 @@ impl PartitionMachine {
     }
 }
 
-fn view(lane: &LaneRow) -> LaneView<'_> {
+pub(super) fn view(lane: &LaneRow) -> LaneView<'_> {
     LaneView {
         queue: lane.queue,
         name: &lane.name,

@@ -60,9 +60,8 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
     let is_in_group = queue.is_fifo() && !row.name.is_scheduled();
     if is_in_group {
         let start = Position::start_of(lane);
-        let tracked = tables.tracked_from(start).filter(|message| message.matches(None));
         first = tables.messages_from(start).next()?.position.offset;
-        backlog = row.unread + tracked.count() as u64;
+        backlog = tables.group_backlog(lane);
     }
     let error = parked
         .map(|parked| parked.error.as_str())
@@ -233,6 +232,11 @@ impl AtLeader for ActOnHead {
 
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Intervened, RequestError> {
         let leader = Leader::new(replicas, replicas.own_partition(group)?)?;
+        // Searches rely on dead letters being appended in the order of their failure times.
+        let _one_mover = match self.action {
+            HeadAction::DeadLetter => Some(leader.partition.dead_lettering.lock().await),
+            _ => None,
+        };
         let mut blob = Vec::new();
         let action = match self.action.clone() {
             HeadAction::Retry => MessageAction::Retry,

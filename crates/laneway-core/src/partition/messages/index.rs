@@ -168,6 +168,11 @@ impl Index {
             rekey(&mut index.expiring_pages, page, old.age, new.age);
         }
         index.stuck.update_page(page, old.stuck, new.stuck);
+        if !lane.name.group.is_empty() {
+            index
+                .stuck
+                .update_tracked(page.lane, old.counts.total(), new.counts.total());
+        }
         set_member(&mut index.visible_pages, page, new.counts.visible > 0);
         set_member(&mut index.exhausted_pages, page, new.exhausted);
         let new_deadline = index.next_deadline();

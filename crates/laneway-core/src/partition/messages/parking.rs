@@ -127,6 +127,7 @@ impl Engine<'_> {
         for lane in self.tables.index.queues[&queue.queue_id()].movable.clone() {
             if queue.parks() {
                 self.may_park.push(lane);
+                self.tables.classify_stuck(lane);
             } else {
                 self.reset_receives(lane);
             }

@@ -3,12 +3,13 @@
 //! A message is stuck from its first failed or timed-out receive until it is settled. A FIFO group is stuck while its first
 //! message is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::index::{rekey, set_member};
+use super::index::rekey;
 use super::{MessageTables, MessageView};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::{Delivery, DeliveryState, Position};
+use crate::partition::ranking::{StuckHeads, StuckRanking};
 use crate::time::WallTime;
 
 /// The stuck messages of one queue.
@@ -18,7 +19,9 @@ pub(super) struct StuckIndex {
     /// Pages by the earliest first receive of a stuck message.
     pages: BTreeSet<(WallTime, Position)>,
     /// Empty in a standard queue.
-    groups: BTreeSet<LaneId>,
+    groups: StuckRanking,
+    /// For each lane that has a group, its unsettled messages that have a record.
+    tracked: BTreeMap<LaneId, u64>,
 }
 
 /// The stuck messages of one page.
@@ -43,6 +46,16 @@ impl StuckIndex {
         self.messages = self.messages + new.messages - old.messages;
         rekey(&mut self.pages, page, old.first_received, new.first_received);
     }
+
+    pub(super) fn update_tracked(&mut self, lane: LaneId, old: u64, new: u64) {
+        if old != new {
+            let tracked = self.tracked.entry(lane).or_default();
+            *tracked = *tracked + new - old;
+            if *tracked == 0 {
+                self.tracked.remove(&lane);
+            }
+        }
+    }
 }
 
 fn is_stuck(record: &Delivery) -> bool {
@@ -58,7 +71,7 @@ impl MessageTables {
             return 0;
         };
         if row.is_fifo() {
-            index.stuck.groups.len() as u64
+            index.stuck.groups.heads()
         } else {
             index.stuck.messages
         }
@@ -84,17 +97,33 @@ impl MessageTables {
         })
     }
 
+    /// The unsettled messages of a live FIFO group.
+    #[doc(hidden)]
+    pub fn group_backlog(&self, id: LaneId) -> u64 {
+        let lane = &self.lanes[&id];
+        let tracked = self.index.queues[&lane.queue].stuck.tracked.get(&id);
+        lane.unread + tracked.unwrap_or(&0)
+    }
+
+    pub(in crate::partition) fn stuck_ranking(&self, queue: QueueId) -> Option<&StuckRanking> {
+        Some(&self.index.queues.get(&queue)?.stuck.groups)
+    }
+
     /// Updates whether a live lane is a stuck FIFO group.
     pub(super) fn classify_stuck(&mut self, id: LaneId) {
         let queue = self.lanes[&id].queue;
         let stuck = &self.index.queues[&queue].stuck;
-        let is_healthy = stuck.messages == 0 && stuck.groups.is_empty();
+        let is_healthy = stuck.messages == 0 && stuck.groups.heads() == 0;
         if !is_healthy && self.queues[&queue].queue.is_fifo() {
-            let is_member = self
+            let mut heads = StuckHeads::default();
+            if self
                 .head_of(id)
                 .and_then(|head| head.record)
-                .is_some_and(is_stuck);
-            set_member(&mut self.index.queue_mut(queue).stuck.groups, id, is_member);
+                .is_some_and(is_stuck)
+            {
+                heads.add(self.parked_head(id).is_some(), self.group_backlog(id));
+            }
+            self.index.queue_mut(queue).stuck.groups.set(id, heads);
         }
     }
 

@@ -448,6 +448,7 @@ fn comparable(machine: &PartitionMachine) -> Index {
         dead.order = std::sync::Arc::default();
         dead.queue_mode = None;
         dead.sums = Default::default();
+        dead.stuck = Default::default();
     }
     index
 }

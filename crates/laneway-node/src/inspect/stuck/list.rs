@@ -1,14 +1,16 @@
 //! Lists stuck lanes and blocked FIFO groups: parked ones first, then by backlog.
 
+#[cfg(test)]
+mod tests;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{BoxFuture, try_join_all};
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
 use laneway_core::messages::{DeliveryState, Position};
-use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_replica::Replicas;
-use laneway_replica::partition::{LaneVisitor, Running};
+use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
 use super::Located;
@@ -21,8 +23,8 @@ use crate::stuck::{Head, HeadState, StuckFilter};
 
 const READS_AT_ONCE: usize = 16;
 
-/// FIFO groups visited in one turn of the partition's actor.
-const GROUPS_PER_STEP: usize = 1_024;
+/// Lanes visited in one turn of the partition's actor. A queue's part of a page is never divided.
+const LANES_PER_STEP: usize = 1_024;
 
 #[derive(Debug)]
 pub struct StuckPage {
@@ -84,7 +86,7 @@ impl Inspector {
         let list = ListHeads {
             fifo_queues: vec![queue],
             named: Some(group.to_owned()),
-            rows_max: GROUPS_PER_STEP,
+            rows_max: LANES_PER_STEP,
             ..ListHeads::default()
         };
         let parts = self.router.ask_all(list).await?;
@@ -112,24 +114,25 @@ impl AtLeader for ListHeads {
     async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
         let partition = replicas.own_partition(group)?;
         partition.read_index().await?;
-        let only = self
-            .lane_queues
-            .first()
-            .copied()
-            .filter(|_| self.lane_queues.len() == 1);
         let mut worst = Worst {
+            queues: self
+                .lane_queues
+                .iter()
+                .chain(&self.fifo_queues)
+                .copied()
+                .collect(),
             list: self,
             total: 0,
             rows: BTreeMap::new(),
-            next_group: LaneId(0),
+            next_lane: LaneId(0),
+            visited: 0,
         };
-        if !worst.list.lane_queues.is_empty() {
-            worst = partition.scan_lanes(LaneScan::new(only), worst).await?.answer;
-        }
-        while !worst.list.fifo_queues.is_empty() {
-            worst = partition.look(move |running| worst.visit_groups(running)).await?;
+        while !worst.queues.is_empty() {
+            worst = partition.look(move |running| worst.step(running)).await?;
             tokio::task::yield_now().await;
         }
+        #[cfg(test)]
+        tests::VISITED.set(tests::VISITED.get() + worst.visited);
         Ok((worst.total, worst.rows.into_values().collect()))
     }
 }
@@ -138,8 +141,11 @@ struct Worst {
     list: ListHeads,
     total: u64,
     rows: BTreeMap<Rank, Head>,
-    /// Where the walk goes on in the last of `fifo_queues`.
-    next_group: LaneId,
+    /// The queues that are left.
+    queues: Vec<QueueId>,
+    /// Where a walk goes on in the last of them.
+    next_lane: LaneId,
+    visited: usize,
 }
 
 impl Worst {
@@ -148,41 +154,94 @@ impl Worst {
         self.list.filter.state == Some(HeadState::Leased)
     }
 
-    fn add(&mut self, origin: &str, head: Head) {
-        let filter = &self.list.filter;
-        let (name, error) = (head.name.as_deref(), head.error.as_deref());
-        if filter.state.is_none_or(|state| state == head.state)
-            && filter.matches(origin, name.unwrap_or_default(), error.unwrap_or_default())
-        {
-            self.total += 1;
-            self.rows.insert(rank(&head), head);
-            if self.rows.len() > self.list.rows_max {
-                self.rows.pop_last();
-            }
-        }
+    /// Whether the ranking alone tells which heads match.
+    fn follows_ranking(&self) -> bool {
+        let StuckFilter {
+            state, search, group, ..
+        } = &self.list.filter;
+        matches!(state, None | Some(HeadState::Parked))
+            && search.is_none()
+            && group.is_none()
+            && self.list.named.is_none()
     }
 
-    fn visit_groups(mut self, running: &Running) -> Self {
-        let (tables, mut visited) = (running.machine.messages(), 0);
-        while let Some(&queue) = self.list.fifo_queues.last() {
-            for lane in tables.lane_ids_from(queue, self.next_group) {
-                if visited == GROUPS_PER_STEP {
-                    self.next_group = lane;
-                    return self;
+    /// Goes on for about [`LANES_PER_STEP`] lanes.
+    fn step(mut self, running: &Running) -> Self {
+        let end = self.visited + LANES_PER_STEP;
+        while let Some(&queue) = self.queues.last().filter(|_| self.visited < end) {
+            if self.follows_ranking() {
+                self.take_worst(running, queue);
+            } else {
+                for lane in self.candidates(running, queue) {
+                    if self.visited >= end {
+                        self.next_lane = lane;
+                        return self;
+                    }
+                    self.total += self.visit(running, queue, lane);
                 }
-                visited += 1;
-                self.visit_group(running, queue, lane);
             }
-            self.list.fifo_queues.pop();
-            self.next_group = LaneId(0);
+            self.queues.pop();
+            self.next_lane = LaneId(0);
         }
         self
     }
 
-    fn visit_group(&mut self, running: &Running, queue: QueueId, lane: LaneId) {
+    /// Visits a queue's lanes from the worst on, until the next one cannot be on the page.
+    fn take_worst(&mut self, running: &Running, queue: QueueId) {
+        let Some(ranking) = running.machine.stuck_ranking(queue) else {
+            return;
+        };
+        let only_parked = self.list.filter.state.is_some();
+        self.total += if only_parked {
+            ranking.parked()
+        } else {
+            ranking.heads()
+        };
+        for (weight, lane) in ranking.worst_first() {
+            let is_full = self.rows.len() >= self.list.rows_max;
+            let last = self.rows.keys().next_back();
+            let is_beyond = is_full && last.is_none_or(|last| (last.0, last.1) < (Reverse(weight), lane));
+            if is_beyond || only_parked && !weight.0 {
+                break;
+            }
+            self.visit(running, queue, lane);
+        }
+    }
+
+    /// The lanes of a queue that may match, from `next_lane` on.
+    fn candidates<'a>(&self, running: &'a Running, queue: QueueId) -> Box<dyn Iterator<Item = LaneId> + 'a> {
+        let (machine, first) = (&running.machine, self.next_lane);
+        if self.list.named.is_none() && !self.wants_all_leased() {
+            let ranking = machine.stuck_ranking(queue).into_iter();
+            return Box::new(ranking.flat_map(move |ranking| ranking.lanes_from(first)));
+        }
+        let lanes = machine.lanes_from(queue, first).map(|(lane, _)| lane);
+        Box::new(lanes.chain(machine.messages().lane_ids_from(queue, first)))
+    }
+
+    /// Adds the lane's heads that match, and returns how many there are.
+    fn visit(&mut self, running: &Running, queue: QueueId, lane: LaneId) -> u64 {
+        self.visited += 1;
+        if !self.list.lane_queues.contains(&queue) {
+            return self.visit_group(running, queue, lane).into();
+        }
+        let mut matches = 0;
+        for (group, state) in running.machine.groups_on(lane) {
+            // Most lanes have no delivery outstanding, and describing one allocates.
+            if state.attempt > 0
+                && let Some((head, is_stuck)) = lanes::describe(running, lane, group)
+                && (is_stuck || self.wants_all_leased())
+            {
+                matches += u64::from(self.add(group, head));
+            }
+        }
+        matches
+    }
+
+    fn visit_group(&mut self, running: &Running, queue: QueueId, lane: LaneId) -> bool {
         let tables = running.machine.messages();
         let Some(first) = tables.messages_from(Position::start_of(lane)).next() else {
-            return;
+            return false;
         };
         let is_wanted = match &self.list.named {
             Some(name) => tables.live_lane(lane).is_some_and(|row| row.name.group == *name),
@@ -193,25 +252,23 @@ impl Worst {
             && let Some(row) = tables.queue(queue)
             && let Some(head) = messages::describe(tables, running.now(), first)
         {
-            self.add(&row.name, head);
+            return self.add(&row.name, head);
         }
+        false
     }
-}
 
-impl LaneVisitor for Worst {
-    fn visit(&mut self, running: &Running, lane: LaneId, view: LaneView<'_>) -> Visit {
-        if !self.list.lane_queues.contains(&view.queue) {
-            return Visit::SkipQueue;
-        }
-        for (group, state) in running.machine.groups_on(lane) {
-            // Most lanes have no delivery outstanding, and describing one allocates.
-            if state.attempt > 0
-                && let Some((head, is_stuck)) = lanes::describe(running, lane, group)
-                && (is_stuck || self.wants_all_leased())
-            {
-                self.add(group, head);
+    /// Returns whether the head matches the filter.
+    fn add(&mut self, origin: &str, head: Head) -> bool {
+        let filter = &self.list.filter;
+        let (name, error) = (head.name.as_deref(), head.error.as_deref());
+        let is_match = filter.state.is_none_or(|state| state == head.state)
+            && filter.matches(origin, name.unwrap_or_default(), error.unwrap_or_default());
+        if is_match {
+            self.rows.insert(rank(&head), head);
+            if self.rows.len() > self.list.rows_max {
+                self.rows.pop_last();
             }
         }
-        Visit::Next
+        is_match
     }
 }
