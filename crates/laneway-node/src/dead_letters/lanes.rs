@@ -38,6 +38,15 @@ pub(super) fn matches(predicate: &Predicate, machine: &PartitionMachine, row: &D
     predicate.allows_id(letter_id(row)) && predicate.matches(row.filed, &row.group, &row.reason, lane())
 }
 
+pub(super) fn found(row: &DeadLetter) -> Found {
+    Found {
+        id: letter_id(row),
+        failed: row.filed,
+        origin: row.group.clone(),
+        error: row.reason.clone(),
+    }
+}
+
 /// Scans in the order of row ids.
 pub(super) async fn scan(
     partition: &PartitionHandle,
@@ -56,12 +65,7 @@ pub(super) async fn scan(
             cost += ROW_COST + row.reason.len();
             page.rows += 1;
             if matches(&predicate, machine, row) {
-                page.found.push(Found {
-                    id: letter_id(row),
-                    failed: row.filed,
-                    origin: row.group.clone(),
-                    error: row.reason.clone(),
-                });
+                page.found.push(found(row));
             }
         }
         page

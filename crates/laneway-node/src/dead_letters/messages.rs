@@ -26,7 +26,7 @@ const PAGE_ROWS_MIN: usize = 64;
 const PAGE_ROWS_MAX: usize = 1_024;
 
 /// What each message adds to [`Page::bytes`], beyond its body.
-const MESSAGE_OVERHEAD_BYTES: usize = 512;
+pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 512;
 
 const BUSY: &str = "a consumer or a redrive holds the dead letter";
 const KEY_TAKEN: &str = "another message in the source queue has the dead letter's uniqueKey";
@@ -52,18 +52,30 @@ impl MessageHolder {
     }
 }
 
-fn position(id: LetterId) -> Position {
+pub(super) fn position(id: LetterId) -> Position {
     Position {
         lane: id.lane,
         offset: Offset(id.number),
     }
 }
 
-fn letter_id(position: Position) -> LetterId {
+pub(super) fn letter_id(position: Position) -> LetterId {
     LetterId {
         lane: position.lane,
         number: position.offset.0,
     }
+}
+
+/// The message as a match, if it is one.
+pub(super) fn found(predicate: &Predicate, id: LetterId, envelope: Envelope) -> Option<Found> {
+    let (info, group) = (envelope.dead_letter?, envelope.group_id.as_deref());
+    let is_match = predicate.matches(info.at, &info.source_name, &info.reason, group);
+    is_match.then_some(Found {
+        id,
+        failed: info.at,
+        origin: info.source_name,
+        error: info.reason,
+    })
 }
 
 /// Scans in the order of positions.
@@ -109,21 +121,7 @@ pub(super) async fn scan(
             continue;
         };
         page.bytes += body.len() + MESSAGE_OVERHEAD_BYTES;
-        if let Some(info) = envelope.dead_letter
-            && predicate.matches(
-                info.at,
-                &info.source_name,
-                &info.reason,
-                envelope.group_id.as_deref(),
-            )
-        {
-            page.found.push(Found {
-                id,
-                failed: info.at,
-                origin: info.source_name,
-                error: info.reason,
-            });
-        }
+        page.found.extend(found(&predicate, id, envelope));
     }
     Ok(page)
 }

@@ -1,17 +1,22 @@
 //! Counting dead letters, grouping them by error, and choosing a page of them.
 
+mod oldest;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::time::WallTime;
 use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
+use self::oldest::Oldest;
 use super::filter::{Predicate, error_group};
 use super::messages::MessageHolder;
 use super::{DeadLetters, Found, Holder, Kind, START};
 use crate::api::RequestError;
+use crate::messages::leader::Leader;
 use crate::routing::AtLeader;
 use crate::triage::{ErrorGroup, Filter, LetterId, SortKey};
 
@@ -21,7 +26,7 @@ const GROUPS_MAX: usize = 1_000;
 /// A search stops after reading this much of a partition's dead-letter queues.
 const SEARCH_BYTES_MAX: usize = 128 << 20;
 
-/// A filter, and which page of its matches to list.
+/// A filter, and which page of its matches to list. A page of the oldest does not count the matches beyond it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Search {
     pub(crate) filter: Filter,
@@ -80,9 +85,25 @@ impl DeadLetters {
             holders.retain(|holder| has_dead_letters(running, *holder));
             holders
         });
+        let occupied = occupied.await?;
+        // A realm's dead letters get their times from gateways, so they are stored in no order.
+        if let [(kind @ (Kind::Lane | Kind::Message), queue)] = occupied[..]
+            && search.limit > 0
+            && !search.newest_first
+        {
+            let mut oldest = Oldest::new(queue, search);
+            if kind == Kind::Lane {
+                Box::pin(oldest.search_rows(partition)).await?;
+            } else {
+                let leader = Leader::new(&self.lanes.replicas, partition)?;
+                Box::pin(oldest.search_messages(&leader)).await?;
+            }
+            self.rows_scanned.fetch_add(oldest.rows, Ordering::Relaxed);
+            return Ok(oldest.matches);
+        }
         let predicate = Arc::new(Predicate::from(&search.filter));
         let (mut matches, mut bytes) = (Matches::default(), 0);
-        for holder in occupied.await? {
+        for holder in occupied {
             let mut next = Some(START);
             while let Some(from) = next {
                 if bytes > SEARCH_BYTES_MAX {
@@ -143,6 +164,14 @@ impl Matches {
         for (key, group) in other.groups {
             self.add_group(key, group);
         }
+    }
+
+    /// In a search for the oldest, the key that follows the page. Later matches may have been left out.
+    pub(crate) fn page_end(&self, search: &Search) -> Option<SortKey> {
+        self.keys
+            .last()
+            .copied()
+            .filter(|_| self.keys.len() > search.limit)
     }
 
     /// The page in order, and the cursor of the next one.

@@ -60,6 +60,14 @@ impl Scope<'_> {
     }
 }
 
+fn merged(search: &Search, parts: Vec<Matches>) -> Matches {
+    let mut matches = Matches::default();
+    for part in parts {
+        matches.merge(search, part);
+    }
+    matches
+}
+
 fn not_found() -> Error {
     Error::new(
         ErrorCode::QueueNotFound,
@@ -215,12 +223,41 @@ impl Inspector {
             .find(Member::may_hold_dead_letters)
             .ok_or_else(not_found)?;
         let search = Arc::new(search);
-        let matches = self.search(std::slice::from_ref(&queue), &search).await?;
+        let matches = if search.newest_first || queue.kind == Kind::Realm {
+            self.search(std::slice::from_ref(&queue), &search).await?
+        } else {
+            self.search_oldest(&queue, &search).await?
+        };
         let (ids, next) = matches.page(&search);
         Ok((queue, ids, next, matches.truncated))
     }
 
+    /// Asks each partition for a little more than its even part of the page, and for more only if that falls short.
+    async fn search_oldest(&self, queue: &Member, search: &Search) -> Result<Matches, Error> {
+        let partitions = self.router.partition_ids().len();
+        let mut each = search.clone();
+        each.limit = search.limit.min((search.limit * 3).div_ceil(partitions * 2));
+        loop {
+            let parts = self
+                .search_parts(std::slice::from_ref(queue), &Arc::new(each.clone()))
+                .await?;
+            let known_to = parts.iter().filter_map(|part| part.page_end(&each)).min();
+            let matches = merged(search, parts);
+            let end = matches.page_end(search);
+            let is_whole = known_to.is_none_or(|known_to| end.is_some_and(|end| end <= known_to));
+            if is_whole || matches.truncated || each.limit == search.limit {
+                return Ok(matches);
+            }
+            each.limit = search.limit.min(each.limit * 4);
+            each.filter.until = end.map(|(failed, _)| failed).or(each.filter.until);
+        }
+    }
+
     async fn search(&self, members: &[Member], search: &Arc<Search>) -> Result<Matches, Error> {
+        Ok(merged(search, self.search_parts(members, search).await?))
+    }
+
+    async fn search_parts(&self, members: &[Member], search: &Arc<Search>) -> Result<Vec<Matches>, Error> {
         let (of_lanes, others): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.kind == Kind::Lane);
         let of_lanes = SearchLetters {
@@ -242,12 +279,7 @@ impl Inspector {
                 router.at_route_with(host, deadline, route, others.clone()),
             )
         });
-        let mut matches = Matches::default();
-        for (of_lanes, others) in parts.await? {
-            matches.merge(search, of_lanes);
-            matches.merge(search, others);
-        }
-        Ok(matches)
+        Ok(parts.await?.into_iter().flat_map(<[Matches; 2]>::from).collect())
     }
 
     /// Resolves dead letters of one lane in the given order, and returns how many still existed.

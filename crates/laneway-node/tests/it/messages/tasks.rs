@@ -8,6 +8,7 @@ use laneway_node::access::Principal;
 use laneway_node::controls::{Action, Filter, NewTask, Task, TaskStatus};
 use laneway_node::inspect::Scope;
 use laneway_node::internal::TaskOptions;
+use laneway_node::triage;
 
 use super::*;
 use crate::growth::grow;
@@ -141,6 +142,81 @@ async fn a_discard_costs_the_same_per_letter_at_ten_times_the_size_in_a_message_
         assert_eq!(discard_cost(&node, "dlq", letters).await, 200);
     }
     node.shutdown().await;
+}
+
+/// Discards the oldest 20 dead letters, checks that they were the oldest, and returns the rows that this examined.
+async fn page_cost(node: &Node, queue: &str) -> u64 {
+    let scope = Scope {
+        caller: &Principal::anonymous(),
+        kind: None,
+        name: Some(queue),
+    };
+    let (inspector, all) = (node.inspector(), triage::Filter::default);
+    let newest_first = async || {
+        let page = inspector.letters(scope, all(), None, 10_000).await;
+        let letters = page.expect("the listing works").letters.into_iter();
+        letters.map(|letter| letter.id).collect::<Vec<_>>()
+    };
+    let letters = newest_first().await;
+    let before = node.dead_letter_service().rows_scanned();
+    let resolved = inspector.resolve(scope, all(), None, 20, triage::Action::Discard);
+    let resolved = resolved.await.expect("the discard works");
+    let cost = node.dead_letter_service().rows_scanned() - before;
+    assert_eq!((resolved.done, resolved.next.is_some()), (20, true));
+    assert_eq!(newest_first().await, letters[..letters.len() - 20]);
+    cost
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_lane_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(crate::test_util::one_partition(dir.path()))
+        .await
+        .unwrap()
+        .0;
+    let mut costs = Vec::new();
+    for lanes in [0..1, 1..10] {
+        for lane in lanes {
+            let item = |n| support::item("q", &lane.to_string(), &format!("t{n}"), "1");
+            support::push(&node, (0..400).map(item).collect()).await;
+            let request = PopRequest {
+                batch: 400,
+                ..support::pop_request("q")
+            };
+            let mut popped = node.pop(request).await.unwrap();
+            popped.delivered();
+            let last = support::ack_item(
+                popped.lanes[0].lane,
+                "t399",
+                AckStatus::DeadLetter,
+                popped.lease_id,
+            );
+            support::ack(&node, last).await;
+        }
+        costs.push(page_cost(&node, "q").await);
+    }
+    // The letters of one ack have one time, so all of them are examined.
+    assert_eq!(costs, [400, 380]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_of_a_discard_costs_the_same_at_ten_times_the_size_in_a_message_queue() {
+    // Few long lanes in several partitions, and a lane for each letter.
+    for (partitions, groups) in [(4, 8), (1, u32::MAX)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut options = support::options(dir.path());
+        options.partitions = partitions;
+        let (node, _) = Node::start(options).await.unwrap();
+        let (q, _) = Client::with_dlq(&node, "q", QueueType::Fifo, 1).await;
+        let mut costs = Vec::new();
+        for numbers in [0..320, 320..3_200] {
+            fail(&q, numbers.map(|number| grouped(number, groups)), 80).await;
+            costs.push(page_cost(&node, "dlq").await);
+        }
+        assert!(costs[1] <= 2 * costs[0], "{groups} groups: {costs:?}");
+        node.shutdown().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
