@@ -7,10 +7,10 @@ use axum::http::Method;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use laneway_node::access::Principal;
+use laneway_node::access::{Permission, Principal};
 
-use crate::gateway::Gateway;
 use crate::gateway::body::discard;
+use crate::gateway::{Gateway, OverMemory};
 use crate::names::quoted;
 use crate::sqs::call::Call;
 use crate::sqs::error::{self, Code, Result};
@@ -26,6 +26,16 @@ const REQUEST_BYTES_MAX: usize = 16 << 20;
 pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
     let services = Service::ALL.into_iter();
     services.flat_map(|service| actions(service).iter().map(move |action| action.label(service)))
+}
+
+/// Every action, with the name of its service.
+pub fn aws_actions() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let services = Service::ALL.into_iter();
+    services.flat_map(|service| {
+        actions(service)
+            .iter()
+            .map(move |action| (service.name(), action.name))
+    })
 }
 
 /// Serves a request, and returns its metric label with the response.
@@ -105,6 +115,9 @@ impl Exchange<'_> {
             Code::InvalidAction.with(format!("the action {} is not supported", quoted(&name)))
         })?;
         self.label = Some(action.label(service));
+        if parts.extensions.get::<OverMemory>().is_some() && !frees_memory(action) {
+            return Err(OverMemory::refusal().into());
+        }
         let call = Call {
             gateway: gateway.for_caller(&caller),
             caller,
@@ -141,6 +154,11 @@ impl Exchange<'_> {
         signature.check_time(SystemTime::now())?;
         Ok(Some((signature, secret)))
     }
+}
+
+fn frees_memory(action: &action::Action) -> bool {
+    use Permission::{Purge, QueuesDelete, Settle};
+    matches!(action.permissions[0], Settle | Purge | QueuesDelete) || action.name == "Unsubscribe"
 }
 
 fn actions(service: Service) -> &'static [action::Action] {

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use laneway_node::Node;
 use laneway_node::access::Principal;
 use laneway_node::budget::ResponseBudget;
+use laneway_node::memory::MemoryKind;
 use laneway_node::spans::{TRACEPARENT, TraceParent};
 use tokio::sync::watch;
 
@@ -32,6 +33,22 @@ pub(crate) struct FromOwnAddress;
 /// Marks a request that arrived over TLS.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverTls;
+
+/// Marks a request whose body is received even when the memory is full.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Essential;
+
+/// Marks a request on a connection for which the node has no memory. It is served only if it is essential.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverMemory;
+
+impl OverMemory {
+    pub(crate) fn refusal() -> ApiError {
+        ApiError::overloaded(
+            "this node has no memory for more connections (memory_bytes_max); nothing was done, retry or use another node",
+        )
+    }
+}
 
 /// State of the gateway, and in a handler the authenticated caller. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -69,13 +86,14 @@ impl Gateway {
     ) -> Self {
         Self(
             Arc::new(Shared {
-                node,
-                bodies: BodyReader::new(&options),
+                bodies: BodyReader::new(&options, node.memory()),
                 sends: Shedder::new(Instant::now()),
                 responses: settings
                     .shared_responses
                     .clone()
-                    .unwrap_or_else(|| ResponseBudget::new(settings.responses_bytes_max as u64)),
+                    .unwrap_or_else(|| ResponseBudget::new(settings.responses_bytes_max as u64))
+                    .charged_to(node.memory(), MemoryKind::Responses),
+                node,
                 options,
                 settings,
                 counts: Counts::new(labels),
@@ -134,7 +152,8 @@ impl Gateway {
     /// Receives the body of a request.
     pub(crate) async fn receive(&self, request: Request) -> Result<(Parts, Received), ApiError> {
         let (parts, body) = request.into_parts();
-        let received = self.bodies.read(&parts.headers, body).await?;
+        let is_essential = parts.extensions.get::<Essential>().is_some();
+        let received = self.bodies.read(&parts.headers, body, is_essential).await?;
         // The client chooses how long its body takes.
         if let Some(caller) = self.caller()
             && self.node.access().is_revoked(caller).await?

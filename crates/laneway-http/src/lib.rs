@@ -36,6 +36,8 @@ mod topics;
 mod warning;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
+#[doc(hidden)]
+pub use aws::aws_actions;
 pub use browser::Origin;
 pub use fuzz::{FUZZ_ROUTES, fuzz_body};
 pub use options::{HttpOptions, HttpSettings, SqsSettings};

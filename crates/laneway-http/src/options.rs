@@ -21,7 +21,7 @@ pub struct HttpOptions {
     pub body_bytes_max: usize,
     /// Bytes of all request bodies held at one time; beyond it requests are refused with 429. Default 512 MiB.
     pub bodies_bytes_max: usize,
-    /// Open connections; on further ones, only probes and scrapes are served. Default 10 000.
+    /// Open connections; on further ones, probes and scrapes are served, and other requests wait for 3 s. Default 10 000.
     pub connections_max: usize,
     /// A connection that sends no complete request head for so long is closed, idle ones too. It should be longer than
     /// the time for which clients keep idle connections (90 s for the published ones). Default 120 s.
@@ -60,6 +60,9 @@ pub struct HttpSettings {
     /// A budget that is shared with webhooks. It replaces `responses_bytes_max`.
     #[doc(hidden)]
     pub shared_responses: Option<ResponseBudget>,
+    /// Sockets beyond `connections_max`, for probes and for requests that wait. Default 64.
+    #[doc(hidden)]
+    pub overflow_connections_max: usize,
     /// Origins whose pages may call the node from a browser. Default: none.
     pub allowed_origins: Vec<Origin>,
     /// Requires credentials and accepts API keys, which need the node's master key. Default: off.
@@ -89,6 +92,7 @@ impl Default for HttpSettings {
         Self {
             responses_bytes_max: 256 * 1024 * 1024,
             shared_responses: None,
+            overflow_connections_max: 64,
             allowed_origins: Vec::new(),
             api_keys: false,
             tls: Acceptor::default(),

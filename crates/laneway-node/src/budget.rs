@@ -3,7 +3,11 @@
 //! A read reserves bytes before it loads payloads, and the response stays charged until the client has received it. As the
 //! budget fills, batches shrink, then reads wait, then they fail as overloaded. A waiting long poll holds nothing.
 //!
+//! Its bytes are also charged to the node's memory account, and it is full when either of the two is.
+//!
 //! The budget reaches the reads through a task-local value. Outside [`ResponseBudget::scope`] there is no limit.
+
+mod connections;
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -12,9 +16,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
+#[doc(hidden)]
+pub use self::connections::ConnectionCharge;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use crate::routing::RouteError;
+
+/// A request is in memory as its bytes, as what is parsed from them, and as a log entry.
+#[doc(hidden)]
+pub const REQUEST_COPIES: u64 = 3;
 
 /// Smallest grant. Reads wait while less is free.
 const GRANT_BYTES_MIN: u64 = 256 * 1024;
@@ -30,13 +42,16 @@ const LISTING_BYTES: u64 = 16 * 1024 * 1024;
 
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// The memory account does not say when others free it, so the first read in line polls.
+const POLL: Duration = Duration::from_millis(20);
+
 tokio::task_local! {
     static CURRENT: RefCell<Charge>;
 }
 
 /// The budget. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ResponseBudget(Arc<Shared>);
+pub struct ResponseBudget(Arc<Shared>, Option<(MemoryAccount, MemoryKind)>);
 
 #[derive(Debug)]
 struct Shared {
@@ -52,14 +67,24 @@ struct Shared {
 impl ResponseBudget {
     /// A budget of `bytes`, but at least 256 KiB.
     pub fn new(bytes: u64) -> Self {
-        Self(Arc::new(Shared {
-            capacity: bytes.max(GRANT_BYTES_MIN),
-            used: AtomicU64::new(0),
-            grants: AtomicU64::new(0),
-            turn: Mutex::new(()),
-            freed: Notify::new(),
-            unsized_reads: Arc::new(Semaphore::new(UNSIZED_READS_MAX)),
-        }))
+        Self(
+            Arc::new(Shared {
+                capacity: bytes.max(GRANT_BYTES_MIN),
+                used: AtomicU64::new(0),
+                grants: AtomicU64::new(0),
+                turn: Mutex::new(()),
+                freed: Notify::new(),
+                unsized_reads: Arc::new(Semaphore::new(UNSIZED_READS_MAX)),
+            }),
+            None,
+        )
+    }
+
+    /// The same budget, whose charges also count in `memory` as `kind`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn charged_to(&self, memory: &MemoryAccount, kind: MemoryKind) -> Self {
+        Self(Arc::clone(&self.0), Some((memory.clone(), kind)))
     }
 
     /// Bytes that are reserved or charged now.
@@ -90,13 +115,48 @@ impl ResponseBudget {
         let mut charge = Charge {
             budget: self.clone(),
             bytes: 0,
+            memory: self.1.as_ref().map(|(memory, kind)| memory.charge(*kind, 0)),
+            was_reserved: false,
         };
         charge.resize(bytes);
         charge
     }
 
-    fn try_grant(&self, wanted: &RangeInclusive<u64>) -> Option<Grant> {
-        let free = self.0.capacity.saturating_sub(self.used_bytes());
+    fn free_memory_bytes(&self) -> u64 {
+        self.1
+            .as_ref()
+            .map_or(u64::MAX, |(memory, kind)| memory.free_bytes(*kind))
+    }
+
+    /// `own` bytes do not count against the budget, so that a request which reads in steps can outgrow it while it runs alone.
+    fn free_bytes(&self, own: u64) -> u64 {
+        let others = self.used_bytes().saturating_sub(own);
+        self.0
+            .capacity
+            .saturating_sub(others)
+            .min(self.free_memory_bytes())
+    }
+
+    fn full(&self) -> RequestError {
+        let message = match &self.1 {
+            Some((memory, _))
+                if self.free_memory_bytes() < self.0.capacity.saturating_sub(self.used_bytes()) =>
+            {
+                format!(
+                    "the node's memory for requests in flight is full (memory_bytes_max is {}); retry after a moment",
+                    memory.total_bytes()
+                )
+            }
+            _ => format!(
+                "responses in flight are at their limit of {} bytes (http.responses_bytes_max); retry after a moment",
+                self.0.capacity
+            ),
+        };
+        RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, message)
+    }
+
+    fn try_grant(&self, wanted: &RangeInclusive<u64>, own: u64) -> Option<Grant> {
+        let free = self.free_bytes(own);
         if free < GRANT_BYTES_MIN {
             return None;
         }
@@ -113,12 +173,12 @@ impl ResponseBudget {
         })
     }
 
-    async fn grant(&self, wanted: &RangeInclusive<u64>) -> Grant {
+    async fn grant(&self, wanted: &RangeInclusive<u64>, own: u64) -> Grant {
         let _turn = self.0.turn.lock().await;
         loop {
-            match self.try_grant(wanted) {
+            match self.try_grant(wanted, own) {
                 Some(grant) => return grant,
-                None => self.0.freed.notified().await,
+                None => drop(timeout(POLL, self.0.freed.notified()).await),
             }
         }
     }
@@ -129,11 +189,26 @@ impl ResponseBudget {
 pub struct Charge {
     budget: ResponseBudget,
     bytes: u64,
+    memory: Option<MemoryCharge>,
+    /// Whether its request got a grant.
+    was_reserved: bool,
 }
 
 impl Charge {
+    /// Fails as overloaded if the budget is full and its request has reserved nothing.
+    #[doc(hidden)]
+    pub fn check_room(&self) -> Result<(), RequestError> {
+        if self.was_reserved || self.budget.free_bytes(0) >= GRANT_BYTES_MIN {
+            return Ok(());
+        }
+        Err(self.budget.full())
+    }
+
     /// Sets the size. It never fails, because the memory is already in use.
     pub fn resize(&mut self, bytes: u64) {
+        if let Some(memory) = &mut self.memory {
+            memory.resize(bytes);
+        }
         let shared = &self.budget.0;
         if bytes > self.bytes {
             shared.used.fetch_add(bytes - self.bytes, Ordering::AcqRel);
@@ -190,22 +265,35 @@ impl Drop for Grant {
 
 /// Reserves memory for a listing without payloads. Errors: `Overloaded`. Cancel safe.
 pub async fn reserve_for_listing() -> Result<Grant, RequestError> {
-    acquire(0..=LISTING_BYTES, false).await
+    acquire(0..=LISTING_BYTES, Mode::Shrinks).await
 }
 
 /// Reserves memory for a page of messages, which cannot shrink without breaking paging by offset.
 pub async fn reserve_for_payloads() -> Result<Grant, RequestError> {
-    acquire(0..=u64::MAX, true).await
+    acquire(0..=u64::MAX, Mode::Unsized).await
 }
 
 /// Reserves at least the start of `wanted`, and up to its end if there is room.
 pub(crate) async fn reserve(wanted: RangeInclusive<u64>) -> Result<Grant, RequestError> {
-    acquire(wanted, false).await
+    acquire(wanted, Mode::Shrinks).await
 }
 
-async fn acquire(wanted: RangeInclusive<u64>, is_unsized: bool) -> Result<Grant, RequestError> {
+/// Reserves all of `bytes`, for a read that cannot shrink. Reserving nothing never waits.
+pub(crate) async fn reserve_exactly(bytes: u64) -> Result<Grant, RequestError> {
+    acquire(bytes..=bytes, Mode::Exact).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Shrinks,
+    /// The read may exceed its grant.
+    Unsized,
+    Exact,
+}
+
+async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, RequestError> {
     let current = CURRENT.try_with(|charge| (charge.borrow().budget.clone(), charge.borrow().bytes));
-    let Ok((budget, held)) = current else {
+    let Some((budget, held)) = current.ok().filter(|_| mode != Mode::Exact || *wanted.end() > 0) else {
         return Ok(Grant {
             bytes: *wanted.end(),
             reserved: None,
@@ -214,22 +302,24 @@ async fn acquire(wanted: RangeInclusive<u64>, is_unsized: bool) -> Result<Grant,
     };
     let waiting = async {
         let mut permit = None;
-        if is_unsized {
+        if mode == Mode::Unsized {
             permit = Arc::clone(&budget.0.unsized_reads).acquire_owned().await.ok();
         }
-        let mut grant = budget.grant(&wanted).await;
+        let mut grant = budget
+            .grant(&wanted, if mode == Mode::Exact { held } else { 0 })
+            .await;
         grant.unsized_read = permit;
         grant
     };
     // A request that already has messages responds with them rather than wait for more.
-    let wait = if held == 0 { WAIT_MAX } else { Duration::ZERO };
-    tokio::time::timeout(wait, waiting).await.map_err(|_| {
-        let message = format!(
-            "responses in flight are at their limit of {} bytes; retry after a moment",
-            budget.0.capacity
-        );
-        RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, message)
-    })
+    let wait = if held == 0 || mode == Mode::Exact {
+        WAIT_MAX
+    } else {
+        Duration::ZERO
+    };
+    let grant = timeout(wait, waiting).await.map_err(|_| budget.full())?;
+    CURRENT.with(|charge| charge.borrow_mut().was_reserved = true);
+    Ok(grant)
 }
 
 /// Runs `read` with the size and strictness of a grant, and once more without strictness if a message does not fit.
@@ -237,12 +327,12 @@ pub(crate) async fn read<T, F: Future<Output = Result<T, RouteError>>>(
     wanted: u64,
     read: impl Fn(u64, bool) -> F,
 ) -> Result<(T, Grant), RouteError> {
-    let mut is_unsized = false;
+    let mut mode = Mode::Shrinks;
     loop {
-        let grant = acquire(0..=wanted, is_unsized).await?;
+        let grant = acquire(0..=wanted, mode).await?;
         match read(grant.bytes(), grant.is_strict()).await {
             Err(RouteError::Failed(error)) if grant.is_strict() && error.is(ErrorCode::PayloadTooLarge) => {
-                is_unsized = true
+                mode = Mode::Unsized
             }
             result => return Ok((result?, grant)),
         }

@@ -66,6 +66,7 @@ fn fit_sockets(setup: &mut Setup) -> usize {
     let wanted = Sockets::wanted(setup.config.http.connections_max, tyo_connections);
     let files = raise_open_files((wanted.files() as u64).max(OPEN_FILES_WANTED));
     let files = files.and_then(|files| usize::try_from(files).ok());
+    setup.http.overflow_connections_max = wanted.overflow(files.unwrap_or(usize::MAX));
     let Some(files) = files.filter(|files| *files < wanted.files()) else {
         return wanted.webhook_requests;
     };

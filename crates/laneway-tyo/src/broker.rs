@@ -72,7 +72,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Broker {
     pub(crate) fn new(node: Node, options: Options) -> Self {
-        let budget = Budget::new(options.buffers_bytes_max);
+        let budget = Budget::new(options.buffers_bytes_max, node.memory());
         Self {
             node_id: node.relay().node_id(),
             auth: Mutex::new(Arc::new(options.auth.clone())),

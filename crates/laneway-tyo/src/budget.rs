@@ -8,6 +8,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use laneway_node::budget::REQUEST_COPIES;
+use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+
 use crate::broker::lock;
 
 /// Room for the largest frame, and for the largest transfer.
@@ -19,15 +22,48 @@ pub(crate) struct Budget {
     capacity: usize,
     /// Locked before the parent's.
     used: Mutex<usize>,
-    parent: Option<Arc<Budget>>,
+    parent: Parent,
+}
+
+#[derive(Debug)]
+enum Parent {
+    Budget(Arc<Budget>),
+    /// The node's budget is part of its memory account.
+    Memory(MemoryAccount, Mutex<MemoryCharge>),
+}
+
+impl Parent {
+    fn replace(&self, old: usize, new: usize, limit: fn(usize) -> usize) -> bool {
+        let (memory, charge) = match self {
+            Self::Budget(budget) => return budget.replace(old, new, limit),
+            Self::Memory(memory, charge) => (memory, charge),
+        };
+        let fits = new <= old || new - old <= limit(free_bytes(memory));
+        if fits {
+            lock(charge).resize(new as u64 * REQUEST_COPIES);
+        }
+        fits
+    }
+
+    fn allows_read_ahead(&self) -> bool {
+        match self {
+            Self::Budget(budget) => budget.allows_read_ahead(),
+            Self::Memory(memory, charge) => lock(charge).bytes() < memory.free_bytes(MemoryKind::Requests),
+        }
+    }
+}
+
+/// How many more bytes may arrive.
+fn free_bytes(memory: &MemoryAccount) -> usize {
+    usize::try_from(memory.free_bytes(MemoryKind::Requests) / REQUEST_COPIES).unwrap_or(usize::MAX)
 }
 
 impl Budget {
-    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+    pub(crate) fn new(capacity: usize, memory: &MemoryAccount) -> Arc<Self> {
         Arc::new(Self {
             capacity: capacity.max(BUFFERS_BYTES_MIN),
             used: Mutex::new(0),
-            parent: None,
+            parent: Parent::Memory(memory.clone(), Mutex::new(memory.charge(MemoryKind::Requests, 0))),
         })
     }
 
@@ -35,7 +71,7 @@ impl Budget {
         Arc::new(Self {
             capacity: capacity.max(FRAME_BYTES_MAX),
             used: Mutex::new(0),
-            parent: Some(Arc::clone(self)),
+            parent: Parent::Budget(Arc::clone(self)),
         })
     }
 
@@ -44,7 +80,7 @@ impl Budget {
     }
 
     pub(crate) fn allows_read_ahead(&self) -> bool {
-        self.used() < self.capacity / 2 && self.parent.as_deref().is_none_or(Self::allows_read_ahead)
+        self.used() < self.capacity / 2 && self.parent.allows_read_ahead()
     }
 
     /// Never fails, because the memory is already in use.
@@ -66,8 +102,7 @@ impl Budget {
         let total = *used - old + new;
         // Small events are never refused and can overfill a share. Other realms do not pay for that.
         let (before, after) = (self.capacity.min(*used), self.capacity.min(total));
-        let fits = (new < old || total <= limit(self.capacity))
-            && (self.parent.as_ref()).is_none_or(|parent| parent.replace(before, after, limit));
+        let fits = (new < old || total <= limit(self.capacity)) && self.parent.replace(before, after, limit);
         if fits {
             *used = total;
         }

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
+use laneway_node::budget::ConnectionCharge;
+use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use socketioxide::extract::{AckSender, SocketRef};
@@ -27,6 +29,11 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 20;
 /// What any socket may have in a frame, unprocessed or unsent: one event other than a message, with its framing.
 pub(crate) const SMALL_BYTES: usize = CONTROL_BYTES_MAX + 1_024;
 const CHUNK_BYTES: usize = 262_144;
+/// A session without its connections, which a polling client need not keep open.
+const SESSION_BYTES: u64 = 16 << 10;
+/// The names and subscriptions that this includes, and the size of each further one.
+const SESSION_REGISTRATIONS: usize = 4;
+const REGISTRATION_BYTES: u64 = 2 << 10;
 
 /// Counts a socket's bytes. The library bounds its queue by packets only.
 #[derive(Debug)]
@@ -46,10 +53,14 @@ pub(crate) struct Flow {
     pub(crate) budget: Mutex<Arc<Budget>>,
     /// The reading task of each of its connections.
     readers: Mutex<Vec<Weak<AtomicWaker>>>,
+    memory: MemoryAccount,
+    unsent_charge: Mutex<MemoryCharge>,
+    /// With the number of names and subscriptions that it covers.
+    session: Mutex<(ConnectionCharge, usize)>,
 }
 
 impl Flow {
-    fn new(budget: Arc<Budget>) -> Self {
+    fn new(budget: Arc<Budget>, memory: &MemoryAccount) -> Self {
         Self {
             unprocessed: AtomicUsize::new(0),
             queued: AtomicUsize::new(0),
@@ -60,6 +71,12 @@ impl Flow {
             paused_at: Mutex::default(),
             budget: Mutex::new(budget),
             readers: Mutex::default(),
+            memory: memory.clone(),
+            unsent_charge: Mutex::new(memory.charge(MemoryKind::Deliveries, 0)),
+            session: Mutex::new((
+                ConnectionCharge::new(memory, SESSION_BYTES),
+                SESSION_REGISTRATIONS,
+            )),
         }
     }
 
@@ -81,6 +98,27 @@ impl Flow {
             (self.written.load(Relaxed) + bytes).min(self.queued.load(Relaxed)),
             Relaxed,
         );
+        self.charge_unsent();
+    }
+
+    /// Charges for `count` names and subscriptions, which is at most one more than before.
+    pub(crate) fn try_charge_registrations(&self, count: usize) -> bool {
+        let (charge, covered) = &mut *lock(&self.session);
+        if count > *covered && charge.try_grow(REGISTRATION_BYTES) {
+            *covered = count;
+        }
+        count <= *covered
+    }
+
+    fn charge_unsent(&self) {
+        let mut charge = lock(&self.unsent_charge);
+        charge.resize(self.unsent() as u64);
+    }
+
+    /// Whether the node's memory lets `bytes` more wait for this socket. A little always may.
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        self.unsent() + bytes <= SMALL_BYTES
+            || (bytes as u64) < self.memory.free_bytes(MemoryKind::Deliveries)
     }
 
     pub(crate) fn unsent(&self) -> usize {
@@ -110,11 +148,11 @@ pub(crate) fn public_id(socket_id: &str) -> String {
 }
 
 impl Client {
-    pub(crate) fn new(socket: SocketRef, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(socket: SocketRef, budget: Arc<Budget>, memory: &MemoryAccount) -> Self {
         Self {
             id: public_id(socket.id.as_str()),
             socket,
-            flow: Arc::new(Flow::new(budget)),
+            flow: Arc::new(Flow::new(budget, memory)),
             closing: Notify::new(),
             admission: OnceLock::new(),
             isolation: Mutex::default(),
@@ -214,6 +252,7 @@ impl Client {
             (TransportType::Websocket, _) => 10,
         };
         self.flow.queued.fetch_add(bytes + framing, Relaxed);
+        self.flow.charge_unsent();
         if self.flow.unsent() > BUFFER_BYTES_MAX {
             return self.abort();
         }
@@ -221,6 +260,15 @@ impl Client {
             Ok(()) => {}
             Err(SendError::Socket(SocketError::Closed)) => self.close(),
             Err(_) => self.abort(),
+        }
+    }
+
+    /// Sends a message that is not stored. It cannot wait for memory, so the socket is closed as one that is too slow.
+    pub(crate) fn deliver_plain(&self, events: &[String], envelope: &RawValue) {
+        if self.flow.has_room_for(events.len() * envelope.get().len()) {
+            self.deliver(events, envelope);
+        } else {
+            self.abort();
         }
     }
 

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
+use laneway_node::budget::ResponseBudget;
+use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{
     BATCH_MESSAGES_MAX, MessageState, PageRequest, Queue, QueueRef, Receipt, ReceiveRequest, ReceivedMessage,
     SettleAction,
@@ -90,6 +92,7 @@ struct Pending {
     phase: Phase,
     due: Instant,
     callback: Option<AckSender>,
+    _charge: MemoryCharge,
 }
 
 struct Delivery {
@@ -267,6 +270,7 @@ impl Delivery {
         self.pending.len() < IN_FLIGHT_MAX
             && bytes < IN_FLIGHT_BYTES_MAX
             && self.client.flow.unsent() < 4 * BATCH_BYTES
+            && self.client.flow.has_room_for(BATCH_BYTES)
             && self.client.is_open()
             && self
                 .pending
@@ -308,7 +312,16 @@ impl Delivery {
             bytes_max: Some(BATCH_BYTES as u64),
         };
         let (messages, queue) = (self.broker.store.messages.clone(), QueueRef::from(&*self.queue));
-        async move { Ok(messages.receive(&queue, request, None).await?) }.boxed()
+        // Only the memory account limits this.
+        let budget =
+            ResponseBudget::new(u64::MAX).charged_to(self.broker.node.memory(), MemoryKind::Deliveries);
+        async move {
+            Ok(budget
+                .scope(Box::pin(messages.receive(&queue, request, None)))
+                .await
+                .0?)
+        }
+        .boxed()
     }
 
     /// Returns the messages in flight that this task does not know.
@@ -368,6 +381,12 @@ impl Delivery {
             } else {
                 (Phase::Withheld, Duration::ZERO)
             };
+            let bytes = size_of::<Pending>() + record.envelope.get().len();
+            let charge = self
+                .broker
+                .node
+                .memory()
+                .charge(MemoryKind::Deliveries, bytes as u64);
             self.pending.insert(
                 record.id.clone(),
                 Pending {
@@ -377,6 +396,7 @@ impl Delivery {
                     phase,
                     due: Instant::now() + wait,
                     callback: None,
+                    _charge: charge,
                 },
             );
         }

@@ -136,7 +136,7 @@ impl Broker {
             Update::Deliver(targets, envelope) => {
                 for (socket, events) in targets {
                     if let Some(client) = self.client(&socket) {
-                        client.deliver(&events, &envelope);
+                        client.deliver_plain(&events, &envelope);
                     }
                 }
             }

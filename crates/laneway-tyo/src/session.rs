@@ -36,6 +36,26 @@ const LINGER: Duration = Duration::from_millis(500);
 const FAREWELL: Duration = Duration::from_millis(200);
 const ROOM_POLL: Duration = Duration::from_millis(10);
 
+/// The events that a client may send. Each declares its memory in the server's flood test.
+pub const EVENTS: [&str; 16] = [
+    "AUTHENTICATION",
+    "PRODUCER",
+    "CONSUMER",
+    "SUBSCRIBE",
+    "UNSUBSCRIBE",
+    "PRODUCE",
+    "PRODUCE_CHUNK",
+    "ACK",
+    "AUTH_MANAGEMENT_COMMAND",
+    "AUTHORIZATION_REQUEST",
+    "AUTHORIZATION_NEXT",
+    "AUTHORIZATION_DECIDE",
+    "PING",
+    "QUIT",
+    "HELLO",
+    "DEBUG",
+];
+
 pub(crate) struct Event {
     /// The JSON array of name and arguments. `None` if it came with binary attachments.
     pub(crate) packet: Option<String>,
@@ -144,10 +164,11 @@ impl Session {
         Box::pin(self.end()).await;
     }
 
-    /// Keeps a stranger that does not read from piling up responses.
+    /// Keeps a socket that does not read from piling up responses, if it is a stranger or the memory is full.
     async fn wait_for_reader(&self) {
         let flow = &self.client.flow;
-        while !flow.trusted.load(SeqCst) && flow.unsent() > SMALL_BYTES && self.client.is_open() {
+        let may_pile_up = || flow.trusted.load(SeqCst) && flow.has_room_for(0);
+        while flow.unsent() > SMALL_BYTES && !may_pile_up() && self.client.is_open() {
             sleep(ROOM_POLL).await;
         }
     }
@@ -197,7 +218,11 @@ impl Session {
             self.flush().await;
         }
         self.authorize(&name).await?;
-        match name.as_str() {
+        match EVENTS
+            .into_iter()
+            .find(|event| *event == name)
+            .unwrap_or_default()
+        {
             "AUTHENTICATION" => self.authenticate(payload).await?,
             "PRODUCER" => self.identify_producer(&Fields::parse(payload)?)?,
             "CONSUMER" => self.identify_consumer(&Fields::parse(payload)?).await?,

@@ -19,13 +19,14 @@ use laneway_node::Node;
 use socketioxide::adapter::LocalAdapter;
 use socketioxide::extract::{AckSender, SocketRef};
 use socketioxide::handler::{ConnectHandler, FromMessageParts, MessageHandler, Value};
+use socketioxide::service::SocketIoService;
 use socketioxide::socket::{DisconnectReason, Socket};
 use socketioxide::{ParserConfig, SocketIo, TransportType};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::{Instant, interval, sleep, timeout};
 
 use crate::auth::DEFAULT_REALM;
 use crate::broker::{Broker, Options, lock};
@@ -42,6 +43,9 @@ const BUFFER_PACKETS_MAX: usize = 262_144;
 const UNTRUSTED_BYTES_MAX: usize = 1 << 20;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Connections that are served when there is no memory for them, and for how long.
+const SPARES_MAX: usize = 64;
+const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
 const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 
 /// Serves tyo-mq clients until `shutdown`, then closes their connections and stores the events that have arrived.
@@ -84,6 +88,7 @@ async fn accept_until(listener: TcpListener, broker: Arc<Broker>, mut shutdown: 
         "/",
         (|| ready(())).with(move |socket: SocketRef| ready(open_session(&shared, socket))),
     );
+    let spares = Arc::new(Semaphore::new(SPARES_MAX));
     let mut evictions = interval(Duration::from_secs(60));
     loop {
         let accepted = tokio::select! {
@@ -101,31 +106,49 @@ async fn accept_until(listener: TcpListener, broker: Arc<Broker>, mut shutdown: 
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             continue;
         };
-        let (broker, sockets) = (Arc::clone(&broker), sockets.clone());
         let connection = Connection::new(Arc::clone(&broker), peer.ip());
+        let spare = connection
+            .is_spare
+            .then(|| Arc::clone(&spares).try_acquire_owned());
+        let Ok(spare) = spare.transpose() else { continue };
         let stream = MeteredStream::new(stream, Arc::clone(&connection), permit);
-        tasks.spawn(async move {
-            let stream = match broker.options.tls.accept(stream).await {
-                Ok((stream, _)) => TokioIo::new(FrameScanner::new(stream, Arc::clone(&connection))),
-                Err(error) => return tracing::debug!(%error, "tyo-mq handshake failed"),
-            };
-            let service = service_fn(move |request| {
-                http::respond(
-                    Arc::clone(&broker),
-                    sockets.clone(),
-                    Arc::clone(&connection),
-                    request,
-                )
-            });
-            let serving = http1::Builder::new()
-                .max_buf_size(SMALL_BYTES)
-                .timer(TokioTimer::new())
-                .serve_connection(stream, service);
-            drop(serving.with_upgrades().await);
-        });
+        let serving = serve_connection(Arc::clone(&broker), sockets.clone(), connection, stream);
+        match spare {
+            Some(spare) => tasks.spawn(timeout(SPARE_TIMEOUT, serving).map(|_| drop(spare))),
+            None => tasks.spawn(serving),
+        };
     }
     drop(listener);
     drain(&broker).await;
+}
+
+async fn serve_connection(
+    broker: Arc<Broker>,
+    sockets: SocketIoService<http::NoRoute>,
+    connection: Arc<Connection>,
+    stream: MeteredStream,
+) {
+    let (stream, over_tls) = match broker.options.tls.accept(stream).await {
+        Ok(accepted) => accepted,
+        Err(error) => return tracing::debug!(%error, "tyo-mq handshake failed"),
+    };
+    if over_tls {
+        connection.charge_tls();
+    }
+    let stream = TokioIo::new(FrameScanner::new(stream, Arc::clone(&connection)));
+    let service = service_fn(move |request| {
+        http::respond(
+            Arc::clone(&broker),
+            sockets.clone(),
+            Arc::clone(&connection),
+            request,
+        )
+    });
+    let serving = http1::Builder::new()
+        .max_buf_size(SMALL_BYTES)
+        .timer(TokioTimer::new())
+        .serve_connection(stream, service);
+    drop(serving.with_upgrades().await);
 }
 
 /// Reads for up to half of the shutdown timeout, which leaves the rest for storing.
@@ -158,7 +181,7 @@ fn open_session(broker: &Arc<Broker>, socket: SocketRef) -> Result<(), &'static 
         Ok(auth) if !auth.enabled => Arc::clone(&broker.budget),
         _ => broker.shares.get(DEFAULT_REALM, false),
     };
-    let client = Arc::new(Client::new(socket.clone(), budget));
+    let client = Arc::new(Client::new(socket.clone(), budget, broker.node.memory()));
     // Such a socket's first event may be a large PRODUCE.
     let is_open = auth.is_ok_and(|auth| auth.admits_any_producer());
     client.flow.trusted.store(is_open, SeqCst);

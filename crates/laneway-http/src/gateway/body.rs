@@ -10,6 +10,8 @@ use bytes::{Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
 use http_body::Body as _;
 use http_body_util::BodyExt;
+use laneway_node::budget::REQUEST_COPIES;
+use laneway_node::memory::{MemoryAccount, MemoryCharge, MemoryKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -32,6 +34,13 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are decompressed before the limits are checked and other tasks may run.
 const GZIP_STEP_BYTES: u64 = 256 * 1024;
 
+/// When the memory is full, essential bodies of up to this size are paid from a reserve, which is a fraction of the total.
+const ESSENTIAL_BYTES_MAX: usize = 256 * 1024;
+const RESERVE_SHARE: u64 = 32;
+
+/// The action of an SQS or SNS request may be in its body. Those that delete messages are within this size.
+const AWS_ESSENTIAL_BYTES_MAX: usize = 8 * 1024;
+
 /// Receives bodies. One per gateway.
 #[derive(Debug)]
 pub(crate) struct BodyReader {
@@ -39,6 +48,9 @@ pub(crate) struct BodyReader {
     read_timeout: Duration,
     units: Arc<Semaphore>,
     units_max: usize,
+    memory: MemoryAccount,
+    reserve: Arc<Semaphore>,
+    reserve_max: usize,
 }
 
 /// A received body; counts against the bound on all bodies until it is dropped.
@@ -48,31 +60,53 @@ pub(crate) struct Received {
     pub(crate) bytes: Bytes,
     /// Bytes of it, and of what it takes beyond them.
     length: usize,
+    held: Held,
+}
+
+/// What one body has taken.
+#[derive(Debug)]
+struct Held {
     units: Option<OwnedSemaphorePermit>,
+    reserve: Option<OwnedSemaphorePermit>,
+    memory: MemoryCharge,
+    /// Up to this size, the body may use the reserve.
+    essential_bytes: usize,
 }
 
 impl BodyReader {
-    pub(crate) fn new(options: &HttpOptions) -> Self {
+    pub(crate) fn new(options: &HttpOptions, memory: &MemoryAccount) -> Self {
+        let reserve_bytes = usize::try_from(memory.total_bytes() / RESERVE_SHARE).unwrap_or(usize::MAX);
+        let reserve_max = (reserve_bytes / UNIT_BYTES).min(Semaphore::MAX_PERMITS);
         let units_max = (options.bodies_bytes_max / UNIT_BYTES).clamp(1, Semaphore::MAX_PERMITS);
         Self {
             body_bytes_max: options.body_bytes_max,
             read_timeout: options.body_read_timeout,
             units: Arc::new(Semaphore::new(units_max)),
             units_max,
+            memory: memory.clone(),
+            reserve: Arc::new(Semaphore::new(reserve_max)),
+            reserve_max,
         }
     }
 
     /// Bytes that are held now, in steps of [`UNIT_BYTES`].
     pub(crate) fn held_bytes(&self) -> u64 {
         let units = self.units_max.saturating_sub(self.units.available_permits());
+        let units = units + (self.reserve_max - self.reserve.available_permits());
         u64::try_from(units.saturating_mul(UNIT_BYTES)).unwrap_or(u64::MAX)
     }
 
     /// Receives a whole body.
     ///
     /// Errors: 413 over the bound of one body, 429 over the bound of all, 408 without progress, 400 on a broken transfer.
-    pub(crate) async fn read(&self, headers: &HeaderMap, body: Body) -> Result<Received, ApiError> {
-        let mut received = self.read_verbatim(headers, body).await?;
+    pub(crate) async fn read(
+        &self,
+        headers: &HeaderMap,
+        body: Body,
+        is_essential: bool,
+    ) -> Result<Received, ApiError> {
+        let essential_bytes = if is_essential { ESSENTIAL_BYTES_MAX } else { 0 };
+        let mut received = self.receive(headers, body, essential_bytes).await?;
         if is_gzip(headers, &received.bytes) {
             Box::pin(self.gunzip(&mut received)).await?;
         }
@@ -80,11 +114,16 @@ impl BodyReader {
         Ok(received)
     }
 
-    /// As [`Self::read`], but returns exactly the bytes that were sent.
-    pub(crate) async fn read_verbatim(
+    /// As [`Self::read`] for SQS and SNS, which sign exactly the bytes that were sent.
+    pub(crate) async fn read_verbatim(&self, headers: &HeaderMap, body: Body) -> Result<Received, ApiError> {
+        self.receive(headers, body, AWS_ESSENTIAL_BYTES_MAX).await
+    }
+
+    async fn receive(
         &self,
         headers: &HeaderMap,
         mut body: Body,
+        essential_bytes: usize,
     ) -> Result<Received, ApiError> {
         let announced = headers
             .get(header::CONTENT_LENGTH)
@@ -93,7 +132,13 @@ impl BodyReader {
             Box::pin(discard(headers, body)).await;
             return Err(ApiError::payload_too_large(self.body_bytes_max));
         }
-        let result = self.collect(announced, &mut body).await;
+        let held = Held {
+            units: None,
+            reserve: None,
+            memory: self.memory.charge(MemoryKind::Requests, 0),
+            essential_bytes,
+        };
+        let result = self.collect(announced, &mut body, held).await;
         if result.as_ref().is_err_and(ApiError::leaves_body) {
             // Whoever waited for `100 Continue` got it with the first look at the body.
             Box::pin(drain(body)).await;
@@ -117,7 +162,7 @@ impl BodyReader {
             if decoded.len() > self.body_bytes_max {
                 return Err(ApiError::payload_too_large(self.body_bytes_max));
             }
-            self.reserve(&mut received.units, decoded.len())?;
+            self.reserve(&mut received.held, decoded.len(), 0)?;
             tokio::task::yield_now().await;
         }
         received.length = decoded.len();
@@ -125,8 +170,13 @@ impl BodyReader {
         Ok(())
     }
 
-    async fn collect(&self, announced: Option<usize>, body: &mut Body) -> Result<Received, ApiError> {
-        let mut units = None;
+    async fn collect(
+        &self,
+        announced: Option<usize>,
+        body: &mut Body,
+        mut held: Held,
+    ) -> Result<Received, ApiError> {
+        let capacity = announced.unwrap_or(0).min(RESERVE_BYTES_MAX);
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         let mut length = 0usize;
@@ -146,19 +196,19 @@ impl BodyReader {
             if length > self.body_bytes_max {
                 return Err(ApiError::payload_too_large(self.body_bytes_max));
             }
-            self.reserve(&mut units, length)?;
+            self.reserve(&mut held, length, capacity)?;
             if first.is_empty() {
                 first = data;
             } else {
                 if all.is_empty() {
-                    all.reserve(announced.unwrap_or(0).min(RESERVE_BYTES_MAX).max(length));
+                    all.reserve(capacity.max(length));
                     all.extend_from_slice(&first);
                 }
                 all.extend_from_slice(&data);
             }
         }
         let bytes = if all.is_empty() { first } else { all.freeze() };
-        Ok(Received { bytes, length, units })
+        Ok(Received { bytes, length, held })
     }
 
     /// Unpacks a zstd frame that a body holds, of `bytes` bytes by its word. They count as if they had been received.
@@ -196,29 +246,62 @@ impl BodyReader {
         {
             return Err(ApiError::payload_too_large(self.body_bytes_max.min(bound)));
         }
-        self.reserve(&mut received.units, received.length)
+        self.reserve(&mut received.held, received.length, 0)
     }
 
-    /// Grows the reservation to `bytes`.
-    fn reserve(&self, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> Result<(), ApiError> {
-        let have = held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(have);
-        if more == 0 {
+    /// Grows the reservation to a body of `bytes`, in a buffer of at least `capacity`.
+    fn reserve(&self, held: &mut Held, bytes: usize, capacity: usize) -> Result<(), ApiError> {
+        let size = bytes.max(capacity);
+        let reserved = self.reserve_memory(&mut held.memory, size as u64).and_then(|()| {
+            try_grow(&self.units, &mut held.units, bytes).then_some(()).ok_or_else(|| {
+                let bound = self.units_max.saturating_mul(UNIT_BYTES);
+                ApiError::overloaded(format!(
+                    "request bodies in progress would exceed {bound} bytes together (http.bodies_bytes_max); retry after a moment, or send smaller batches"
+                ))
+            })
+        });
+        if reserved.is_err()
+            && size <= held.essential_bytes
+            && try_grow(&self.reserve, &mut held.reserve, size)
+        {
+            held.units = None;
+            held.memory.resize(size as u64 * REQUEST_COPIES);
             return Ok(());
         }
-        let more = u32::try_from(more).unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(&self.units).try_acquire_many_owned(more) else {
-            let bound = self.units_max.saturating_mul(UNIT_BYTES);
-            return Err(ApiError::overloaded(format!(
-                "request bodies in progress would exceed {bound} bytes together; retry after a moment, or send smaller batches"
-            )));
-        };
-        match held {
-            Some(held) => held.merge(permit),
-            None => *held = Some(permit),
+        reserved
+    }
+
+    fn reserve_memory(&self, charge: &mut MemoryCharge, bytes: u64) -> Result<(), ApiError> {
+        // The largest body must still fit on a small node that does little else.
+        let total = self.memory.total_bytes();
+        let wanted = bytes.saturating_mul(REQUEST_COPIES).min(total / 2).max(bytes);
+        if wanted > charge.bytes() {
+            let more = self
+                .memory
+                .try_charge(MemoryKind::Requests, wanted - charge.bytes());
+            let _more = more.map_err(|error| ApiError::overloaded(error.message))?;
+            charge.resize(wanted);
         }
         Ok(())
     }
+}
+
+/// Takes units from `pool` until `held` covers `bytes`.
+fn try_grow(pool: &Arc<Semaphore>, held: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
+    let have = held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+    let more = bytes.div_ceil(UNIT_BYTES).saturating_sub(have);
+    if more == 0 {
+        return true;
+    }
+    let more = u32::try_from(more).unwrap_or(u32::MAX);
+    let Ok(permit) = Arc::clone(pool).try_acquire_many_owned(more) else {
+        return false;
+    };
+    match held {
+        Some(held) => held.merge(permit),
+        None => *held = Some(permit),
+    }
+    true
 }
 
 /// The magic number is checked too, because some proxies decompress a body and leave the header.
@@ -260,11 +343,12 @@ mod tests {
     use super::*;
 
     fn reader(body_bytes_max: usize, bodies_bytes_max: usize) -> BodyReader {
-        BodyReader::new(&HttpOptions {
+        let options = HttpOptions {
             body_bytes_max,
             bodies_bytes_max,
             ..HttpOptions::default()
-        })
+        };
+        BodyReader::new(&options, &MemoryAccount::new(1 << 20))
     }
 
     fn frames(frames: Vec<&'static [u8]>) -> Body {
@@ -296,7 +380,11 @@ mod tests {
             (vec![b" ", b"null"], b"{}"),
         ] {
             assert_eq!(
-                reader.read(&HeaderMap::new(), frames(given)).await.unwrap().bytes,
+                reader
+                    .read(&HeaderMap::new(), frames(given), false)
+                    .await
+                    .unwrap()
+                    .bytes,
                 whole
             );
         }
@@ -309,32 +397,53 @@ mod tests {
         let mut headers = HeaderMap::new();
         assert!(
             reader
-                .read(&headers, frames(vec![b"12345", b"67890"]))
+                .read(&headers, frames(vec![b"12345", b"67890"]), false)
                 .await
                 .is_ok()
         );
         let error = reader
-            .read(&headers, frames(vec![b"12345", b"67890", b"1"]))
+            .read(&headers, frames(vec![b"12345", b"67890", b"1"]), false)
             .await
             .unwrap_err();
         assert_eq!((error.parts().0, error.parts().1), (413, "payload_too_large"));
         headers.insert(header::CONTENT_LENGTH, 11.into());
         assert_eq!(
-            reader.read(&headers, frames(vec![])).await.unwrap_err().parts().0,
+            reader
+                .read(&headers, frames(vec![]), false)
+                .await
+                .unwrap_err()
+                .parts()
+                .0,
             413
         );
+    }
+
+    #[tokio::test]
+    async fn full_memory_refuses_bodies_and_keeps_a_bounded_reserve_for_essential_ones() {
+        let (reader, headers) = (reader(1 << 20, 1 << 20), HeaderMap::new());
+        let read = |is_essential| reader.read(&headers, frames(vec![&[b'1'; 16_000]]), is_essential);
+        let held = read(false).await.unwrap();
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 48_000);
+        drop(held);
+        let _responses = reader.memory.charge(MemoryKind::Responses, 1 << 20);
+        let refusal = read(false).await.unwrap_err().failure().message;
+        assert!(refusal.contains("memory_bytes_max"), "{refusal}");
+        let acks = [read(true).await.unwrap(), read(true).await.unwrap()];
+        assert_eq!(read(true).await.unwrap_err().parts().0, 429);
+        drop(acks);
+        assert_eq!(reader.memory.used_bytes(MemoryKind::Requests), 0);
     }
 
     #[tokio::test]
     async fn bodies_together_are_bounded() {
         let reader = reader(4096, 4096);
         let held = reader
-            .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]))
+            .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]), false)
             .await
             .unwrap();
         assert_eq!(reader.held_bytes(), 3072);
         let error = reader
-            .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]))
+            .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]), false)
             .await
             .unwrap_err();
         assert_eq!((error.parts().0, error.parts().1), (429, "overloaded"));
@@ -343,7 +452,7 @@ mod tests {
         assert_eq!(reader.held_bytes(), 0);
         assert!(
             reader
-                .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]))
+                .read(&HeaderMap::new(), frames(vec![&[b' '; 3000]]), false)
                 .await
                 .is_ok()
         );

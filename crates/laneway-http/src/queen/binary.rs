@@ -297,16 +297,17 @@ mod tests {
     const UNPACKED_BYTES_MAX: usize = 4096;
 
     fn bodies() -> BodyReader {
-        BodyReader::new(&HttpOptions {
+        let options = HttpOptions {
             body_bytes_max: UNPACKED_BYTES_MAX,
             ..HttpOptions::default()
-        })
+        };
+        BodyReader::new(&options, &laneway_node::memory::MemoryAccount::new(1 << 30))
     }
 
     async fn read(body: Vec<u8>) -> Result<Body, ApiError> {
         let bodies = bodies();
         let body = axum::body::Body::from(body);
-        let mut received = bodies.read(&HeaderMap::new(), body).await?;
+        let mut received = bodies.read(&HeaderMap::new(), body, false).await?;
         if received.bytes.starts_with(b"QT") {
             transaction(&bodies, &mut received, None)
         } else {

@@ -5,12 +5,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
+use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use laneway_node::budget::Charge;
 
+use crate::error::ApiError;
+
 /// Smaller responses fit into the socket's buffer at once.
 const CHARGED_BYTES_MIN: u64 = 16 * 1024;
+
+/// Refuses a large response that was built without a reservation, if the memory is full. That bounds reads from the catalog,
+/// whose size is unknown beforehand, and still serves the small ones.
+pub(super) fn check_room(response: &Response, charge: &Charge) -> Result<(), ApiError> {
+    if response.status().is_success() && response.body().size_hint().lower() >= CHARGED_BYTES_MIN {
+        charge.check_room()?;
+    }
+    Ok(())
+}
 
 pub(super) fn body(inner: Body, mut charge: Charge) -> Body {
     let bytes = inner.size_hint().lower();

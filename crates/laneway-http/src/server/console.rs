@@ -11,7 +11,7 @@ use laneway_wire::limits::PROJECT_HEADER;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::dispatch;
+use super::{charged, dispatch};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 
@@ -56,7 +56,7 @@ async fn render(gateway: Gateway, view: View, query: String, headers: HeaderMap)
     let Ok(permit) = RENDERS.try_acquire() else {
         return ApiError::overloaded("too many console views are being rendered").into_response();
     };
-    let runtime = Handle::current();
+    let (runtime, charge) = (Handle::current(), gateway.responses.charge(0));
     let rendered = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         view.render(&query, move |target| {
@@ -66,7 +66,7 @@ async fn render(gateway: Gateway, view: View, query: String, headers: HeaderMap)
         })
     });
     match rendered.await {
-        Ok(Ok(html)) => response(HTML, html.into()),
+        Ok(Ok(html)) => response(HTML, charged::body(html.into(), charge)),
         Ok(Err(error)) => ApiError::internal(error.to_string()).into_response(),
         Err(error) => ApiError::internal(error.to_string()).into_response(),
     }

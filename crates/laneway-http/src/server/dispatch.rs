@@ -19,13 +19,14 @@ use tracing::{Instrument, debug_span};
 
 use super::audit::{self, Audited};
 use super::router::{self, Route, UNROUTED_LABEL};
-use super::{charged, console, guard};
+use super::{charged, console, essential, guard};
 use crate::access::caller;
 use crate::browser::Cors;
 use crate::error::{ApiError, Failure};
 use crate::gateway::Gateway;
 use crate::gateway::body::discard;
 use crate::names::only_value;
+use crate::sqs::service::Service;
 use crate::{aws, sqs, warning};
 
 pub(super) async fn respond(gateway: Gateway, request: Request) -> Response {
@@ -95,6 +96,9 @@ async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> 
     if let Err(error) = guard::admit(gateway, route, &mut request).await {
         return reject(error, request).await;
     }
+    if let Err(error) = essential::admit(route, &mut request) {
+        return reject(error, request).await;
+    }
     let admit = || gateway.sends.admit(expected_body_bytes(&request), Instant::now());
     let send = match (route.permission == Permission::Send).then(admit).transpose() {
         Ok(send) => send,
@@ -145,7 +149,12 @@ async fn run_aws(gateway: &Gateway, protocol: sqs::Protocol, request: Request) -
         .responses
         .scope(offload_future(bytes, handler.as_mut()))
         .await;
-    let response = response.map(|body| charged::body(body, charge));
+    // These labels are those of the actions that neither send nor receive. Only their reads have large responses.
+    let service = Service::ALL.into_iter().find(|service| service.name() == label);
+    let response = match service.map(|service| (service, charged::check_room(&response, &charge))) {
+        Some((service, Err(error))) => protocol.failure(service, &error.into()),
+        _ => response.map(|body| charged::body(body, charge)),
+    };
     record(gateway, label, started, response)
 }
 
@@ -162,6 +171,12 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {
         let ((result, warning), charge) = gateway.responses.scope(collected).await;
+        let result = result.and_then(|response| {
+            if essential::is_refusable_read(route) {
+                charged::check_room(&response, &charge)?;
+            }
+            Ok(response)
+        });
         let mut response = result.unwrap_or_else(|error| error_response(error, route.operation.path));
         if let Some(warning) = warning {
             gateway

@@ -18,12 +18,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
-use super::overflow::{self, Overflow};
+use super::metered::{LARGE_HEADS_MAX, Metered};
+use super::overflow::Overflow;
+use super::slot::{CONNECTION_BYTES, Slot};
 use super::{dispatch, router};
 use crate::gateway::{FromOwnAddress, Gateway, OverTls};
 use crate::options::{HttpOptions, HttpSettings};
@@ -33,6 +35,16 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A client that takes nothing of its answer is cut off after this time, or after that for a body, if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(30);
+
+/// The buffers of a TLS session.
+const TLS_BYTES: u64 = 48 << 10;
+
+/// Connections over a limit may take this fraction of the memory, but there is always room for [`OVERFLOW_MIN`].
+const OVERFLOW_SHARE: u64 = 32;
+const OVERFLOW_MIN: usize = 64;
+
+/// The time that an evicted connection gets to send its response.
+const FAREWELL: Duration = Duration::from_millis(50);
 
 /// Serves the API of `node` on `listener` until `shutdown` resolves.
 ///
@@ -64,20 +76,20 @@ pub async fn serve_with(
     let own = listener.local_addr().ok().map(|address| address.ip());
     let own = own.filter(|own| !own.is_unspecified());
     let mut connections = JoinSet::new();
-    let mut overflow = Overflow::default();
+    let mut overflow = Overflow::new(overflow_capacity(&gateway));
+    let large_heads = Arc::new(Semaphore::new(LARGE_HEADS_MAX));
     let mut shutdown = pin!(shutdown);
     loop {
         tokio::select! {
             () = &mut shutdown => break,
             Some(ended) = connections.join_next() => report(ended),
             (stream, peer) = accept(&listener, &mut overflow) => {
-                let permit = Arc::clone(&permits).try_acquire_owned().ok();
-                let is_overflow = permit.is_none();
-                let connection = Connection { stream, peer, own, is_overflow, gateway: gateway.clone() };
-                let task = connection.spawn(&mut connections, closing.clone(), permit);
-                if is_overflow {
-                    overflow.add(task, gateway.options.connections_max);
+                let slot = Slot::new(&permits, gateway.node.memory());
+                if !slot.is_admitted() {
+                    overflow.add(&slot, gateway.options.connections_max);
                 }
+                let (large_heads, gateway) = (Arc::clone(&large_heads), gateway.clone());
+                Connection { stream, peer, own, slot, large_heads, gateway }.spawn(&mut connections, closing.clone());
             }
         }
     }
@@ -93,6 +105,12 @@ pub async fn serve_with(
         connections.shutdown().await;
     }
     Ok(())
+}
+
+fn overflow_capacity(gateway: &Gateway) -> usize {
+    let fitting = gateway.node.memory().total_bytes() / OVERFLOW_SHARE / CONNECTION_BYTES;
+    let fitting = usize::try_from(fitting).unwrap_or(usize::MAX).max(OVERFLOW_MIN);
+    gateway.settings.overflow_connections_max.min(fitting)
 }
 
 /// The next connection, once there is room for it. Cancel safe.
@@ -132,23 +150,15 @@ struct Connection {
     /// The one address that is listened on. With all of them there is loopback, and a container's own address is that of whoever
     /// forwards connections into it.
     own: Option<IpAddr>,
-    /// Whether it is beyond `connections_max`.
-    is_overflow: bool,
+    slot: Arc<Slot>,
+    large_heads: Arc<Semaphore>,
     gateway: Gateway,
 }
 
 impl Connection {
     /// Neither generic nor async, so the code that serves requests is compiled in this crate, at its optimization level.
-    fn spawn(
-        self,
-        tasks: &mut JoinSet<()>,
-        closing: watch::Receiver<bool>,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> AbortHandle {
-        tasks.spawn(async move {
-            self.run(closing).await;
-            drop(permit);
-        })
+    fn spawn(self, tasks: &mut JoinSet<()>, closing: watch::Receiver<bool>) {
+        tasks.spawn(self.run(closing));
     }
 
     async fn run(self, mut closing: watch::Receiver<bool>) {
@@ -156,28 +166,26 @@ impl Connection {
             stream,
             peer,
             own,
-            is_overflow,
+            slot,
+            large_heads,
             gateway,
         } = self;
         let _open = Open::new(&gateway);
-        if let Err(error) = stream.set_nodelay(true) {
-            debug!(%peer, %error, "cannot set nodelay");
-        }
-        // A client that reads nothing would hold its connection, and the answer, for ever.
-        let silence = gateway.options.body_read_timeout.max(SILENCE_MIN);
-        let silence_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
-        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, silence_ms) {
-            debug!(%peer, %error, "cannot set the write timeout");
-        }
+        configure(&stream, peer, &gateway.options);
         let accepted = tokio::select! {
             biased;
             accepted = gateway.settings.tls.accept(stream) => accepted,
             () = closed(&mut closing) => return,
+            () = slot.evicted() => return,
         };
         let (stream, over_tls) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => return debug!(%peer, %error, "handshake failed"),
         };
+        if over_tls {
+            slot.charge().grow(TLS_BYTES);
+        }
+        let stream = Metered::new(stream, Arc::clone(&slot), large_heads);
         let from_here = own == Some(peer.ip());
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(ConnectInfo(peer));
@@ -187,17 +195,19 @@ impl Connection {
             if from_here {
                 request.extensions_mut().insert(FromOwnAddress);
             }
-            let request = request.map(Body::new);
-            match is_overflow.then(|| overflow::rejection(&request)).flatten() {
-                Some(error) => dispatch::reject(error, request).left_future(),
-                None => dispatch::respond(gateway.clone(), request).right_future(),
+            let (request, gateway) = (request.map(Body::new), gateway.clone());
+            slot.step();
+            if slot.is_admitted() {
+                dispatch::respond(gateway, request).left_future()
+            } else {
+                Box::pin(slot.respond_over_limit(gateway, request)).right_future()
             }
+            .inspect(|_| slot.step())
             .map(Ok::<_, Infallible>)
         });
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .keep_alive(!is_overflow)
                 .header_read_timeout(gateway.options.head_read_timeout)
                 .serve_connection(TokioIo::new(stream), service)
         );
@@ -207,10 +217,23 @@ impl Connection {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
+            () = slot.evicted() => timeout(FAREWELL, connection).await.unwrap_or(Ok(())),
         };
         if let Err(error) = ended {
             debug!(%peer, %error, "connection ended");
         }
+    }
+}
+
+fn configure(stream: &TcpStream, peer: SocketAddr, options: &HttpOptions) {
+    if let Err(error) = stream.set_nodelay(true) {
+        debug!(%peer, %error, "cannot set nodelay");
+    }
+    // A client that reads nothing would hold its connection, and the answer, for ever.
+    let silence = options.body_read_timeout.max(SILENCE_MIN);
+    let silence_ms = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);
+    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(stream, silence_ms) {
+        debug!(%peer, %error, "cannot set the write timeout");
     }
 }
 

@@ -110,6 +110,56 @@ async fn connections_over_the_limit_get_probes_or_a_rejection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_over_the_limit_waits_for_a_free_connection() {
+    let broker = Broker::start_with(HttpOptions {
+        connections_max: 1,
+        ..HttpOptions::default()
+    })
+    .await;
+    let mut first = broker.client().await;
+    first.request("GET", "/livez", "").await.expect(200);
+    let mut second = broker.client().await;
+    second.send_with("GET", "/v1/queues", "", "").await;
+    broker
+        .client()
+        .await
+        .request("GET", "/livez", "")
+        .await
+        .expect(200);
+    drop(first);
+    second.answer("GET").await.expect(200);
+    // It is an ordinary connection now.
+    second.request("GET", "/v1/queues", "").await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn few_large_heads_may_be_unfinished_and_finished_ones_do_not_count() {
+    let broker = Broker::start().await;
+    let header = format!("x-large: {}\r\n", "x".repeat(40_000));
+    let mut finished = Vec::new();
+    for _ in 0..40 {
+        let mut client = broker.client().await;
+        for _ in 0..2 {
+            client.send_with("GET", "/livez", &header, "").await;
+            client.answer("GET").await.expect(200);
+        }
+        finished.push(client);
+    }
+    let mut unfinished = tokio::task::JoinSet::new();
+    for _ in 0..40 {
+        let mut client = broker.client().await;
+        client
+            .write(format!("GET /livez HTTP/1.1\r\n{header}").as_bytes())
+            .await;
+        unfinished.spawn(async move { client.try_answer("GET").await });
+    }
+    for _ in 32..40 {
+        assert_eq!(unfinished.join_next().await.unwrap().unwrap(), None);
+    }
+    finished[0].request("GET", "/livez", "").await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_answers_waiting_pops_at_once_and_closes_idle_connections() {
     let broker = Broker::start().await;
     broker.push_numbers("q", "p", 0..1).await;

@@ -3,6 +3,7 @@
 mod firing;
 pub(crate) mod leader;
 pub(crate) mod listing;
+mod sizes;
 pub(crate) mod streams;
 mod turns;
 mod values;
@@ -169,7 +170,9 @@ impl<'a> StateStore<'a> {
                     .await?;
             }
             let _reserved = lanes.quotas.admit_push(&request.pushes).await?;
-            let grant = budget::reserve(0..=state.room).await?;
+            let partitions = u64::from(lanes.router.slots().count());
+            let bytes = state.bytes_to_reserve(partitions, !request.acks.is_empty());
+            let grant = budget::reserve_exactly(bytes).await?;
             let transacted = lanes.transact_with_state(request, state).await?;
             if let Ok(Committed { acks, results, .. }) = &transacted.outcome {
                 let found = results.iter().flat_map(|result| &result.found);

@@ -249,7 +249,7 @@ pub struct RawHttp {
     ///
     /// Unit: bytes, at least `body_bytes_max`. Default: `536870912`.
     pub bodies_bytes_max: usize,
-    /// Open connections. On further ones, probes and scrapes are served, and other requests get 503.
+    /// Open connections. On further ones, probes and scrapes are served, and other requests wait up to 3 s for a free connection before they get 503.
     ///
     /// Unit: connections, from 1. Default: `10000`.
     pub connections_max: usize,

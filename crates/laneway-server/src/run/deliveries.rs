@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use laneway_node::Node;
 use laneway_node::budget::ResponseBudget;
+use laneway_node::memory::MemoryKind;
 use laneway_topics::internal as topics;
 
 use crate::config::Setup;
@@ -27,6 +28,7 @@ impl Deliveries {
         }
         let budget = ResponseBudget::new(setup.http.responses_bytes_max as u64);
         setup.http.shared_responses = Some(budget.clone());
+        let budget = budget.charged_to(node.memory(), MemoryKind::Deliveries);
         let shutdown_timeout = setup.config.http.shutdown_timeout;
         let options = laneway_webhook::internal::Options {
             policy: setup.http.webhook_addresses.clone(),

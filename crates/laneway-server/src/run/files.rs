@@ -5,13 +5,20 @@ use laneway_webhook::internal::REQUESTS_MAX;
 /// Files of storage, peer connections and the process itself.
 const OWN_FILES: usize = 1_000;
 
-/// Connections beyond `connections_max` that the HTTP listener keeps for health probes.
+/// When files are short, probes and a few webhook requests take some of those, so that connections get all the others.
+const OWN_FILES_MIN: usize = OWN_FILES - PROBE_SOCKETS - WEBHOOK_REQUESTS_MIN * FILES_PER_WEBHOOK;
+
+/// Connections beyond `connections_max` that the HTTP listener keeps for health probes and for requests that wait.
 const PROBE_SOCKETS: usize = 64;
+
+/// The same if there are files to spare.
+const OVERFLOW_SOCKETS_MAX: usize = 1_024;
 
 /// A webhook request may try an IPv6 and an IPv4 connection at once.
 const FILES_PER_WEBHOOK: usize = 2;
 
-/// When files are short, webhooks still get one in this many.
+/// When files are short, webhooks still get this many requests, or one file in `WEBHOOK_SHARE` if that is less.
+const WEBHOOK_REQUESTS_MIN: usize = 100;
 const WEBHOOK_SHARE: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +43,17 @@ impl Sockets {
         self.http.saturating_add(self.tyo).saturating_add(others)
     }
 
+    /// The connections beyond `connections_max` that a limit of `files` has room for.
+    pub(super) fn overflow(self, files: usize) -> usize {
+        let spare = files.saturating_sub(self.files());
+        spare.saturating_add(PROBE_SOCKETS).min(OVERFLOW_SOCKETS_MAX)
+    }
+
     /// Lowers the counts until they fit a limit of `files`.
     pub(super) fn fit(self, files: usize) -> Self {
         // Under a very low limit, sockets still get half.
         let mut room = files
-            .saturating_sub(OWN_FILES)
+            .saturating_sub(OWN_FILES_MIN)
             .max(files / 2)
             .saturating_sub(PROBE_SOCKETS);
         let spare = files.saturating_sub(
@@ -50,7 +63,7 @@ impl Sockets {
             }
             .files(),
         );
-        let webhook_files = spare.max(room / WEBHOOK_SHARE);
+        let webhook_files = spare.max((room / WEBHOOK_SHARE).min(WEBHOOK_REQUESTS_MIN * FILES_PER_WEBHOOK));
         let webhook_requests = (webhook_files / FILES_PER_WEBHOOK).clamp(1, self.webhook_requests);
         room = room.saturating_sub(webhook_requests * FILES_PER_WEBHOOK);
         let tyo = self.tyo.min(room - self.http.min(room / 4));
@@ -77,13 +90,18 @@ mod tests {
             for files in 256..30_000 {
                 let fitted = wanted.fit(files);
                 let sockets = fitted.files() - OWN_FILES;
-                assert!(files - sockets >= OWN_FILES.min(files / 2), "{files}: {fitted:?}");
+                assert!(
+                    files - sockets >= OWN_FILES_MIN.min(files / 2),
+                    "{files}: {fitted:?}"
+                );
                 assert!(fitted.http > 0 && fitted.webhook_requests > 0);
                 assert_eq!(fitted.tyo > 0, wanted.tyo > 0);
             }
         }
         let fitted = Sockets::wanted(10_000, 0).fit(11_000);
-        assert_eq!((fitted.http, fitted.webhook_requests), (8_694, 621));
+        assert_eq!((fitted.http, fitted.webhook_requests), (10_000, 100));
+        assert_eq!(fitted.overflow(11_000), PROBE_SOCKETS);
+        assert_eq!(fitted.overflow(65_536), OVERFLOW_SOCKETS_MAX);
         assert_eq!(Sockets::wanted(100, 0).fit(1_400).webhook_requests, 118);
     }
 }

@@ -28,7 +28,7 @@ impl Session {
                 self.chunks_charge.resize(0);
                 return Err(Error::new(
                     429,
-                    "Too many large messages are arriving; this one was dropped",
+                    "Too many large messages are arriving (tyo.buffers_bytes_max or memory_bytes_max); this one was dropped",
                 ));
             }
             sleep(ROOM_POLL).await;

@@ -161,11 +161,16 @@ impl Session {
     }
 
     pub(super) fn check_room(&self) -> Result<()> {
-        if self.producers.len() + self.consumers.len() + self.subscriptions.len() >= REGISTRATIONS_MAX {
+        let count = self.producers.len() + self.consumers.len() + self.subscriptions.len();
+        if count >= REGISTRATIONS_MAX {
             return Err(Error::new(
                 429,
                 format!("A socket can have {REGISTRATIONS_MAX} names and subscriptions"),
             ));
+        }
+        if !self.client.flow.try_charge_registrations(count + 1) {
+            let message = "This node has no memory for more names and subscriptions (memory_bytes_max)";
+            return Err(Error::new(429, message));
         }
         Ok(())
     }

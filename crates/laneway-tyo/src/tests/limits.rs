@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use laneway_node::memory::{MemoryAccount, MemoryKind};
 use laneway_node::messages::{ErrorCode, ReceiveRequest};
 
 use super::socket::http;
@@ -168,7 +169,7 @@ fn without_authentication_one_realm_has_the_whole_budget() {
 
 #[test]
 fn overfull_shares_take_only_their_part_of_the_budget() {
-    let node = Budget::new(300 << 20);
+    let node = Budget::new(300 << 20, &MemoryAccount::new(1 << 40));
     let shares = Shares::new(&node);
     let overfill = |realm, has_token| shares.get(realm, has_token).charge(400 << 20);
     let first = overfill("x", false);
@@ -181,6 +182,19 @@ fn overfull_shares_take_only_their_part_of_the_budget() {
     assert_eq!(node.used(), 250 << 20);
     drop((first, second, third));
     assert_eq!(node.used(), 0);
+}
+
+#[test]
+fn frames_count_in_the_memory_account_and_wait_when_it_is_full() {
+    let memory = MemoryAccount::new(3_000);
+    let share = Shares::new(&Budget::new(0, &memory)).get("x", true);
+    let mut frame = share.charge(0);
+    assert!(frame.try_resize_for_frame(1_000));
+    assert_eq!(memory.used_bytes(MemoryKind::Requests), 3_000);
+    assert!(!share.charge(0).try_resize_for_frame(1));
+    assert!(!share.allows_read_ahead());
+    drop((share.charge(100), frame));
+    assert_eq!(memory.used_bytes(MemoryKind::Requests), 0);
 }
 
 #[test]

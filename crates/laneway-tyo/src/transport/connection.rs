@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, Mutex};
 
 use futures_util::task::AtomicWaker;
+use laneway_node::budget::ConnectionCharge;
 
 use crate::broker::{Broker, lock};
 use crate::budget::{Charge, FRAME_BYTES_MAX};
@@ -14,9 +15,18 @@ use crate::client::{Flow, SMALL_BYTES, public_id};
 /// Above this many unprocessed bytes, reading pauses, which slows the producer down.
 const READ_AHEAD_BYTES: usize = 8 << 20;
 
+/// A connection with its first buffers, and how much of a head or a small message those hold.
+const CONNECTION_BYTES: u64 = 32 << 10;
+const BUFFER_BYTES_MIN: usize = 8 << 10;
+
+/// The buffers of a TLS session.
+const TLS_BYTES: u64 = 48 << 10;
+
 pub(super) struct Connection {
     broker: Arc<Broker>,
     pub(super) ip: IpAddr,
+    /// The node had no memory for it, so it lives only long enough for a probe or an operator's command.
+    pub(super) is_spare: bool,
     /// Wakes the reading task when the socket must close.
     pub(super) reader: Arc<AtomicWaker>,
     state: Mutex<State>,
@@ -30,17 +40,27 @@ struct State {
     /// The size of the WebSocket message or request body that is arriving, as far as it is known.
     incoming: usize,
     charge: Charge,
+    /// What has arrived of the current head or message.
+    arrived: usize,
+    /// The most that the buffers had to hold, up to [`SMALL_BYTES`]. They do not shrink.
+    buffer_bytes: usize,
+    buffers: ConnectionCharge,
 }
 
 impl Connection {
     pub(super) fn new(broker: Arc<Broker>, ip: IpAddr) -> Arc<Self> {
+        let buffers = ConnectionCharge::new(broker.node.memory(), CONNECTION_BYTES);
         Arc::new(Self {
+            is_spare: !buffers.fits(),
             state: Mutex::new(State {
                 client: None,
                 flow: None,
                 is_websocket: false,
                 incoming: 0,
                 charge: broker.budget.charge(0),
+                arrived: 0,
+                buffer_bytes: BUFFER_BYTES_MIN,
+                buffers,
             }),
             reader: Arc::default(),
             broker,
@@ -48,9 +68,42 @@ impl Connection {
         })
     }
 
+    /// Whether the node has memory for this connection.
+    pub(super) fn fits_memory(&self) -> bool {
+        lock(&self.state).buffers.fits()
+    }
+
+    pub(super) fn charge_tls(&self) {
+        lock(&self.state).buffers.grow(TLS_BYTES);
+    }
+
+    /// Charges the buffers that hold heads and small messages. Without memory, that is an error on a socket that is not trusted.
+    pub(super) fn record_read(&self, bytes: usize, flow: Option<&Flow>) -> io::Result<()> {
+        let state = &mut *lock(&self.state);
+        state.arrived = state.arrived.saturating_add(bytes);
+        let is_trusted = flow.is_some_and(|flow| flow.trusted.load(SeqCst));
+        // The events of such a socket count in no budget.
+        let waiting = flow
+            .filter(|_| !is_trusted)
+            .map_or(0, |flow| flow.unprocessed.load(SeqCst));
+        let needed = state.arrived.max(waiting).min(SMALL_BYTES);
+        if needed <= state.buffer_bytes {
+            return Ok(());
+        }
+        // A buffer grows by doubling.
+        let more = 2 * (needed - state.buffer_bytes) as u64;
+        state.buffer_bytes = needed;
+        if is_trusted {
+            state.buffers.grow(more);
+        } else if !state.buffers.try_grow(more) {
+            return Err(io::Error::other("no memory for a large head or message"));
+        }
+        Ok(())
+    }
+
     pub(super) fn bind(&self, socket_id: Option<&str>) {
         let mut state = lock(&self.state);
-        (state.client, state.flow) = (socket_id.map(public_id), None);
+        (state.client, state.flow, state.arrived) = (socket_id.map(public_id), None, 0);
     }
 
     pub(super) fn flow(&self) -> io::Result<Option<Arc<Flow>>> {
@@ -84,7 +137,7 @@ impl Connection {
 
     pub(super) fn end_message(&self) {
         let mut state = lock(&self.state);
-        state.incoming = 0;
+        (state.incoming, state.arrived) = (0, 0);
         state.charge.resize(0);
     }
 

@@ -95,6 +95,11 @@ async fn socket_io(
             UNAVAILABLE,
             "This node cannot store messages now; connect to another",
         ))
+    } else if socket_id(&request).is_none() && (connection.is_spare || !connection.fits_memory()) {
+        failure(&Error::new(
+            429,
+            "This node has no memory for more sockets (memory_bytes_max); connect to another",
+        ))
     } else if request.body().is_end_stream() {
         request.extensions_mut().insert(connection);
         sockets.call(request).await?.map(BodyExt::boxed_unsync)

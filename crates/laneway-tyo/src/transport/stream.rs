@@ -55,7 +55,10 @@ impl AsyncRead for MeteredStream {
                 self.is_half_closed = Pin::new(&mut self.stream).poll_shutdown(cx).is_ready();
             }
             if self.connection.may_read(flow.as_deref())? {
-                return Pin::new(&mut self.stream).poll_read(cx, buffer);
+                let before = buffer.filled().len();
+                ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+                let bytes = buffer.filled().len() - before;
+                return Poll::Ready(self.connection.record_read(bytes, flow.as_deref()));
             }
             if let Some(flow) = flow {
                 *lock(&flow.paused_at) = Some(Instant::now());

@@ -21,6 +21,7 @@ use crate::names::{check_name, check_names, quoted};
 use crate::{json, stamp};
 
 const NAME_BYTES_MAX: usize = 256;
+const USUAL_READ_BYTES: u64 = 1 << 20;
 const CLAIM_SECONDS_DEFAULT: u64 = 30;
 
 pub(super) fn read_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, ApiError> {
@@ -180,8 +181,16 @@ async fn with_keys(
     keys: impl Iterator<Item = &str>,
     fetch: Fetch,
 ) -> Result<Vec<Found>, ApiError> {
-    let reads = keys.map(|key| op(scope.key(key), Action::Get, fetch)).collect();
-    let results = run(gateway, reads, STREAM_READ_BYTES_MAX).await?.results;
+    let reads: Vec<_> = keys.map(|key| op(scope.key(key), Action::Get, fetch)).collect();
+    // A read reserves all of its room, and most need little.
+    let mut results = run(gateway, reads.clone(), USUAL_READ_BYTES).await?.results;
+    let is_cut_short = results.iter().flat_map(|result| &result.found).any(|found| {
+        fetch == Fetch::IfRoom && found.stored.is_none() && found.record.value.offset().is_some()
+    });
+    if is_cut_short {
+        results.clear();
+        results = run(gateway, reads, STREAM_READ_BYTES_MAX).await?.results;
+    }
     Ok(results.into_iter().flat_map(|result| result.found).collect())
 }
 

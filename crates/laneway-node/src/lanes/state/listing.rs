@@ -12,6 +12,7 @@ use laneway_replica::Replicas;
 use laneway_replica::partition::Running;
 use serde::{Deserialize, Serialize};
 
+use super::sizes::page_bytes;
 use super::values::Read;
 use super::{Fetch, Found, Response, SCHEDULES_NAMESPACE, StateStore};
 use crate::api::RequestError;
@@ -119,7 +120,6 @@ impl<'a> StateStore<'a> {
         let (router, after) = (&self.0.router, after.map(str::to_owned));
         Box::pin(async move {
             self.require("listing keys or timers").await?;
-            let grant = budget::reserve(0..=PAGE_BYTES).await?;
             let lane = prefix.lane();
             let sources = if lane.is_some() {
                 1
@@ -127,6 +127,8 @@ impl<'a> StateStore<'a> {
                 u64::from(router.slots().count())
             };
             let room = PAGE_BYTES.min(4 * PAGE_BYTES / sources);
+            let grant =
+                budget::reserve_exactly(sources * page_bytes(prefix.kind(), fetch, limit, room)).await?;
             let request = ListRecords {
                 prefix,
                 after,
@@ -187,7 +189,7 @@ impl<'a> StateStore<'a> {
     fn list_scopes(self, request: ListScopes) -> Response<'a, Listing<Scope>> {
         Box::pin(async move {
             self.require("listing keys or timers").await?;
-            let limit = request.limit;
+            let (limit, _memory) = (request.limit, budget::reserve_for_listing().await?);
             let pages = self.0.router.ask_all(request).await?;
             Ok(Listing::merge(pages, limit, |sum, part| {
                 sum.records += part.records

@@ -1,0 +1,49 @@
+//! The requests that are served when the memory is full: probes, acks, deletions and operators' actions.
+
+use axum::extract::Request;
+use laneway_node::access::Permission;
+
+use super::router::Route;
+use crate::error::ApiError;
+use crate::gateway::{Essential, OverMemory};
+
+const PROBE_PATHS: [&str; 6] = [
+    "/livez",
+    "/readyz",
+    "/readyz/node",
+    "/health",
+    "/metrics",
+    "/metrics/prometheus",
+];
+
+/// Whether this is a probe or a scrape.
+pub(super) fn is_probe(path: &str) -> bool {
+    PROBE_PATHS.contains(&path)
+}
+
+fn is_essential(route: &Route) -> bool {
+    use Permission::{Cluster, Keys, Monitor, Purge, QueuesUpdate, RedrivesCancel, Settle};
+    let (method, path) = (route.operation.method, route.operation.path);
+    match route.permission {
+        Cluster | Keys | Monitor | Purge | RedrivesCancel => true,
+        Settle => path != "/api/v1/traces",
+        QueuesUpdate if path.ends_with("/pause") || path.ends_with("/resume") => true,
+        _ => method == "delete" || is_probe(path),
+    }
+}
+
+/// Marks an essential request as such, and refuses any other one if there is no memory for its connection.
+pub(super) fn admit(route: &Route, request: &mut Request) -> Result<(), ApiError> {
+    if is_essential(route) {
+        request.extensions_mut().insert(Essential);
+    } else if request.extensions().get::<OverMemory>().is_some() {
+        return Err(OverMemory::refusal());
+    }
+    Ok(())
+}
+
+/// Whether the route changes nothing, so that its response may be refused after it was built.
+pub(super) fn is_refusable_read(route: &Route) -> bool {
+    let is_read = route.operation.method == "get" || route.permission == Permission::QueuesList;
+    is_read && route.permission != Permission::Receive && !is_essential(route)
+}
