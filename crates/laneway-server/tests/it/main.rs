@@ -22,6 +22,7 @@ mod dev_nodes;
 mod encryption;
 #[cfg(feature = "failpoints")]
 mod failpoints;
+mod flood;
 mod http;
 mod incidents;
 mod library;

@@ -2,7 +2,7 @@
 
 #[allow(dead_code, reason = "the adapter's own tests use the rest")]
 #[path = "../../../laneway-tyo/src/tests/socket.rs"]
-mod socket;
+pub(crate) mod socket;
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const SETTINGS: &str = concat!(
     "/../../chaos-tests/clients/tyo/settings.json'\n"
 );
 
-fn address(node: &Broker) -> String {
+pub(crate) fn address(node: &Broker) -> String {
     let opened = node.wait_for_log("tyo-mq port opened");
     opened["address"].as_str().unwrap().to_owned()
 }
