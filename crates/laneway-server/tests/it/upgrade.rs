@@ -1,6 +1,8 @@
 //! Data written by version 0.1 opens whole. `fixtures/write-v0.1.sh` wrote it.
 
+mod fixture;
 mod v0_2;
+mod v0_3;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,77 +1,13 @@
 //! Data and a backup written by version 0.2 open whole. `fixtures/write-v0.2.sh` wrote them.
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::path::Path;
-
-use laneway_node::FeatureLevel;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::{PREFIXES, unpack};
-use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
-use crate::deployed::run;
-use crate::http::Http;
+use super::PREFIXES;
+use super::fixture::{Fixture, TYO_PORT, check_data_and_backup, column};
+use crate::broker::WAIT_MAX;
 
-/// The stored subscriptions name this address, so the cases run one after another.
-const RECEIVER: &str = "127.0.2.2:23630";
-
-const VARIABLES: [(&str, &str); 3] = [
-    ("LANEWAY_LISTEN", "127.0.0.1:0"),
-    ("LANEWAY_TYO_LISTEN", "127.0.2.2:23631"),
-    ("LANEWAY_NODES", "1=127.0.2.2:23632"),
-];
-
-struct Fixture<'a> {
-    dir: &'a Path,
-    admin: Http,
-    _broker: Broker,
-}
-
-impl<'a> Fixture<'a> {
-    async fn start(dir: &'a Path) -> Self {
-        let broker = Broker::serve(&dir.join("node.toml"), &dir.join("data"), &VARIABLES);
-        let admin = Http::new(&broker.url, saved(dir, "admin.token").trim());
-        admin.until(200, "", "GET /readyz").await;
-        Self {
-            dir,
-            admin,
-            _broker: broker,
-        }
-    }
-
-    fn saved_json(&self, file: &str) -> Value {
-        serde_json::from_str(&saved(self.dir, file)).unwrap()
-    }
-
-    /// Receives and acknowledges `count` messages, and checks that no other is left.
-    async fn drain(&self, queue: &str, count: usize) -> Vec<Value> {
-        let mut messages = Vec::new();
-        while messages.len() < count {
-            let line = format!(r#"POST /v1/queues/{queue}/receive {{"maxMessages":100}}"#);
-            let batch = self.admin.until(200, "receipt", &line).await;
-            for message in batch["messages"].as_array().unwrap() {
-                self.ack(queue, message).await;
-                messages.push(message.clone());
-            }
-        }
-        let left = self
-            .admin
-            .expect(200, &format!("GET /v1/queues/{queue}/messages"))
-            .await;
-        assert_eq!(left["messages"], json!([]), "{queue}");
-        messages
-    }
-
-    async fn ack(&self, queue: &str, message: &Value) {
-        let line = format!(
-            "POST /v1/queues/{queue}/ack {}",
-            json!({"receipts": [message["receipt"]]})
-        );
-        assert_eq!(self.admin.expect(200, &line).await["results"][0]["ok"], true);
-    }
-
+impl Fixture<'_> {
     async fn check_lanes(&self, prefix: &str) {
         let queue = format!("{prefix}-lanes");
         let pop = |lane| format!("GET /api/v1/pop/queue/{queue}/partition/{lane}?batch=10");
@@ -149,44 +85,27 @@ impl<'a> Fixture<'a> {
     }
 
     async fn check_keys(&self, prefix: &str) {
-        let holder = |name| {
-            Http::new(
-                &self.admin.url,
-                saved(self.dir, &format!("{prefix}-{name}.token")).trim(),
-            )
-        };
+        let holder = |name| self.holder(&format!("{prefix}-{name}"));
         let send = |queue| format!(r#"POST /v1/queues/{queue}/messages {{"messages":[{{"body":"x"}}]}}"#);
         holder("worker").expect(201, &send("orders.new")).await;
         holder("worker").expect(403, &send("other")).await;
         holder("revoked").expect(401, "GET /v1/queues").await;
         self.admin.expect(404, &send("orders.new")).await;
         self.admin
-            .until(200, &format!("{prefix}-revoked"), "GET /v1/audit?limit=100")
+            .until(
+                200,
+                &format!("{prefix}-revoked"),
+                "GET /v1/audit?action=key.revoke",
+            )
             .await;
     }
 
-    async fn check_webhook(&self, prefix: &str, receiver: &TcpListener) {
-        let path = format!("/v1/queues/{prefix}-hooked/subscriptions");
-        let listed = self.admin.expect(200, &format!("GET {path}")).await;
-        let id = &column(&listed["subscriptions"], "id")[0];
-        self.admin
-            .expect(200, &format!(r#"PATCH {path}/{id} {{"paused":false}}"#))
+    async fn check_webhook(&self, prefix: &str) {
+        let (headers, body) = self
+            .resume_webhook(&format!("{prefix}-hooked"), "/hook?token=url-token")
             .await;
-
-        let (stream, _) = eventually(|| receiver.accept().ok());
-        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
-        let mut request = BufReader::new(stream);
-        let lines = (&mut request).lines().map(Result::unwrap);
-        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-        assert_eq!(head[0], "POST /hook?token=url-token HTTP/1.1");
-        let headers: BTreeMap<_, _> = head.iter().filter_map(|line| line.split_once(": ")).collect();
-        let mut body = String::new();
-        (&mut request)
-            .take(headers["Content-Length"].parse().unwrap())
-            .read_to_string(&mut body)
-            .unwrap();
         assert_eq!(body, format!("for {prefix}"));
-        let (time, signature) = headers["Laneway-Signature"]["t=".len()..]
+        let (time, signature) = headers["laneway-signature"]["t=".len()..]
             .split_once(",v1=")
             .unwrap();
         let key = hmac::Key::new(hmac::HMAC_SHA256, b"hook-secret");
@@ -198,28 +117,25 @@ impl<'a> Fixture<'a> {
                 .map(|byte| format!("{byte:02x}"))
                 .collect::<String>()
         );
-        request
-            .get_mut()
-            .write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
-            .unwrap();
     }
 
-    async fn check_all(&self, receiver: &TcpListener) {
+    /// Checks what `populate_0_2` wrote.
+    pub(super) async fn check_0_2(&self) {
         let growth = self.admin.expect(200, "GET /api/v1/cluster/growth").await;
         assert_eq!(growth["partitions"], 3);
         for prefix in PREFIXES {
             self.check_lanes(prefix).await;
             self.check_fifo(prefix).await;
             self.check_keys(prefix).await;
-            self.check_webhook(prefix, receiver).await;
-            check_realm(prefix).await;
+            self.check_webhook(prefix).await;
+            check_realm(&self.host, prefix).await;
         }
         self.check_redrives().await;
     }
 }
 
 /// The realm still needs its key, and its durable subscription has kept a message. Uses Engine.IO long polling.
-async fn check_realm(realm: &str) {
+async fn check_realm(host: &str, realm: &str) {
     let client = reqwest::Client::builder()
         .no_proxy()
         .tls_built_in_root_certs(false);
@@ -236,7 +152,7 @@ async fn check_realm(realm: &str) {
             .await
             .unwrap()
     };
-    let url = format!("http://{}/socket.io/?EIO=4&transport=polling", VARIABLES[1].1);
+    let url = format!("http://{host}:{TYO_PORT}/socket.io/?EIO=4&transport=polling");
     let opened: Value = serde_json::from_str(&poll(&url).await[1..]).unwrap();
     let url = format!("{url}&sid={}", opened["sid"].as_str().unwrap());
     let login = |key| {
@@ -269,49 +185,7 @@ async fn check_realm(realm: &str) {
     }
 }
 
-fn saved(dir: &Path, file: &str) -> String {
-    std::fs::read_to_string(dir.join("saved").join(file)).unwrap()
-}
-
-fn column(rows: &Value, field: &str) -> Vec<String> {
-    let rows = rows.as_array().unwrap().iter();
-    rows.map(|row| row[field].as_str().unwrap().to_owned()).collect()
-}
-
 #[tokio::test]
 async fn data_and_backup_open_whole() {
-    let receiver = TcpListener::bind(RECEIVER).unwrap();
-    receiver.set_nonblocking(true).unwrap();
-
-    for is_finalized in [false, true] {
-        let dir = unpack("v0.2");
-        let mut fixture = Fixture::start(dir.path()).await;
-        fixture
-            .admin
-            .until(200, r#""level":2"#, "GET /api/v1/cluster/features")
-            .await;
-        if is_finalized {
-            let latest = format!(r#""level":{}"#, FeatureLevel::LATEST);
-            fixture
-                .admin
-                .until(200, &latest, "POST /admin/v1/cluster/finalize")
-                .await;
-            drop(fixture);
-            fixture = Fixture::start(dir.path()).await;
-        }
-        let placement = fixture.admin.expect(200, "GET /api/v1/cluster/placement").await;
-        assert_eq!(
-            (&placement["replicas"], &placement["rebuildAfterSeconds"]),
-            (&json!(1), &json!(420)),
-            "{placement}"
-        );
-        fixture.check_all(&receiver).await;
-    }
-
-    let dir = unpack("v0.2");
-    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
-    let mut restore = laneway();
-    restore.current_dir(&dir).envs(VARIABLES);
-    run(restore.args(["restore", "saved/backup", "--config", "node.toml"])).unwrap();
-    Fixture::start(dir.path()).await.check_all(&receiver).await;
+    check_data_and_backup(2, async |fixture| fixture.check_0_2().await).await;
 }

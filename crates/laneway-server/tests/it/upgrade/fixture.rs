@@ -1,0 +1,182 @@
+//! A node on the data that `fixtures/common.sh` archived, for the releases from 0.2 on.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+
+use laneway_node::FeatureLevel;
+use serde_json::{Value, json};
+
+use super::unpack;
+use crate::broker::{Broker, WAIT_MAX, eventually, laneway};
+use crate::deployed::run;
+use crate::http::Http;
+
+/// The stored subscriptions name this port on the release's own host, so a release's cases run one after another.
+const RECEIVER_PORT: u16 = 23630;
+pub(super) const TYO_PORT: u16 = 23631;
+const PEER_PORT: u16 = 23632;
+
+pub(super) struct Fixture<'a> {
+    pub(super) admin: Http,
+    pub(super) host: String,
+    dir: &'a Path,
+    receiver: &'a TcpListener,
+    _broker: Broker,
+}
+
+/// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup.
+pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
+    let (release, host) = (format!("v0.{minor}"), format!("127.0.2.{minor}"));
+    let receiver = TcpListener::bind((host.as_str(), RECEIVER_PORT)).unwrap();
+    receiver.set_nonblocking(true).unwrap();
+
+    for is_finalized in [false, true] {
+        let dir = unpack(&release);
+        let mut fixture = Fixture::start(dir.path(), &host, &receiver).await;
+        // A release's feature level is its minor version.
+        let level = format!(r#""level":{minor}"#);
+        fixture
+            .admin
+            .until(200, &level, "GET /api/v1/cluster/features")
+            .await;
+        if is_finalized {
+            let latest = format!(r#""level":{}"#, FeatureLevel::LATEST);
+            fixture
+                .admin
+                .until(200, &latest, "POST /admin/v1/cluster/finalize")
+                .await;
+            drop(fixture);
+            fixture = Fixture::start(dir.path(), &host, &receiver).await;
+        }
+        let placement = fixture.admin.expect(200, "GET /api/v1/cluster/placement").await;
+        assert_eq!(
+            (&placement["replicas"], &placement["rebuildAfterSeconds"]),
+            (&json!(1), &json!(420)),
+            "{placement}"
+        );
+        check(&fixture).await;
+    }
+
+    let dir = unpack(&release);
+    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
+    let mut restore = command(&host);
+    restore.current_dir(&dir);
+    run(restore.args(["restore", "saved/backup", "--config", "node.toml"])).unwrap();
+    check(&Fixture::start(dir.path(), &host, &receiver).await).await;
+}
+
+fn command(host: &str) -> Command {
+    let mut command = laneway();
+    command
+        .env("LANEWAY_LISTEN", "127.0.0.1:0")
+        .env("LANEWAY_TYO_LISTEN", format!("{host}:{TYO_PORT}"))
+        .env("LANEWAY_NODES", format!("1={host}:{PEER_PORT}"))
+        // The node ignores the downtime and counts on from the fixture's time, so today's date does not matter.
+        .env("LANEWAY_CLOCK_JUMP_MS_MAX", "60000");
+    command
+}
+
+impl<'a> Fixture<'a> {
+    async fn start(dir: &'a Path, host: &str, receiver: &'a TcpListener) -> Self {
+        let broker = Broker::serve_as(command(host), &dir.join("node.toml"), &dir.join("data"), &[]);
+        let admin = Http::new(&broker.url, saved(dir, "admin.token").trim());
+        admin.until(200, "", "GET /readyz").await;
+        Self {
+            admin,
+            host: host.to_owned(),
+            dir,
+            receiver,
+            _broker: broker,
+        }
+    }
+
+    pub(super) fn saved(&self, file: &str) -> String {
+        saved(self.dir, file).trim().to_owned()
+    }
+
+    pub(super) fn saved_json(&self, file: &str) -> Value {
+        serde_json::from_str(&self.saved(file)).unwrap()
+    }
+
+    /// A client with a saved API key.
+    pub(super) fn holder(&self, key: &str) -> Http {
+        Http::new(&self.admin.url, &self.saved(&format!("{key}.token")))
+    }
+
+    /// Receives and acknowledges `count` messages, and checks that no other is left.
+    pub(super) async fn drain(&self, queue: &str, count: usize) -> Vec<Value> {
+        let mut messages = Vec::new();
+        while messages.len() < count {
+            let line = format!(r#"POST /v1/queues/{queue}/receive {{"maxMessages":100}}"#);
+            let batch = self.admin.until(200, "receipt", &line).await;
+            for message in batch["messages"].as_array().unwrap() {
+                self.ack(queue, message).await;
+                messages.push(message.clone());
+            }
+        }
+        let left = self
+            .admin
+            .expect(200, &format!("GET /v1/queues/{queue}/messages"))
+            .await;
+        assert_eq!(left["messages"], json!([]), "{queue}");
+        messages
+    }
+
+    pub(super) async fn ack(&self, queue: &str, message: &Value) {
+        let line = format!(
+            "POST /v1/queues/{queue}/ack {}",
+            json!({"receipts": [message["receipt"]]})
+        );
+        assert_eq!(self.admin.expect(200, &line).await["results"][0]["ok"], true);
+    }
+
+    /// Resumes the queue's webhook and takes its delivery to `target`. Returns the headers, named in lower case, and the body.
+    pub(super) async fn resume_webhook(
+        &self,
+        queue: &str,
+        target: &str,
+    ) -> (BTreeMap<String, String>, String) {
+        let path = format!("/v1/queues/{queue}/subscriptions");
+        let listed = self.admin.expect(200, &format!("GET {path}")).await;
+        let id = &column(&listed["subscriptions"], "id")[0];
+        self.admin
+            .expect(200, &format!(r#"PATCH {path}/{id} {{"paused":false}}"#))
+            .await;
+
+        // Topics retry their own deliveries to the same receiver.
+        let (mut request, head) = eventually(|| {
+            let (stream, _) = self.receiver.accept().ok()?;
+            stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
+            let mut request = BufReader::new(stream);
+            let lines = (&mut request).lines().map_while(Result::ok);
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            (*head.first()? == format!("POST {target} HTTP/1.1")).then_some((request, head))
+        });
+        let headers = head.iter().filter_map(|line| line.split_once(": "));
+        let headers: BTreeMap<_, _> = headers
+            .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
+            .collect();
+        let mut body = String::new();
+        (&mut request)
+            .take(headers["content-length"].parse().unwrap())
+            .read_to_string(&mut body)
+            .unwrap();
+        request
+            .get_mut()
+            .write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
+            .unwrap();
+        (headers, body)
+    }
+}
+
+fn saved(dir: &Path, file: &str) -> String {
+    std::fs::read_to_string(dir.join("saved").join(file)).unwrap()
+}
+
+pub(super) fn column(rows: &Value, field: &str) -> Vec<String> {
+    let rows = rows.as_array().unwrap().iter();
+    rows.map(|row| row[field].as_str().unwrap().to_owned()).collect()
+}
