@@ -67,8 +67,19 @@ impl<S: Scenario> Run<S> {
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error. The seed chooses the faults.
-pub(crate) async fn run<S: Scenario>(binary: &Path, settings: Settings, seed: u64, dir: &Path) -> Result<()> {
+///
+/// Node 1 runs `older` if that is given, which keeps the cluster at its feature level, as in a rolling upgrade.
+pub(crate) async fn run<S: Scenario>(
+    binary: &Path,
+    older: Option<&Path>,
+    settings: Settings,
+    seed: u64,
+    dir: &Path,
+) -> Result<()> {
     let mut nodes = Nodes::new(dir, binary, 3, settings)?;
+    older
+        .unwrap_or(binary)
+        .clone_into(&mut nodes.options_mut(1)?.binary);
     nodes.start_all()?;
     nodes.ready_all(READY_MAX).await?;
     let run = Run::<S> {

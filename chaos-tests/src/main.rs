@@ -156,6 +156,9 @@ struct MatrixCommand {
 struct ScenarioArgs {
     #[command(flatten)]
     common: Common,
+    /// Run this binary of the previous release on one of the nodes.
+    #[arg(long, value_name = "PATH")]
+    older_binary: Option<PathBuf>,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -324,9 +327,27 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
         Command::Cluster(args) => run_cluster(&args),
         Command::Matrix(args) => run_matrix(&args),
         Command::Messages(args) => run_messages(&args.common, &args.options, args.run),
-        Command::State(args) => run_scenario("state", state::run, &args.common, args.run),
-        Command::Jobs(args) => run_scenario("jobs", jobs::run, &args.common, args.run),
-        Command::Topics(args) => run_scenario("topics", topics::run, &args.common, args.run),
+        Command::State(args) => run_scenario(
+            "state",
+            state::run,
+            &args.common,
+            args.older_binary.as_deref(),
+            args.run,
+        ),
+        Command::Jobs(args) => run_scenario(
+            "jobs",
+            jobs::run,
+            &args.common,
+            args.older_binary.as_deref(),
+            args.run,
+        ),
+        Command::Topics(args) => run_scenario(
+            "topics",
+            topics::run,
+            &args.common,
+            args.older_binary.as_deref(),
+            args.run,
+        ),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
@@ -422,9 +443,15 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
     if args.matrix.is_smoke() {
         let storage = StorageArgs { tight_storage: true };
         run_messages(&args.common, &messages::Options::SMOKE, RunArgs { seed, storage })?;
-        run_scenario("state", state::run, &args.common, RunArgs { seed, storage })?;
-        run_scenario("jobs", jobs::run, &args.common, RunArgs { seed, storage })?;
-        run_scenario("topics", topics::run, &args.common, RunArgs { seed, storage })?;
+        run_scenario("state", state::run, &args.common, None, RunArgs { seed, storage })?;
+        run_scenario("jobs", jobs::run, &args.common, None, RunArgs { seed, storage })?;
+        run_scenario(
+            "topics",
+            topics::run,
+            &args.common,
+            None,
+            RunArgs { seed, storage },
+        )?;
     }
     Ok(passed && all_there)
 }
@@ -439,13 +466,16 @@ fn run_messages(common: &Common, options: &messages::Options, run: RunArgs) -> a
 
 fn run_scenario(
     name: &str,
-    scenario: impl AsyncFnOnce(&Path, Settings, u64, &Path) -> anyhow::Result<()>,
+    scenario: impl AsyncFnOnce(&Path, Option<&Path>, Settings, u64, &Path) -> anyhow::Result<()>,
     common: &Common,
+    older: Option<&Path>,
     run: RunArgs,
 ) -> anyhow::Result<bool> {
     say(format_args!("{name} {run}"));
+    let older = older.map(broker).transpose()?;
     in_folder(common, |dir, binary| {
-        until_stopped(THREADS, scenario(&binary, run.storage.settings(), run.seed, dir)).map(|()| true)
+        let work = scenario(&binary, older.as_deref(), run.storage.settings(), run.seed, dir);
+        until_stopped(THREADS, work).map(|()| true)
     })
 }
 

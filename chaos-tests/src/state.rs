@@ -47,6 +47,12 @@ impl Scenario for State {
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error. The seed chooses the faults.
-pub async fn run(binary: &Path, settings: Settings, seed: u64, dir: &Path) -> Result<()> {
-    harness::run::<State>(binary, settings, seed, dir).await
+pub async fn run(
+    binary: &Path,
+    older: Option<&Path>,
+    settings: Settings,
+    seed: u64,
+    dir: &Path,
+) -> Result<()> {
+    harness::run::<State>(binary, older, settings, seed, dir).await
 }

@@ -78,8 +78,14 @@ impl Scenario for Topics {
 }
 
 /// Runs in the empty folder `dir`. Any violation is an error. The seed chooses the faults.
-pub async fn run(binary: &Path, settings: Settings, seed: u64, dir: &Path) -> Result<()> {
-    harness::run::<Topics>(binary, settings, seed, dir).await
+pub async fn run(
+    binary: &Path,
+    older: Option<&Path>,
+    settings: Settings,
+    seed: u64,
+    dir: &Path,
+) -> Result<()> {
+    harness::run::<Topics>(binary, older, settings, seed, dir).await
 }
 
 async fn fan_out(run: &Run, is_fifo: bool, counts: &Counts) -> Result<()> {
