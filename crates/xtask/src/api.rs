@@ -1,4 +1,6 @@
 //! Compares the public Rust API with the previous release. The rules are in docs/upgrading.md.
+//!
+//! That release passed the same check, so it has the items of the releases before it.
 
 mod listing;
 

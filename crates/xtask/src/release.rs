@@ -1,23 +1,19 @@
-//! The previous release, taken from git history, and the rolling upgrade from it.
+//! The previous release, taken from git history, and the upgrade from it.
+
+mod upgrade;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use clap::Args;
 
+pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
 use crate::repo::{self, run};
 
-/// Release 0.2.
-pub(crate) const PREVIOUS: &str = "3da7454";
-
-#[derive(Debug, Args)]
-pub(crate) struct UpgradeArgs {
-    /// A binary of the previous release, instead of building one.
-    #[arg(long, value_name = "PATH")]
-    from_binary: Option<PathBuf>,
-}
+/// The commit of the previous release.
+pub(crate) const PREVIOUS: &str = "199637ab";
+const PREVIOUS_VERSION: &str = "0.3.0";
 
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {
@@ -41,25 +37,25 @@ pub(crate) fn source() -> Result<PathBuf> {
     Ok(root)
 }
 
-pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
-    let older = args.from_binary.map_or_else(build, Ok)?;
-    let mut chaos = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
-    chaos.args(["upgrade", "--from-binary"]).arg(older);
-    run(chaos.arg("--binary").arg(repo::release_binary()?))
+/// The previous release's `laneway`, optimized.
+fn binary() -> Result<PathBuf> {
+    program("release/laneway", "--release --package laneway-server")
 }
 
-fn build() -> Result<PathBuf> {
+/// The path of one of the previous release's programs. It is built only if it is missing, because its source never changes.
+fn program(path_in_target: &str, build_options: &str) -> Result<PathBuf> {
     let root = source()?;
-    let mut cargo = repo::cargo();
-    cargo.args([
-        "build",
-        "--release",
-        "--locked",
-        "--package",
-        "laneway-server",
-        "--target-dir",
-        "target",
-    ]);
-    run(cargo.current_dir(&root))?;
-    Ok(root.join("target/release/laneway"))
+    let path = root.join("target").join(path_in_target);
+    if !path.exists() {
+        let mut cargo = repo::cargo();
+        cargo.args(["build", "--locked", "--target-dir", "target"]);
+        run(cargo.args(build_options.split(' ')).current_dir(&root))?;
+    }
+    Ok(path)
+}
+
+/// Whether `binary` is the previous release, and not an earlier one.
+fn is_previous(binary: &Path) -> Result<bool> {
+    let version = repo::output(Command::new(binary).arg("--version"))?;
+    Ok(version.split_whitespace().any(|word| word == PREVIOUS_VERSION))
 }

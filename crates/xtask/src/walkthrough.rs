@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use laneway_rig::{port_is_free, wait_for};
 
 use crate::broker::scratch;
 use crate::repo::{self, say};
@@ -23,6 +24,7 @@ const PAGES: [&str; 5] = [
 
 /// Ports that their commands need: of one node, of three, and of three for each other.
 const PORTS: [u16; 6] = [6632, 6633, 6634, 7632, 7633, 7634];
+const PORT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Comment before a block that is not run.
 const SKIP: &str = "<!-- walkthrough: skip -->";
@@ -41,19 +43,31 @@ struct Block {
 
 /// Runs the blocks; fails when one exits with an error or prints something else than the page shows.
 pub(crate) fn run_all(show: bool) -> Result<()> {
-    for port in PORTS {
-        if let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            bail!("port {port} is needed: {error}");
-        }
-    }
-    PAGES.into_iter().try_for_each(|page| run_page(page, show))
+    let wrong = wrong_blocks(&repo::root(), &PAGES, &repo::release_binary()?, show)?;
+    ensure!(wrong.is_empty(), "these blocks went wrong: {}", wrong.join(", "));
+    Ok(())
 }
 
-fn run_page(page: &str, show: bool) -> Result<()> {
-    let blocks = blocks(&repo::read(Path::new(page))?);
-    let folder = scratch("walkthrough")?;
-    let outputs = run_blocks(&blocks, &folder)?;
-    let mut wrong = 0;
+/// Runs pages of the tree at `root` with `program` as `laneway`. Returns the blocks that went wrong, as `page:line`.
+pub(crate) fn wrong_blocks(root: &Path, pages: &[&str], program: &Path, show: bool) -> Result<Vec<String>> {
+    let mut wrong = Vec::new();
+    for page in pages {
+        // The nodes of a page that went wrong may still be ending.
+        let busy = || PORTS.into_iter().find(|port| !port_is_free(*port));
+        wait_for(PORT_WAIT_MAX, || busy().is_none().then_some(()));
+        if let Some(port) = busy() {
+            bail!("port {port} is needed, and is in use");
+        }
+        wrong.extend(run_page(root, page, program, show)?);
+    }
+    Ok(wrong)
+}
+
+fn run_page(root: &Path, page: &str, program: &Path, show: bool) -> Result<Vec<String>> {
+    let blocks = blocks(&repo::read(&root.join(page))?);
+    let folder = scratch(&format!("walkthrough-{}", page.replace('/', "-")))?;
+    let outputs = run_blocks(&blocks, program, &folder)?;
+    let mut wrong = Vec::new();
     for (at, block) in blocks.iter().enumerate() {
         let output = outputs.get(at);
         let differs = difference(block, output);
@@ -63,19 +77,20 @@ fn run_page(page: &str, show: bool) -> Result<()> {
         }
         if let Some(text) = differs {
             say(format_args!("{page}:{}: {text}", block.line));
-            wrong += 1;
+            wrong.push(format!("{page}:{}", block.line));
         }
     }
-    if wrong > 0 {
+    if wrong.is_empty() {
+        fs::remove_dir_all(&folder)?;
+        say(format_args!(
+            "walk-through: {} blocks as {page} shows them",
+            blocks.len()
+        ));
+    } else {
         let log = fs::read_to_string(folder.join("stderr.log")).unwrap_or_default();
-        bail!("{wrong} block(s) of {page} went wrong; standard error:\n{log}");
+        say(format_args!("standard error, in {}:\n{log}", folder.display()));
     }
-    fs::remove_dir_all(&folder)?;
-    say(format_args!(
-        "walk-through: {} blocks as {page} shows them",
-        blocks.len()
-    ));
-    Ok(())
+    Ok(wrong)
 }
 
 struct Output {
@@ -84,12 +99,12 @@ struct Output {
 }
 
 /// All blocks in one bash, so that variables and background processes live on.
-fn run_blocks(blocks: &[Block], folder: &Path) -> Result<Vec<Output>> {
+fn run_blocks(blocks: &[Block], program: &Path, folder: &Path) -> Result<Vec<Output>> {
     let script = folder.join("blocks.sh");
     fs::write(&script, script_text(blocks))?;
     let errors = fs::File::create(folder.join("stderr.log"))?;
     let output_path: PathBuf = folder.join("stdout.log");
-    let mut path = write_programs(folder)?.into_os_string();
+    let mut path = write_programs(program, folder)?.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let mut shell = Command::new("bash")
@@ -118,7 +133,7 @@ fn script_text(blocks: &[Block]) -> String {
 
 /// `laneway` and `cargo` for the blocks. They run outside of the repository, so cargo is told where the manifest is. A program, not a shell
 /// function, so that `$!` is the broker.
-fn write_programs(folder: &Path) -> Result<PathBuf> {
+fn write_programs(program: &Path, folder: &Path) -> Result<PathBuf> {
     let bin = folder.join("bin");
     fs::create_dir_all(&bin)?;
     let cargo = repo::cargo().get_program().to_string_lossy().into_owned();
@@ -127,7 +142,7 @@ fn write_programs(folder: &Path) -> Result<PathBuf> {
         "#!/bin/sh\ntask=$1\nshift\nexec '{cargo}' \"$task\" --manifest-path '{}' \"$@\"\n",
         manifest.display()
     );
-    std::os::unix::fs::symlink(repo::release_binary()?, bin.join("laneway"))?;
+    std::os::unix::fs::symlink(program, bin.join("laneway"))?;
     let path = bin.join("cargo");
     fs::write(&path, text)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;

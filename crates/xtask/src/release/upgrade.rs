@@ -1,0 +1,167 @@
+//! Checks this tree against the previous release: a rolling upgrade, and that release's own outside checks.
+
+mod ctl;
+mod libraries;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
+
+use crate::broker::scratch;
+use crate::release::{self, PREVIOUS_VERSION};
+use crate::repo::{self, run, say};
+use crate::walkthrough;
+
+/// The differences that are no faults, because they correct a wrong result or close a security hole. Each has the check
+/// that finds it, the name under which it is reported, and the reason. A new release starts with an empty list.
+const CORRECTIONS: &[(Check, &str, &str)] = &[];
+
+/// The pages of the previous release whose `sh` blocks are a whole example.
+const PAGES: [&str; 6] = [
+    "README.md",
+    "docs/message-queues.md",
+    "docs/jobs.md",
+    "docs/topics.md",
+    "docs/state.md",
+    "docs/stuck-lanes.md",
+];
+
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    /// A binary of the previous release, instead of building one. One of an earlier release leaves out `ctl` and `mixed`.
+    #[arg(long, value_name = "PATH")]
+    from_binary: Option<PathBuf>,
+    /// Only these checks [default: all].
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Check>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Check {
+    /// The examples of the previous release's manual.
+    Manual,
+    /// Its `ctl` as the client of today's broker, and its documented commands with today's `ctl`.
+    Ctl,
+    /// Its libraries' scenarios.
+    Libraries,
+    /// A rolling upgrade under load, a rollback and a finalization.
+    Rolling,
+    /// The chaos tests of state, jobs and topics, with one of the three nodes on the previous release.
+    Mixed,
+}
+
+/// Runs every chosen check, also after one has failed.
+pub(crate) fn test_upgrade(args: UpgradeArgs) -> Result<()> {
+    let newer = repo::release_binary()?;
+    let older = || match &args.from_binary {
+        Some(path) => path
+            .canonicalize()
+            .with_context(|| format!("no binary {}", path.display())),
+        None => release::binary(),
+    };
+    let mut faults = Vec::new();
+    for &check in Check::value_variants() {
+        if !args.only.is_empty() && !args.only.contains(&check) {
+            continue;
+        }
+        let (name, started) = (format!("{check:?}").to_lowercase(), Instant::now());
+        if matches!(check, Check::Ctl | Check::Mixed) && !release::is_previous(&older()?)? {
+            say(format_args!(
+                "=== {name} is left out: it needs a binary of {PREVIOUS_VERSION}"
+            ));
+            continue;
+        }
+        say(format_args!("=== {name}"));
+        let differences = match check {
+            Check::Manual => compare_examples(&newer),
+            Check::Ctl => compare_ctl(&older()?, &newer),
+            Check::Libraries => libraries::compare(&newer),
+            Check::Rolling => roll(&older()?, &newer).map(|()| Vec::new()),
+            Check::Mixed => mix(&older()?, &newer).map(|()| Vec::new()),
+        };
+        let found = match differences {
+            Ok(differences) => unexplained(check, &differences, CORRECTIONS),
+            Err(error) => vec![format!("{error:#}")],
+        };
+        let (count, seconds) = (found.len(), started.elapsed().as_secs());
+        say(format_args!("=== {name}: {count} fault(s), {seconds} s"));
+        faults.extend(found.iter().map(|fault| format!("{name}: {fault}")));
+    }
+    ensure!(
+        faults.is_empty(),
+        "programs for release {PREVIOUS_VERSION} may break:\n{}",
+        faults.join("\n")
+    );
+    Ok(())
+}
+
+/// The differences that no correction explains, and the corrections that explain none.
+fn unexplained(check: Check, differences: &[String], corrections: &[(Check, &str, &str)]) -> Vec<String> {
+    let mut faults = differences.to_vec();
+    for (_, name, reason) in corrections.iter().filter(|(of, ..)| *of == check) {
+        if differences.iter().any(|difference| difference == name) {
+            say(format_args!("{name} differs on purpose: {reason}"));
+            faults.retain(|fault| fault != name);
+        } else {
+            faults.push(format!("{name} is listed as a correction, and does not differ"));
+        }
+    }
+    faults
+}
+
+fn roll(older: &Path, newer: &Path) -> Result<()> {
+    let mut chaos = Command::new(repo::binary("chaos-tests", "chaos", &[])?);
+    chaos.args(["upgrade", "--from-binary"]).arg(older);
+    run(chaos.arg("--binary").arg(newer))
+}
+
+fn mix(older: &Path, newer: &Path) -> Result<()> {
+    let program = repo::binary("chaos-tests", "chaos", &[])?;
+    ["state", "jobs", "topics"].into_iter().try_for_each(|scenario| {
+        let mut chaos = Command::new(&program);
+        chaos.args([scenario, "--older-binary"]).arg(older);
+        run(chaos.arg("--binary").arg(newer))
+    })
+}
+
+fn compare_examples(program: &Path) -> Result<Vec<String>> {
+    walkthrough::wrong_blocks(&release::source()?, &PAGES, program, false)
+}
+
+fn compare_ctl(older: &Path, newer: &Path) -> Result<Vec<String>> {
+    let mut differences = ctl::compare(&release::source()?, older, newer)?;
+    // The examples again, through a `laneway` whose `ctl` is the old one.
+    let folder = scratch("upgrade")?;
+    let (mixed, older, newer) = (folder.join("laneway"), older.display(), newer.display());
+    let script = format!("#!/bin/sh\n[ \"$1\" = ctl ] && exec '{older}' \"$@\"\nexec '{newer}' \"$@\"\n");
+    fs::write(&mixed, script)?;
+    fs::set_permissions(&mixed, fs::Permissions::from_mode(0o755))?;
+    let blocks = compare_examples(&mixed)?;
+    differences.extend(blocks.iter().map(|block| format!("{block} with the old ctl")));
+    fs::remove_dir_all(folder)?;
+    Ok(differences)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn correction_explains_only_its_own_difference_and_must_occur() {
+        let corrections = [
+            (Check::Manual, "a.md:1", "it was wrong"),
+            (Check::Manual, "a.md:2", "it was wrong"),
+            (Check::Ctl, "a.md:10", "it was wrong"),
+        ];
+        let differences = ["a.md:1", "a.md:10"].map(str::to_owned);
+        assert_eq!(
+            unexplained(Check::Manual, &differences, &corrections),
+            ["a.md:10", "a.md:2 is listed as a correction, and does not differ"]
+        );
+    }
+}
