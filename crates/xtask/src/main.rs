@@ -47,9 +47,10 @@ enum Task {
     LintScripts,
     /// Compares the public Rust API of the published crates with the previous release. Needs the git history.
     Api,
-    /// Upgrades three nodes under load from the previous release to this tree, rolls back, upgrades again and finalizes.
+    /// Runs the previous release's examples, `ctl` and library scenarios against this tree, and upgrades three nodes from it
+    /// under load.
     ///
-    /// Builds both versions, so it is not part of CI.
+    /// Builds both versions, so it is not part of CI. Needs what `walkthrough` and `libraries` need.
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
