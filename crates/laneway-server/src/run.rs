@@ -26,6 +26,9 @@ use crate::tyo::TyoListener;
 /// File descriptors wanted: one per client connection, and the node's files.
 pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
 
+/// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again or ends.
+const IDLE_THREAD_MAX: Duration = Duration::from_secs(1);
+
 /// How often the node is asked whether its log still works.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -49,7 +52,10 @@ pub(crate) fn run_and_notify(
 ) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_keep_alive(IDLE_THREAD_MAX)
+        .build();
     runtime
         .context("cannot start the runtime")?
         .block_on(serve_with_tracing(

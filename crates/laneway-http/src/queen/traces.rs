@@ -122,6 +122,7 @@ pub(crate) async fn by_name(gateway: Gateway, request: Request) -> Result<Respon
 
 pub(crate) async fn names(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let pagination = pagination(&request)?;
+    let _memory = laneway_node::budget::reserve_for_listing().await?;
     let (total, names) = gateway
         .node
         .trace_names(pagination.offset, pagination.limit)

@@ -69,8 +69,8 @@ fn stalled_bodies_are_refused_on_every_route() {
 #[test]
 fn slow_readers_are_refused() {
     let table = Table::read();
-    let node = Node::with_fixtures(&table, "setup large");
     for route in table.charging("slow-readers") {
+        let node = Node::with_fixtures(&table, "setup large");
         let leased = node.prepare_essentials();
         let mut readers: Vec<_> = (0..64).map(|_| node.send(&node.sample(route))).collect();
         let statuses: Vec<_> = readers.iter().map(status).collect();

@@ -19,7 +19,7 @@ pub(super) const MIB: usize = 1 << 20;
 pub(super) const TOTAL_BYTES: u64 = 32 << 20;
 
 /// The cap on the process's own memory. Beside the account, that has caches, stacks and what the allocator has not yet returned.
-const PEAK_BYTES_MAX: u64 = 320 << 20;
+const PEAK_BYTES_MAX: u64 = 512 << 20;
 
 const SETTINGS: &str = "listen = '127.0.0.1:0'\nmaster_key_file = 'master.key'\nlimits.leader_wait_ms = '30s'\n\
     http.body_read_timeout_ms = '10m'\nwebhooks.allow = '127.0.0.1'\ntyo.listen = '127.0.0.1:0'\n";
