@@ -39,7 +39,9 @@ impl StateOp {
     fn result_bytes(&self) -> u64 {
         match (&self.operation.action, self.fetch) {
             (Action::Holders, _) => PERMITS_MAX * ROW_BYTES,
-            (Action::Acquire { limit, .. }, _) => u64::from(*limit) * ROW_BYTES,
+            (Action::Acquire { limit, .. } | Action::AcquireCounted { limit, .. }, _) => {
+                u64::from(*limit) * ROW_BYTES
+            }
             // A put without a condition is never refused.
             (_, Fetch::Nothing) | (Action::Put { expect: None, .. }, Fetch::IfRefused) => 0,
             (_, fetch) => row_bytes(self.operation.key.kind(), fetch),
