@@ -249,7 +249,10 @@ async fn only_the_clusters_admins_set_quotas_and_see_all_projects() {
     let trail = shop.expect(200, "GET /v1/audit?action=quota.set").await;
     assert_eq!(
         column(&trail["events"], "detail"),
-        ["queues=default", "queues=5 lanes=7 storedBytes=1024"]
+        [
+            "queues=default",
+            "queues=5 lanes=7 storedBytes=1024 scheduleRunsPerMinute=9"
+        ]
     );
 }
 
