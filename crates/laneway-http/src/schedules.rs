@@ -44,11 +44,10 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &["limit", "cursor", "queue"]).await?;
     let (caller, schedules) = (call.caller(), call.gateway.node.schedules());
-    let queue = call.query.text("queue");
-    let is_listed = |definition: &Definition| {
-        caller.can_access(&definition.queue) && queue.is_none_or(|queue| queue == definition.queue)
-    };
-    let page = schedules.list(caller.project(), &call.page()?, is_listed).await?;
+    let (queue, is_listed) = (call.query.text("queue"), |queue: &str| caller.can_access(queue));
+    let page = schedules
+        .list(caller.project(), queue, &call.page()?, is_listed)
+        .await?;
     let mut response = wire::SchedulePage::default();
     response.schedules = page
         .items

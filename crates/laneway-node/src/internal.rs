@@ -31,7 +31,7 @@ pub use crate::unsettled::Unsettled;
 /// Messages that are sent at set times.
 pub mod schedules {
     pub use crate::schedules::{
-        Change, Content, Definition, Delivered, Missed, Schedule, Schedules, Times, Totals,
+        Change, Content, Definition, Delivered, Missed, Schedule, Schedules, Times, Totals, check_cron,
     };
 }
 

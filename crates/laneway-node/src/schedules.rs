@@ -2,9 +2,13 @@
 //!
 //! Definitions are in the catalog, whose leader runs them. Their progress is in the state store, so a run writes nothing to
 //! the catalog. A run is stored once even if two nodes send it: see [`delivery`].
+//!
+//! Two destinations cannot compare their runs, so a change of the destination divides the times between them. A runner sends a run
+//! only if a quorum confirmed its definition after the run fell due, and a new destination starts only after its change has committed.
 
 mod definition;
 mod delivery;
+mod index;
 mod progress;
 pub(crate) mod rates;
 mod runner;
@@ -13,8 +17,8 @@ mod tests;
 mod timing;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -27,7 +31,9 @@ use laneway_storage::codec;
 pub use self::definition::{Content, Definition, Missed, Times};
 use self::definition::{Stored, check_name, key_of, project_of};
 pub use self::delivery::Delivered;
+use self::index::Index;
 use self::timing::Timing;
+pub use self::timing::check_cron;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
@@ -42,6 +48,9 @@ const CLUSTER_BYTES_MAX: usize = 128 << 20;
 
 const NEXT_RUNS: usize = 5;
 
+/// A definition with a new destination is stored with its start this far ahead, until [`Schedules::start`] sets the real one.
+const HOLD_SECONDS: u64 = 60;
+
 /// See [`crate::Node::schedules`]. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Schedules {
@@ -49,6 +58,9 @@ pub struct Schedules {
     messages: Arc<Messages>,
     registry: Registry,
     counters: Arc<Counters>,
+    index: Arc<Mutex<Index>>,
+    /// The second in which the runner last began a successful linearizable read of the definitions.
+    confirmed: Arc<tokio::sync::Mutex<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -99,6 +111,8 @@ impl Schedules {
             messages,
             registry: Registry { router },
             counters: Arc::default(),
+            index: Arc::default(),
+            confirmed: Arc::default(),
         }
     }
 
@@ -124,13 +138,22 @@ impl Schedules {
             content: Bytes::new(),
             created: now,
             updated: now,
-            since: self.now_seconds(),
+            since: now.0 / 1_000_000,
         };
         new.content = Box::pin(self.check_and_seal(&new, content)).await?;
         loop {
             let entry = self.entry(key).await?;
             let (mut stored, mut change) = (new.clone(), Change::Created);
-            if let Some(old) = entry.as_ref().map(Stored::of).transpose()? {
+            let old = entry.as_ref().map(Stored::of).transpose()?;
+            // An expression that an earlier release accepted must not keep its schedule from being paused or edited.
+            if let Times::Cron(text) = &new.definition.times
+                && old
+                    .as_ref()
+                    .is_none_or(|old| old.definition.times != new.definition.times)
+            {
+                timing::check_steps(text)?;
+            }
+            if let Some(old) = old {
                 authorize(&old.definition)?;
                 if old.definition == new.definition
                     && is_sealed(&old.content) == is_sealed(&new.content)
@@ -139,8 +162,11 @@ impl Schedules {
                     return Ok((self.describe(old).await, Change::Nothing));
                 }
                 (stored.id, stored.created, change) = (old.id, old.created, Change::Replaced);
+                (stored.updated, stored.since) = (self.now(), self.now_seconds());
                 if new.definition.continues(&old.definition) {
                     stored.since = old.since;
+                } else if !new.definition.has_destination_of(&old.definition) {
+                    stored.since += HOLD_SECONDS;
                 }
             }
             let value = codec::encode(&stored);
@@ -148,9 +174,31 @@ impl Schedules {
             self.lanes.quotas.admit_schedule(project, name, &new.definition)?;
             let revision = entry.map_or(0, |entry| entry.revision);
             if self.write(key, Some(value.into()), revision).await? {
+                // The change is committed. If this fails, the runner starts it.
+                if let Ok(Some(started)) = self.start(key).await {
+                    stored = started;
+                }
                 return Ok((self.describe(stored).await, change));
             }
         }
+    }
+
+    /// Starts a held definition from now, which is later than every run that the previous one can still send.
+    ///
+    /// Returns it unless it was not held, or has changed meanwhile.
+    async fn start(&self, key: u128) -> Result<Option<Stored>, RequestError> {
+        let Some(entry) = self.registry.get(SCHEDULES, key) else {
+            return Ok(None);
+        };
+        let mut stored = Stored::of(&entry)?;
+        if !stored.is_held() {
+            return Ok(None);
+        }
+        stored.updated = self.now();
+        stored.since = stored.updated.0 / 1_000_000;
+        let value = codec::encode(&stored);
+        let is_written = self.write(key, Some(value.into()), entry.revision).await?;
+        Ok(is_written.then_some(stored))
     }
 
     pub async fn get<E: From<RequestError>>(
@@ -163,27 +211,31 @@ impl Schedules {
         Ok(self.describe(stored).await)
     }
 
-    /// The project's schedules that pass `filter`, by name.
+    /// The project's schedules by name: all or those of one `queue`, whose queues pass `filter`.
     pub async fn list(
         &self,
         project: &str,
+        queue: Option<&str>,
         page: &PageRequest,
-        filter: impl Fn(&Definition) -> bool,
+        filter: impl Fn(&str) -> bool,
     ) -> Result<Page<Schedule>, RequestError> {
         Box::pin(self.registry.sync(SCHEDULES)).await?;
-        let (own, mut found) = (project_of(key_of(project, "")), Vec::new());
-        for (key, entry) in self.registry.entries(SCHEDULES) {
-            if project_of(key) == own {
-                let stored = Stored::of(&entry)?;
-                if Some(&stored.name) > page.cursor.as_ref() && filter(&stored.definition) {
-                    found.push(stored);
-                }
-            }
-        }
-        found.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let mut found = {
+            let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+            index.update(&self.registry)?;
+            let listed = index.after(project, queue, page.cursor.as_deref().unwrap_or_default());
+            let allowed = listed.filter(|(_, queue)| filter(queue));
+            let entries = allowed.filter_map(|(key, _)| self.registry.get(SCHEDULES, key));
+            let wanted = entries
+                .take(page.limit as usize + 1)
+                .map(|entry| Stored::of(&entry));
+            wanted.collect::<Result<Vec<_>, _>>()?
+        };
         let has_more = found.len() > page.limit as usize;
         found.truncate(page.limit as usize);
         let next_cursor = found.last().filter(|_| has_more).map(|last| last.name.clone());
+        // A schedule may have got another queue since the index was updated.
+        found.retain(|stored| filter(&stored.definition.queue));
         let items = join_all(found.into_iter().map(|stored| self.describe(stored))).await;
         Ok(Page { items, next_cursor })
     }
@@ -238,10 +290,15 @@ impl Schedules {
             last_error = Some(error.message);
         }
         let mut next_runs = Vec::new();
+        let since = if stored.is_held() {
+            self.now_seconds()
+        } else {
+            stored.since
+        };
         if !stored.definition.paused
-            && let Ok(timing) = Timing::new(&stored.definition, stored.since)
+            && let Ok(timing) = Timing::new(&stored.definition, since)
         {
-            let runs = timing.after(self.now_seconds().max(stored.since));
+            let runs = timing.after(self.now_seconds().max(since));
             next_runs.extend(runs.take(NEXT_RUNS).map(wall_time));
         }
         Schedule {

@@ -62,11 +62,14 @@ impl fmt::Debug for Content {
 
 impl Definition {
     /// Whether the runs that `old` still owes are sent under this definition. Otherwise the schedule starts from now.
-    ///
-    /// The group and the unique key choose the partition, and only the old partition knows which runs it has stored.
     pub(super) fn continues(&self, old: &Self) -> bool {
         (&self.times, &self.time_zone, self.paused) == (&old.times, &old.time_zone, old.paused)
-            && (&self.queue, &self.lane) == (&old.queue, &old.lane)
+            && self.has_destination_of(old)
+    }
+
+    /// The group and the unique key choose the partition, and only the old partition knows which runs it has stored.
+    pub(super) fn has_destination_of(&self, old: &Self) -> bool {
+        (&self.queue, &self.lane) == (&old.queue, &old.lane)
             && (&self.group_id, &self.unique_key) == (&old.group_id, &old.unique_key)
     }
 }
@@ -90,6 +93,11 @@ pub(super) struct Stored {
 impl Stored {
     pub(super) fn of(entry: &Entry) -> Result<Self, RequestError> {
         codec::decode(&entry.value).map_err(|error| unreadable(&error))
+    }
+
+    /// Whether it waits for its start. Otherwise `since` is at most a second after `updated`.
+    pub(super) fn is_held(&self) -> bool {
+        self.since > self.updated.0 / 1_000_000 + 1
     }
 }
 

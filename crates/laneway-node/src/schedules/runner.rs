@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
 use laneway_core::registry::tables::SCHEDULES;
+use laneway_core::time::WallTime;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use tokio::sync::watch;
@@ -49,11 +50,20 @@ impl Schedules {
         // A task stops when its sender is dropped. Aborting it could leave a transaction prepared.
         let (mut wakers, mut tasks) = (BTreeMap::<u128, watch::Sender<()>>::new(), JoinSet::new());
         let (mut seen, mut synced) = (None, (self.now(), Instant::now()));
+        let mut leadership = Leadership::default();
         loop {
             sleep(POLL).await;
             while tasks.try_join_next().is_some() {}
-            if !self.lanes.replicas.leads(PartitionId::CATALOG) {
+            let term = self.leading_term();
+            if term != leadership.term {
                 (wakers, seen) = (BTreeMap::new(), None);
+                leadership = Leadership {
+                    term,
+                    began: self.lanes.router.peers.is_some().then(|| self.now()),
+                    serving_since,
+                };
+            }
+            if term.is_none() {
                 continue;
             }
             let revision = self.registry.revision(SCHEDULES);
@@ -76,19 +86,73 @@ impl Schedules {
                 } else if wakers.get(&key).is_none_or(|waker| waker.send(()).is_err()) {
                     let (waker, woken) = watch::channel(());
                     wakers.insert(key, waker);
-                    tasks.spawn(Driver::new(self.clone(), key, serving_since).run(woken));
+                    tasks.spawn(Driver::new(self.clone(), key, leadership).run(woken));
                 }
             }
         }
     }
+
+    /// The catalog's term, if this node believes that it leads.
+    fn leading_term(&self) -> Option<u64> {
+        let leadership = self.lanes.replicas.group(PartitionId::CATALOG)?.leadership();
+        leadership.is_self.then_some(leadership.term)
+    }
+
+    fn check_clock(&self) -> Result<(), RequestError> {
+        if self.lanes.replicas.clock.is_settled() {
+            return Ok(());
+        }
+        let message = "the clocks of the nodes have not been compared, or disagree";
+        Err(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::Retry,
+            message,
+        ))
+    }
+
+    /// `None` if it must be read again.
+    async fn load_progress(&self, stored: &Stored) -> Result<Option<Progress>, RequestError> {
+        let mut progress = Some(self.read_progress(stored.id).await?);
+        // A push that expects no progress would succeed a second time once the schedule is deleted.
+        if let Some(absent) =
+            progress.take_if(|progress| progress.version == 0 && stored.definition.lane.is_some())
+        {
+            progress = self.write_progress(stored.id, absent, None).await?;
+        }
+        // Progress is deleted after its definition. Without this, a deposed leader could start a deleted schedule over.
+        self.registry.sync(SCHEDULES).await?;
+        Ok(progress)
+    }
+
+    /// Waits until this node has every definition that was committed before `second` began. All runs of a second share one read.
+    async fn confirm(&self, second: u64) -> Result<(), RequestError> {
+        let mut confirmed = self.confirmed.lock().await;
+        if *confirmed < second {
+            let began = self.now_seconds();
+            self.registry.sync(SCHEDULES).await?;
+            *confirmed = began;
+        }
+        Ok(())
+    }
+}
+
+/// One period in which this node leads the catalog.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Leadership {
+    term: Option<u64>,
+    /// `None` if there is no other node that could have led before.
+    began: Option<WallTime>,
+    /// A run that was due before this second has been missed.
+    serving_since: u64,
 }
 
 /// Runs one schedule.
 pub(super) struct Driver {
     schedules: Schedules,
     key: u128,
-    /// A run that was due before this second has been missed.
-    serving_since: u64,
+    leadership: Leadership,
+    /// The queue to which a former leader that has stalled may still send a run. It must go on recognizing the repeat.
+    inherited_queue: Option<String>,
     /// The definition in use, and the revision of its entry.
     current: Option<(Stored, u64)>,
     /// `None` if it must be read.
@@ -99,11 +163,12 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(schedules: Schedules, key: u128, serving_since: u64) -> Self {
+    pub(super) fn new(schedules: Schedules, key: u128, leadership: Leadership) -> Self {
         Self {
             schedules,
             key,
-            serving_since,
+            leadership,
+            inherited_queue: None,
             current: None,
             progress: None,
             failures: 0,
@@ -142,10 +207,15 @@ impl Driver {
             None => None,
         };
         let Some((old, _)) = std::mem::replace(&mut self.current, new) else {
+            let first = self.current.as_ref().map(|(first, _)| first);
+            let inherited = first.filter(|first| Some(first.created) <= self.leadership.began);
+            self.inherited_queue = inherited.map(|first| first.definition.queue.clone());
             return Ok(());
         };
         let same = self.current.as_ref().filter(|(new, _)| new.id == old.id);
         if same.is_none_or(|(new, _)| new.definition.queue != old.definition.queue)
+            && self.inherited_queue.as_ref() != Some(&old.definition.queue)
+            && self.leadership.term == schedules.leading_term()
             && let Ok(Target::Messages(queue)) = schedules.target(&old).await
         {
             schedules.messages.forget_source(&queue, old.id).await;
@@ -164,6 +234,10 @@ impl Driver {
         let (schedules, Some((stored, revision))) = (self.schedules.clone(), self.current.clone()) else {
             return Ok(SLEEP_MAX);
         };
+        if stored.is_held() {
+            schedules.start(self.key).await?;
+            return Ok(Duration::ZERO);
+        }
         if let Some(content) = schedules.reseal(&stored).await {
             let value = codec::encode(&Stored { content, ..stored });
             schedules.write(self.key, Some(value.into()), revision).await?;
@@ -174,20 +248,10 @@ impl Driver {
             return Ok(SLEEP_MAX);
         }
         let Some(mut progress) = self.progress.take() else {
-            let progress = schedules.read_progress(stored.id).await?;
-            // Progress is deleted after its definition. Without this, a deposed leader could start a deleted schedule over.
-            schedules.registry.sync(SCHEDULES).await?;
-            self.progress = Some(progress);
+            self.progress = schedules.load_progress(&stored).await?;
             return Ok(Duration::ZERO);
         };
-        if !schedules.lanes.replicas.clock.is_settled() {
-            let message = "the clocks of the nodes have not been compared, or disagree";
-            return Err(RequestError::of(
-                ErrorClass::Unavailable,
-                ErrorCode::Retry,
-                message,
-            ));
-        }
+        schedules.check_clock()?;
         let timing = Timing::new(&stored.definition, stored.since)?;
         let (from, now) = (progress.through.max(stored.since), schedules.now());
         let next = timing.next(from).unwrap_or(u64::MAX);
@@ -198,7 +262,8 @@ impl Driver {
             return Ok(Duration::from_micros(wall_time(next).0 - now.0).min(SLEEP_MAX));
         }
         let now = now.0 / 1_000_000;
-        let was_outage = next < self.serving_since || now - next > LATE_SECONDS_MAX;
+        schedules.confirm(now).await?;
+        let was_outage = next < self.leadership.serving_since || now - next > LATE_SECONDS_MAX;
         let count = match stored.definition.missed {
             Missed::Latest if was_outage => 1,
             Missed::None if was_outage => {

@@ -116,6 +116,53 @@ fn repeats(cron: &Cron) -> bool {
     cron.pattern.hours.from_wildcard && cron.pattern.hours.step == 1
 }
 
+/// Checks an expression as a PUT does. `is_new` is false if the schedule already has it.
+pub fn check_cron(text: &str, zone_name: &str, is_new: bool) -> Result<(), RequestError> {
+    Timing::Cron(Box::new(cron(text)?), zone(zone_name)?).check()?;
+    if is_new { check_steps(text) } else { Ok(()) }
+}
+
+/// A step starts over in each period of its field, so `*/90` minutes would run every hour.
+pub(super) fn check_steps(text: &str) -> Result<(), RequestError> {
+    let periods = [
+        (7, "weekday"),
+        (12, "month"),
+        (31, "day"),
+        (24, "hour"),
+        (60, "minute"),
+        (60, "second"),
+    ];
+    for (field, (period, unit)) in text.split_whitespace().rev().zip(periods) {
+        let steps = field
+            .split(',')
+            .filter_map(|item| item.split_once('/')?.1.split('#').next());
+        if let Some(step) = steps
+            .filter_map(|step| step.parse::<u32>().ok())
+            .find(|step| *step > period)
+        {
+            return Err(invalid(format_args!(
+                "cron {text:?} has the step {step} in the {unit} field, which starts over after {period}; \
+                 for a fixed interval use every instead, such as \"every\": \"90m\""
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Croner reads `SUN` at the end of a range as 7, which would make `0-SUN` the whole week.
+fn with_sunday_ranges(text: &str) -> String {
+    let text = text.trim().to_uppercase();
+    let (others, weekdays) = text.rsplit_once(char::is_whitespace).unwrap_or(("", &text));
+    let mut fixed = format!("{others} ");
+    for item in weekdays.split_inclusive([',', '+']) {
+        match item.split_once("-SUN") {
+            Some((start, rest)) if start.parse() == Ok(0_u8) => fixed.extend([start, "-0", rest]),
+            _ => fixed.push_str(item),
+        }
+    }
+    fixed
+}
+
 fn cron(text: &str) -> Result<Cron, RequestError> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(invalid(format_args!(
@@ -124,7 +171,7 @@ fn cron(text: &str) -> Result<Cron, RequestError> {
     }
     // A sloppy range is a step from a start, such as `5/10`.
     let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true);
-    parser.build().parse(text).map_err(|error| {
+    parser.build().parse(&with_sunday_ranges(text)).map_err(|error| {
         if matches!(text.split_whitespace().count(), 5 | 6) {
             return invalid(format_args!("cron {text:?} is invalid: {}", error.to_string().escape_debug()));
         }

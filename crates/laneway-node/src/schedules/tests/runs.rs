@@ -5,14 +5,14 @@ use laneway_replica::seams::Seams;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::super::runner::Driver;
+use super::super::runner::{Driver, Leadership};
 use super::*;
 use crate::internal::Annotations;
 use crate::internal::test_util::{Cluster, eventually, grow, options};
 use crate::messages::{
     NewQueue, QueuePatch, QueueRef, QueueType, ReceiveRequest, SettleAction, SettleRequest,
 };
-use crate::{ConfigureRequest, FetchRead, FetchRequest, Node};
+use crate::{ClusterChange, ConfigureRequest, FetchRead, FetchRequest, Node};
 
 /// A wall clock that stands still until the test sets it, in seconds.
 #[derive(Debug)]
@@ -291,7 +291,9 @@ async fn several_runners_and_a_repeat_after_a_day_store_each_run_once() {
     }
     fixture.set(start + 50);
     for queue in ["q", "fifo", "lanes"].repeat(3) {
-        tokio::spawn(Driver::new(schedules.clone(), key_of("", queue), 0).run(woken.clone()));
+        tokio::spawn(
+            Driver::new(schedules.clone(), key_of("", queue), Leadership::default()).run(woken.clone()),
+        );
     }
     for queue in ["q", "fifo", "lanes"] {
         until_run(node, queue, start + 50).await;
@@ -395,4 +397,131 @@ async fn each_run_is_sent_once_through_a_split_and_failovers() {
         assert_eq!(found, Vec::from_iter(first..=end), "{queue}");
     }
     cluster.stop().await;
+}
+
+/// Replaces the definition of the schedule `q`.
+async fn replace(node: &Node, definition: Definition, meanwhile: impl Fn()) {
+    let authorize = |old: &Definition| {
+        meanwhile();
+        anybody(old)
+    };
+    let content = Content::default();
+    Box::pin(node.schedules().put(("", "q"), definition, &content, authorize))
+        .await
+        .unwrap();
+}
+
+/// Changes the entry of the schedule `q` without the checks of a PUT.
+async fn edit_stored(node: &Node, edit: impl FnOnce(&mut Stored)) {
+    let (mut stored, revision) = node.schedules().find("", "q").await.unwrap();
+    edit(&mut stored);
+    let value = Some(codec::encode(&stored).into());
+    assert_eq!(
+        node.schedules().write(key_of("", "q"), value, revision).await,
+        Ok(true)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_queue_gets_no_run_that_fell_due_while_the_put_was_slow() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (node, start) = (&fixture.node, fixture.now());
+    put(node, each_second("q")).await;
+    replace(node, each_second("fifo"), || fixture.set(start + 3)).await;
+    fixture.set(start + 4);
+    until_run(node, "q", start + 4).await;
+    assert_eq!(runs(node, "fifo").await, [start + 4]);
+
+    // The node that served a PUT has failed before it could start the definition.
+    edit_stored(node, |stored| {
+        (stored.definition, stored.since) = (each_second("lanes"), start + 4 + HOLD_SECONDS);
+    })
+    .await;
+    eventually(async || (node.schedules().find("", "q").await.ok()?.0.since == start + 4).then_some(()))
+        .await;
+    fixture.set(start + 5);
+    until_run(node, "q", start + 5).await;
+    assert_eq!(runs(node, "lanes").await, [start + 5]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_leader_that_stalled_repeats_no_run_in_the_old_queue() {
+    let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
+    let node = cluster.node(0);
+    eventually(async || node.finalize_upgrade().await.ok()).await;
+    let lead = async |to| {
+        let change = ClusterChange::TransferLeader(Some(PartitionId::CATALOG), to);
+        eventually(async || node.change_cluster(change).await.ok()).await;
+    };
+    lead(1).await;
+    create_queues(node).await;
+    put(node, each_second("q")).await;
+    let (old, _) = node.schedules().find("", "q").await.unwrap();
+    lead(2).await;
+    eventually(async || (cluster.node(1).schedules().totals().runs > 0).then_some(())).await;
+    replace(node, each_second("fifo"), || {}).await;
+    until_run(node, "q", node.schedules().now_seconds() + 1).await;
+
+    assert_eq!(
+        node.schedules().send_scheduled(&old, old.since + 1, 0).await,
+        Ok(None)
+    );
+    let all = [runs(node, "q").await, runs(node, "fifo").await].concat();
+    assert!(all.is_sorted_by(|a, b| a < b), "{all:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stored_schedule_with_a_long_step_runs_and_can_be_paused() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (node, start, long) = (&fixture.node, fixture.now(), cron("*/90 * * * *", "UTC"));
+    let content = Content::default();
+    let refused = node.schedules().put(("", "q"), long.clone(), &content, anybody);
+    assert_eq!(Box::pin(refused).await.unwrap_err().class, ErrorClass::Invalid);
+    put(node, each_second("q")).await;
+    edit_stored(node, |stored| stored.definition = long.clone()).await;
+    fixture.set(start + 3_600);
+    until_run(node, "q", start + 3_600).await;
+    assert_eq!(runs(node, "q").await, [start + 3_600]);
+    assert_eq!(
+        put(node, Definition { paused: true, ..long }).await.1,
+        Change::Replaced
+    );
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn page_reads_only_its_own_schedules_and_those_that_changed() {
+    let fixture = Fixture::start("2027-01-01T00:00Z").await;
+    let (schedules, content) = (fixture.node.schedules(), Content::default());
+    let put = async |name: &str, queue| {
+        Box::pin(schedules.put(("", name), each_second(queue), &content, anybody))
+            .await
+            .unwrap();
+    };
+    let list = async |queue, cursor: &str| {
+        let page = PageRequest {
+            limit: 2,
+            cursor: Some(cursor.to_owned()),
+        };
+        let looked_at = AtomicU64::new(0);
+        let filter = |_: &str| looked_at.fetch_add(1, Ordering::Relaxed) < u64::MAX;
+        let page = schedules.list("", queue, &page, filter).await.unwrap();
+        assert!(looked_at.into_inner() <= 5);
+        let names: Vec<_> = page.items.into_iter().map(|schedule| schedule.name).collect();
+        (names.join(" "), page.next_cursor)
+    };
+    for number in 10..50 {
+        put(&number.to_string(), "q").await;
+    }
+    assert_eq!(list(None, "20").await, ("21 22".into(), Some("22".into())));
+    put("48", "fifo").await;
+    schedules.delete(("", "21"), anybody).await.unwrap();
+    // The change of a queue takes two writes.
+    assert_eq!(schedules.index.lock().unwrap().update(&schedules.registry), Ok(3));
+    assert_eq!(list(None, "20").await, ("22 23".into(), Some("23".into())));
+    assert_eq!(list(Some("fifo"), "").await, ("48".into(), None));
+    assert_eq!(list(Some("q"), "46").await, ("47 49".into(), None));
+    fixture.node.shutdown().await;
 }

@@ -55,7 +55,7 @@ fn every_minute_has_no_gap_or_repeat_in_either_change() {
 #[rustfmt::skip]
 fn fields_follow_standard_cron_in_any_letter_case() {
     let friday = "2027-01-01T12:00Z";
-    for text in ["0 0 * * 0", "0 0 * * 7", "0 0 * * sun", "@Weekly", " 0 0 0 ? Jan Sun\r\n"] {
+    for text in ["0 0 * * 0", "0 0 * * 0-SUN", "0 0 * * 7,00-sun/2", "0 0 * * SUN-SUN", "0 0 * * 7", "0 0 * * sun", "@Weekly", " 0 0 0 ? Jan Sun\r\n"] {
         check(text, "utc", friday, &["2027-01-03T00:00Z", "2027-01-10T00:00Z"]);
     }
     check("30 2 * * mon-FRI", "europe/berlin", friday, &["2027-01-04T02:30+01", "2027-01-05T02:30+01"]);
@@ -93,6 +93,30 @@ fn bad_times_are_refused_with_the_field_and_the_cause() {
         let checked = Timing::new(&definition, 0).and_then(|timing| timing.check());
         let error = checked.unwrap_err();
         assert!(error.message.contains(cause), "{definition:?}: {error}");
+    }
+}
+
+#[test]
+fn step_beyond_its_field_is_refused_unless_it_is_stored() {
+    for text in [
+        "*/90 * * * *",
+        "0 */36 * * *",
+        "1,5/61 * * * * *",
+        "0 0 1-31/45 * *",
+        "0 0 1 */18 *",
+        "0 0 * * */14",
+    ] {
+        let error = check_cron(text, "UTC", true).unwrap_err();
+        assert!(error.message.contains("use every"), "{text}: {error}");
+        check_cron(text, "UTC", false).unwrap();
+    }
+    for text in [
+        "*/60 */24 */31 */12 */7",
+        "*/45 * * * * *",
+        "0 0 * * 1#5",
+        "@daily",
+    ] {
+        check_cron(text, "UTC", true).unwrap();
     }
 }
 
