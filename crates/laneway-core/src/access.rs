@@ -81,6 +81,16 @@ pub enum AuditAction {
     Schedule,
     /// Setting or removing the rate of a consumer group.
     ChangeRate,
+    /// Changing the settings of a queue or topic. Since feature level 4, like the following ones.
+    Configure,
+    /// Changing the filter or other settings of a subscription, or pausing it.
+    ChangeSubscription,
+    /// Moving the cursor of a consumer group.
+    Seek,
+    /// Deleting the state of a stream query by registering it again.
+    ResetStream,
+    /// Deleting or overwriting a permit as a key, instead of releasing it.
+    FreeLock,
 }
 
 impl AuditAction {
@@ -99,6 +109,11 @@ impl AuditAction {
         Self::ChangeCluster,
         Self::Schedule,
         Self::ChangeRate,
+        Self::Configure,
+        Self::ChangeSubscription,
+        Self::Seek,
+        Self::ResetStream,
+        Self::FreeLock,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -117,6 +132,11 @@ impl AuditAction {
             Self::ChangeCluster => "cluster.change",
             Self::Schedule => "schedule",
             Self::ChangeRate => "rate.change",
+            Self::Configure => "configure",
+            Self::ChangeSubscription => "subscription.change",
+            Self::Seek => "seek",
+            Self::ResetStream => "stream.reset",
+            Self::FreeLock => "lock.free",
         }
     }
 
@@ -136,7 +156,12 @@ impl AuditAction {
             | Self::SetQuotas
             | Self::ChangeCluster
             | Self::Schedule
-            | Self::ChangeRate => AuditClass::Changes,
+            | Self::ChangeRate
+            | Self::Configure
+            | Self::ChangeSubscription
+            | Self::Seek
+            | Self::ResetStream
+            | Self::FreeLock => AuditClass::Changes,
             Self::CreateKey | Self::RevokeKey => AuditClass::Keys,
         }
     }

@@ -5,6 +5,7 @@
 mod arn;
 mod attributes;
 mod publish;
+pub(crate) mod settings;
 mod subscription;
 mod topic;
 
@@ -54,6 +55,11 @@ pub(crate) async fn run(action: &'static Action, call: Call, params: Params) -> 
         "DeleteTopic" => (AuditAction::Delete, arn::topic(&call, &params)?),
         "Subscribe" => (AuditAction::Subscribe, arn::topic(&call, &params)?),
         "Unsubscribe" => (AuditAction::Delete, arn::subscription(&call, &params)?.0),
+        "SetTopicAttributes" => (AuditAction::Configure, arn::topic(&call, &params)?),
+        "SetSubscriptionAttributes" => (
+            AuditAction::ChangeSubscription,
+            arn::subscription(&call, &params)?.0,
+        ),
         _ => return (action.handler)(&call, params).await,
     };
     action.run_audited(call, params, audited_as, topic.name).await

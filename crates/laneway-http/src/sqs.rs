@@ -18,6 +18,7 @@ mod queue;
 mod receive;
 mod send;
 pub(crate) mod service;
+pub(crate) mod settings;
 mod settle;
 pub(crate) mod signature;
 mod tags;

@@ -55,6 +55,11 @@ impl fmt::Debug for SubscribeRequest {
 pub struct SecretHeaders(BTreeMap<String, String>);
 
 impl SecretHeaders {
+    /// What [`Self::check`] finds without a node.
+    pub fn validate(headers: BTreeMap<String, String>) -> Result<(), String> {
+        normalize(headers).map(drop)
+    }
+
     /// Errors: an invalid header, or a conflict until an upgrade is finalized.
     pub async fn check(node: &Node, headers: BTreeMap<String, String>) -> Result<Self, RequestError> {
         let code = ErrorCode::InvalidRequest;

@@ -57,9 +57,10 @@ pub struct AuditEvent {
     /// `key:<id> (<name>)`, `jwt:<sub>`, `master-key`, `tyo-mq` or `anonymous`.
     pub actor: String,
     pub project: String,
-    /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, key.create, key.revoke or quota.set.
+    /// peek, fetch, receive, redrive, redrive.cancel, purge, delete, subscribe, subscription.change, configure, seek, stream.reset,
+    /// lock.free, schedule, key.create, key.revoke, quota.set, rate.change or cluster.change.
     pub action: String,
-    /// A queue name, a key id or a project. Empty if the action spans queues.
+    /// A queue, topic or lock name, a key id or a project. Empty if the action spans queues.
     pub target: String,
     /// The response status and the request line, the key's name and roles, or the new limits.
     pub detail: String,

@@ -61,6 +61,9 @@ pub struct TopicRequest {
     /// At most 50. They replace all earlier tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<BTreeMap<String, String>>,
+    /// The attributes of SNS that have no field here, such as `DeliveryPolicy`. They replace all earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sns_attributes: Option<BTreeMap<String, String>>,
 }
 
 /// A topic.
@@ -81,6 +84,9 @@ pub struct Topic {
     pub dedup_scope: TopicDedupScope,
     /// Free labels.
     pub tags: BTreeMap<String, String>,
+    /// The attributes of SNS that have no field here. Absent if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sns_attributes: BTreeMap<String, String>,
     /// Number of subscriptions, including those that wait for a confirmation.
     pub subscriptions: u32,
     /// RFC 3339.
@@ -97,6 +103,7 @@ impl Topic {
             content_based_deduplication: false,
             dedup_scope: TopicDedupScope::Topic,
             tags: BTreeMap::new(),
+            sns_attributes: BTreeMap::new(),
             subscriptions: 0,
             created_at,
         }
@@ -202,6 +209,13 @@ pub struct TopicSubscriptionRequest {
     /// With `url` only; null restores the default.
     #[serde(default, skip_serializing_if = "Given::is_absent")]
     pub retry: Given<TopicRetryPolicy>,
+    /// Only `DeliveryPolicy`, as in SNS. Changing it also sets `retry`, unless that is given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sns_attributes: Option<BTreeMap<String, String>>,
+    /// On creation with `url` only: the URL is asked to confirm, as in SNS, and gets no messages until it has. Default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub pending: Option<bool>,
 }
 
 /// Omits the URL, which may hold a token.
@@ -236,7 +250,10 @@ pub struct TopicSubscription {
     pub dead_letter_queue: Option<String>,
     /// Null is the default.
     pub retry: Option<TopicRetryPolicy>,
-    /// Whether it was made through SNS and waits for its confirmation.
+    /// The `DeliveryPolicy` of SNS. Absent if there is none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sns_attributes: BTreeMap<String, String>,
+    /// Whether it waits for its confirmation.
     pub pending: bool,
     /// Messages that wait for a retry or for their POST; null if they cannot be counted now.
     pub backlog: Option<u64>,

@@ -65,6 +65,11 @@ impl Call {
         caller(&self.parts.extensions)
     }
 
+    /// The base URL under which the caller reaches this service.
+    pub(crate) fn origin(&self) -> String {
+        crate::sqs::call::origin(&self.gateway, &self.parts)
+    }
+
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         parse(&self.body.bytes)
     }

@@ -16,7 +16,7 @@ use super::call::{Call, NoFields, PAGING};
 use super::controls;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::{json, stamp};
+use crate::{json, sqs, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
@@ -28,11 +28,12 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         .ok_or_else(|| ApiError::bad_request("name is required"))?;
     let name = name.trim().to_owned();
     call.caller().check_queue(&name)?;
+    let queue_type = body.settings.kind.map(queue_type).unwrap_or_default();
     let new = NewQueue {
         project: call.caller().project().to_owned(),
         name,
-        queue_type: body.settings.kind.map(queue_type).unwrap_or_default(),
-        settings: patch(&call, body).await?,
+        queue_type,
+        settings: patch(&call, body, queue_type, None).await?,
         ..NewQueue::default()
     };
     controls::check(&call, &new.settings, new.queue_type, None).await?;
@@ -86,7 +87,7 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
     {
         return Err(ApiError::bad_request("type cannot be changed"));
     }
-    let patch = patch(&call, body).await?;
+    let patch = patch(&call, body, current.queue_type, Some(&current)).await?;
     controls::check(&call, &patch, current.queue_type, Some(&current)).await?;
     let updated = call.messages().update_queue(&queue, patch).await?;
     Ok(respond(&call, StatusCode::OK, updated).await)
@@ -108,7 +109,12 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
     Ok(json::response(StatusCode::OK, &wire::PurgeResponse { purged }))
 }
 
-async fn patch(call: &Call, mut spec: wire::QueueSpec) -> Result<QueuePatch, ApiError> {
+async fn patch(
+    call: &Call,
+    mut spec: wire::QueueSpec,
+    kind: QueueType,
+    current: Option<&Queue>,
+) -> Result<QueuePatch, ApiError> {
     let body = std::mem::take(&mut spec.settings);
     let dead_letter = match body.redrive {
         Given::Absent => None,
@@ -136,6 +142,8 @@ async fn patch(call: &Call, mut spec: wire::QueueSpec) -> Result<QueuePatch, Api
         ..QueuePatch::default()
     };
     controls::write(call, &spec, &mut patch).await?;
+    sqs::settings::write(&spec, kind == QueueType::Fifo, current, &mut patch)
+        .map_err(ApiError::bad_request)?;
     Ok(patch)
 }
 
@@ -161,8 +169,9 @@ fn retry_policy(given: wire::RetryPolicy) -> RetryPolicy {
     }
 }
 
-async fn respond(call: &Call, status: StatusCode, queue: Arc<Queue>) -> Response {
-    let mut queue = with_counts(call, &[queue]).await.remove(0);
+async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Response {
+    let mut queue = with_counts(call, std::slice::from_ref(&stored)).await.remove(0);
+    sqs::settings::describe(&stored, &mut queue);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
     queue.settings.approximate.take_if(|_| counts_are_partial());
     queue.jobs.take_if(|_| counts_are_partial());

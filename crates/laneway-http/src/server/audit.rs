@@ -33,10 +33,7 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::Cluster if method == "post" => {
             (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeCluster)
         }
-        // Below level 3 there are no rates to change.
-        Permission::QueuesUpdate if path.ends_with("/rate") => {
-            (gateway.node.feature_level() >= FeatureLevel::RELEASE_0_3).then_some(AuditAction::ChangeRate)
-        }
+        Permission::QueuesUpdate if path.ends_with("/rate") => Some(AuditAction::ChangeRate),
         Permission::RedrivesStart => Some(AuditAction::Redrive),
         Permission::RedrivesCancel => Some(AuditAction::CancelRedrive),
         Permission::Purge => Some(AuditAction::Purge),
@@ -44,10 +41,18 @@ pub(super) fn action(gateway: &Gateway, route: &Route) -> Option<AuditAction> {
         Permission::QueuesUpdate if method == "post" && path.starts_with("/v1/topics/") => {
             Some(AuditAction::Subscribe)
         }
+        Permission::QueuesUpdate | Permission::SubscriptionsManage if !matches!(method, "get" | "delete") => {
+            Some(match path.rsplit('/').next() {
+                Some("{subscription}") => AuditAction::ChangeSubscription,
+                Some("seek" | "subscription") => AuditAction::Seek,
+                _ => AuditAction::Configure,
+            })
+        }
+        Permission::StateWrite if path == "/streams/v1/queries" => Some(AuditAction::ResetStream),
         Permission::SchedulesManage if method != "delete" => Some(AuditAction::Schedule),
         // The catalog records key changes itself.
         Permission::Keys => None,
-        // Deleting a key or a timer is a worker's everyday traffic, like an ack.
+        // Deleting a key or a timer is a worker's everyday traffic, like an ack. The KV handlers record a freed lock.
         Permission::Send | Permission::StateWrite => None,
         _ => (method == "delete").then_some(AuditAction::Delete),
     }
@@ -83,6 +88,8 @@ impl Audited {
                     detail.push_str(&more);
                 }
                 Some(AuditNote::Body(json)) => detail = format!("{detail} {json}"),
+                // Most registrations reset nothing.
+                None if self.action == AuditAction::ResetStream => return Ok(response),
                 None => {}
             }
             match self

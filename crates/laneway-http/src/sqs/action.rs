@@ -86,6 +86,7 @@ impl Action {
         self.authorize(&call)?;
         let (audited_as, target) = match self.permissions[0] {
             Permission::QueuesDelete => (AuditAction::Delete, call.queue_name(&params)?),
+            Permission::QueuesUpdate => (AuditAction::Configure, call.queue_name(&params)?),
             Permission::Purge => (AuditAction::Purge, call.queue_name(&params)?),
             Permission::RedrivesStart => (AuditAction::Redrive, move_task::source_name(&params)?),
             Permission::RedrivesCancel => (AuditAction::CancelRedrive, move_task::parse_handle(&params)?.0),

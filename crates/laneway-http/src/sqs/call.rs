@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::request::Parts;
+use axum::http::uri::Authority;
 use laneway_node::access::Principal;
 use laneway_node::messages::{ErrorCode, Messages, Queue, QueueKey, QueuePatch, QueueRef};
 use serde_json::Value;
@@ -96,23 +97,38 @@ impl Call {
 
     /// The base URL under which the client reaches this service.
     pub(crate) fn origin(&self) -> String {
-        if let Some(base) = &self.gateway.settings.sqs.public_url {
-            return base.trim_end_matches('/').to_owned();
-        }
-        let header = |name| header_text(&self.parts.headers, name);
-        let host = header("host")
-            .filter(|host| host.len() <= HOST_BYTES_MAX)
-            .unwrap_or("localhost");
-        let is_https =
-            self.parts.extensions.get::<OverTls>().is_some() || header("x-forwarded-proto") == Some("https");
-        let scheme = if is_https { "https" } else { "http" };
-        format!("{scheme}://{host}")
+        origin(&self.gateway, &self.parts)
     }
 
     pub(crate) fn arn(&self, name: &str) -> String {
         let settings = &self.gateway.settings.sqs;
         format!("arn:aws:sqs:{}:{}:{name}", settings.region, settings.account_id)
     }
+}
+
+/// The base URL under which the sender of a request reaches this service.
+///
+/// The forwarded headers need no trusted proxy: they decide nothing but URLs, which a caller can already choose with `Host`.
+pub(crate) fn origin(gateway: &Gateway, parts: &Parts) -> String {
+    if let Some(base) = &gateway.settings.sqs.public_url {
+        return base.trim_end_matches('/').to_owned();
+    }
+    // Each proxy appends to the list, so the first value is the client's.
+    let forwarded = |name| {
+        header_text(&parts.headers, name)?
+            .split(',')
+            .next()
+            .map(str::trim)
+    };
+    let host = forwarded("x-forwarded-host")
+        .filter(|host| !host.contains('@') && host.parse::<Authority>().is_ok())
+        .or_else(|| header_text(&parts.headers, "host"))
+        .filter(|host| host.len() <= HOST_BYTES_MAX)
+        .unwrap_or("localhost");
+    let is_https =
+        parts.extensions.get::<OverTls>().is_some() || forwarded("x-forwarded-proto") == Some("https");
+    let scheme = if is_https { "https" } else { "http" };
+    format!("{scheme}://{host}")
 }
 
 /// All regions and accounts share one namespace, so only the name counts.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use laneway_node::messages::QueuePatch;
+use laneway_node::messages::{Queue, QueuePatch};
 use serde_json::{Value, json};
 
 use super::call::Call;
@@ -51,17 +51,37 @@ pub(super) async fn remove(call: &Call, mut params: Params) -> Result<Value> {
 
 pub(super) async fn list(call: &Call, params: Params) -> Result<Value> {
     let queue = call.queue(&params).await?;
+    Ok(json!({"Tags": of(&queue)}))
+}
+
+pub(super) fn of(queue: &Queue) -> BTreeMap<String, String> {
     let metadata = queue.settings.metadata.iter();
-    let tags: BTreeMap<_, _> = metadata
-        .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value)))
-        .collect();
-    Ok(json!({"Tags": tags}))
+    metadata
+        .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?.to_owned(), value.clone())))
+        .collect()
+}
+
+/// The changes to the metadata after which a queue has exactly these tags.
+pub(super) fn replace(
+    queue: Option<&Queue>,
+    tags: BTreeMap<String, String>,
+) -> Result<BTreeMap<String, Option<String>>> {
+    check_count(tags.len())?;
+    let old = queue.map(of).unwrap_or_default().into_keys();
+    Ok(old
+        .map(|key| (format!("{PREFIX}{key}"), None))
+        .chain(to_metadata(tags)?)
+        .collect())
 }
 
 /// The tags in parameter `name`, as changes to the metadata.
 pub(super) fn parse(params: &mut Params, name: &str) -> Result<BTreeMap<String, Option<String>>> {
+    to_metadata(params.text_map(name)?)
+}
+
+fn to_metadata(tags: BTreeMap<String, String>) -> Result<BTreeMap<String, Option<String>>> {
     let fits = |text: &str, chars_max| text.chars().nth(chars_max).is_none() && is_allowed_text(text);
-    let tags = params.text_map(name)?.into_iter().map(|(key, value)| {
+    let tags = tags.into_iter().map(|(key, value)| {
         if key.is_empty() || !fits(&key, KEY_CHARS_MAX) || !fits(&value, VALUE_CHARS_MAX) {
             return Err(invalid(format!("a tag's key must have 1 to {KEY_CHARS_MAX} printable characters, and its value at most {VALUE_CHARS_MAX}")));
         }

@@ -11,11 +11,12 @@ use laneway_wire::Given;
 use laneway_wire::topics as wire;
 
 use super::{check_subscription, read, visible_url};
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
 use crate::queues::call::{Call, NoFields, PAGING};
-use crate::{json, stamp};
+use crate::{json, sns, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, topic) = read(gateway, request, &[]).await?;
@@ -25,7 +26,10 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
     require_queue(&call, "queue", body.queue.clone()).await?;
     require_queue(&call, "deadLetterQueue", body.dead_letter_queue.clone().value()).await?;
     let topics = call.gateway.topics()?;
-    let subscribe = topics.subscribe(&topic, endpoint, None, |settings| edit(settings, &body));
+    let confirm_at = (body.pending == Some(true)).then(|| call.origin());
+    let subscribe = topics.subscribe(&topic, endpoint, confirm_at.as_deref(), |settings| {
+        edit(settings, &body)
+    });
     let (subscription, created) = Box::pin(subscribe).await?;
     let status = if created {
         StatusCode::CREATED
@@ -60,19 +64,23 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, found) = find(gateway, request).await?;
-    let body: wire::TopicSubscriptionRequest = call.body()?;
+    let mut body: wire::TopicSubscriptionRequest = call.body()?;
     check_change(&call, &found.topic.name, &found.endpoint, &body)?;
     if endpoint(&body)?.is_some_and(|given| given != found.endpoint) {
         return Err(ApiError::bad_request("queue and url cannot be changed"));
     }
+    if body.pending.is_some_and(|given| given != found.is_pending()) {
+        return Err(ApiError::bad_request("pending cannot be changed"));
+    }
+    // The URL may hold a token.
+    body.url = None;
+    let note = AuditNote::Body(serde_json::to_string(&body).unwrap_or_default());
     require_queue(&call, "deadLetterQueue", body.dead_letter_queue.clone().value()).await?;
     let topics = call.gateway.topics()?;
     let update = topics.update_subscription(&found.topic.project, found.id, |settings| edit(settings, &body));
     let updated = Box::pin(update).await?;
-    Ok(json::response(
-        StatusCode::OK,
-        &describe(&call, vec![updated]).await?[0],
-    ))
+    let shown = describe(&call, vec![updated]).await?;
+    Ok(note.on(json::response(StatusCode::OK, &shown[0])))
 }
 
 pub(crate) async fn delete(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -119,7 +127,13 @@ fn check_change(
     if matches!((endpoint, &body.retry), (Endpoint::Queue(_), Given::Value(_))) {
         return Err(ApiError::bad_request("retry applies only to a url"));
     }
-    Ok(())
+    if matches!(endpoint, Endpoint::Queue(_)) && body.pending == Some(true) {
+        return Err(ApiError::bad_request("pending applies only to a url"));
+    }
+    let attributes = body.sns_attributes.as_ref();
+    attributes
+        .map_or(Ok(()), sns::settings::check_subscription_attributes)
+        .map_err(ApiError::bad_request)
 }
 
 /// SNS accepts a queue that does not exist. Here a mistyped name must not drop every copy.
@@ -148,6 +162,10 @@ fn edit(settings: &mut SubscriptionSettings, body: &wire::TopicSubscriptionReque
     }
     if !body.dead_letter_queue.is_absent() {
         settings.dead_letter_queue = body.dead_letter_queue.clone().value();
+    }
+    if let Some(attributes) = &body.sns_attributes {
+        // `check_change` has accepted them.
+        drop(sns::settings::set_subscription(settings, attributes));
     }
     if !body.retry.is_absent() {
         settings.retry = body.retry.clone().value().map(|given| {
@@ -185,6 +203,7 @@ fn to_wire(call: &Call, subscription: Subscription, status: SubscriptionStatus) 
     }
     let settings = subscription.settings;
     shown.raw = settings.raw;
+    shown.sns_attributes = sns::settings::of_subscription(&settings);
     shown.filter = filter_of(&settings);
     if settings.filters_body {
         shown.filter_scope = wire::FilterScope::Body;

@@ -12,7 +12,7 @@ use super::read;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::queues::call::{Call, NoFields, PAGING};
-use crate::{json, stamp};
+use crate::{json, sns, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
@@ -23,7 +23,7 @@ pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Respons
         .ok_or_else(|| ApiError::bad_request("name is required"))?;
     call.caller().check_queue(name)?;
     let topic = TopicRef::new(call.caller().project(), name);
-    check_identity(&body, &topic)?;
+    check(&body, &topic)?;
     let create = call
         .gateway
         .topics()?
@@ -58,7 +58,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, topic) = read(gateway, request, &[]).await?;
     let body: wire::TopicRequest = call.body()?;
-    check_identity(&body, &topic)?;
+    check(&body, &topic)?;
     let update = call
         .gateway
         .topics()?
@@ -100,7 +100,7 @@ pub(crate) async fn publish(gateway: Gateway, request: Request) -> Result<Respon
     Ok(json::response(StatusCode::CREATED, &SendResponse { messages }))
 }
 
-fn check_identity(body: &wire::TopicRequest, topic: &TopicRef) -> Result<(), ApiError> {
+fn check(body: &wire::TopicRequest, topic: &TopicRef) -> Result<(), ApiError> {
     if body.name.as_ref().is_some_and(|name| *name != topic.name) {
         return Err(ApiError::bad_request("name cannot be changed"));
     }
@@ -109,7 +109,10 @@ fn check_identity(body: &wire::TopicRequest, topic: &TopicRef) -> Result<(), Api
             "a topic has the type fifo exactly if its name ends in .fifo",
         ));
     }
-    Ok(())
+    let attributes = body.sns_attributes.as_ref();
+    attributes
+        .map_or(Ok(()), sns::settings::check_topic_attributes)
+        .map_err(ApiError::bad_request)
 }
 
 fn kind_of(is_fifo: bool) -> QueueType {
@@ -136,6 +139,10 @@ fn edit(settings: &mut TopicSettings, body: &wire::TopicRequest) {
     }
     if let Some(tags) = &body.tags {
         settings.tags.clone_from(tags);
+    }
+    if let Some(attributes) = &body.sns_attributes {
+        // `check` has accepted them.
+        drop(sns::settings::set_topic(settings, attributes));
     }
 }
 
@@ -167,6 +174,7 @@ fn to_wire(
     if topic.settings.dedup_per_group {
         shown.dedup_scope = wire::TopicDedupScope::Group;
     }
+    shown.sns_attributes = sns::settings::of_topic(&topic.settings);
     shown.tags = topic.settings.tags;
     shown.subscriptions = confirmed + pending;
     shown

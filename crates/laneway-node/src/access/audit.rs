@@ -102,10 +102,10 @@ impl Access {
         target: &str,
         detail: &str,
     ) -> Result<(), RequestError> {
-        let action = if self.is_known_everywhere(action) {
-            action
-        } else {
-            AuditAction::Peek
+        let action = match action {
+            _ if self.is_known_everywhere(action) => action,
+            AuditAction::Fetch | AuditAction::Receive => AuditAction::Peek,
+            _ => return Ok(()),
         };
         let truncated = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         let record = AuditRecord {
@@ -142,9 +142,12 @@ impl Access {
             .await?)
     }
 
-    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks.
+    /// Whether every node can decode the action. Until then, receives and fetches are recorded as peeks, and changes not at all.
     fn is_known_everywhere(&self, action: AuditAction) -> bool {
-        action <= AuditAction::RevokeKey || self.router.feature_level() >= FeatureLevel::RELEASE_0_3
+        let level = self.router.feature_level();
+        action <= AuditAction::RevokeKey
+            || (action <= AuditAction::ChangeRate && level >= FeatureLevel::RELEASE_0_3)
+            || level >= FeatureLevel::RELEASE_0_4
     }
 }
 

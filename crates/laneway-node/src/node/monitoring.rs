@@ -15,6 +15,12 @@ impl Node {
         self.inner.router.group_ids().collect()
     }
 
+    /// Whether a node was removed or is not added yet. The cluster file may list it all the same.
+    #[doc(hidden)]
+    pub fn is_outsider(&self, node: u16) -> bool {
+        self.inner.router.is_outsider(node)
+    }
+
     /// Whether the message totals cover every partition. After a start, they lack those that were down ever since.
     #[doc(hidden)]
     pub fn knows_all_totals(&self) -> bool {

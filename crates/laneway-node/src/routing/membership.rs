@@ -145,7 +145,7 @@ impl Router {
     }
 
     /// Whether no group counts on a node, as far as the replicas here know; of a group that is not open here nothing is known.
-    fn is_outsider(&self, node: u16) -> bool {
+    pub(crate) fn is_outsider(&self, node: u16) -> bool {
         if let Some(layout) = self.layout() {
             return !layout.nodes.contains_key(&node);
         }

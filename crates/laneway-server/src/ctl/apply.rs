@@ -5,6 +5,7 @@
 
 mod broker;
 mod check;
+mod check_schedule;
 mod definitions;
 mod document;
 mod export;

@@ -15,7 +15,7 @@ const WEBHOOK: &str = "
 queues:
   - name: hooks
     subscriptions:
-      - url: HTTP://127.0.0.1:9?token=hunter1
+      - url: HTTP://127.0.0.1:9/hunter0?token=hunter1
         secret: {env: HOOK_SECRET}
         headers: {Authorization: {file: token.txt}}
         paused: true
@@ -103,6 +103,35 @@ fn errors_name_their_line_and_change_nothing() {
             "* * MON-FRI",
             "30 2 *",
             "line 4: schedule \"nightly\": cron never fires",
+        ),
+        ("30 2 *", "*/90 2 *", "line 4: schedule \"nightly\": cron \"*/90"),
+        (
+            "priority = 3",
+            "attributes = { 'a b' = 'c' }",
+            "line 7: schedule \"nightly\": message.attributes has the name",
+        ),
+        (
+            "priority = 3",
+            "groupId = 'g'",
+            "line 7: schedule \"nightly\": message.groupId applies only",
+        ),
+        ("priority = 3", "uniqueKey = ''", "message.uniqueKey must have"),
+        (
+            "lane = \"clock\"",
+            "lane = ''",
+            "line 13: schedule \"tick\": lane",
+        ),
+        ("\"cost center\"", "''", "line 18: topic \"events\": tags"),
+        (
+            "tags = {",
+            "snsAttributes = {",
+            "line 18: topic \"events\": snsAttributes",
+        ),
+        ("raw = true", "pending = true", "pending applies only to a url"),
+        (
+            "name = \"spent\"",
+            "name = \"spent\"\nsqsAttributes = { Policy = 'x' }",
+            "sqsAttributes: Policy",
         ),
         ("Berlin", "Bonn", "line 5: schedule \"nightly\": timeZone"),
         (
@@ -268,6 +297,12 @@ async fn secrets_are_read_only_when_needed_and_never_shown() {
             "",
             "env or file",
         ),
+        (
+            slower.replace("Authorization", "Host"),
+            "--yes",
+            "hunter2",
+            "line 7: webhook",
+        ),
         (slower.clone(), "--json", "hunter2", "\"replace\""),
         (slower.clone(), "--yes", "hunter4", "no changes"),
         (slower, "--rotate-secrets", "hunter4", "~ replace webhook"),
@@ -284,4 +319,90 @@ async fn secrets_are_read_only_when_needed_and_never_shown() {
     };
     let settings = json!([one["timeout"], one["signed"], one["paused"], one["headerNames"]]);
     assert_eq!(settings, json!([60, true, true, ["authorization"]]));
+}
+
+/// Calls an action of SQS or SNS in the Query protocol, and returns the XML.
+async fn aws(http: &Http, action: &str, params: &[(&str, &str)]) -> String {
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .tls_built_in_root_certs(false);
+    let request = client.build().unwrap().post(&http.url);
+    let response = request
+        .form(&[&[("Action", action)], params].concat())
+        .send()
+        .await
+        .unwrap();
+    let (status, text) = (response.status(), response.text().await.unwrap());
+    assert_eq!(status, 200, "{action}: {text}");
+    text
+}
+
+#[tokio::test]
+async fn export_keeps_what_was_set_through_sqs_and_sns() {
+    let endpoint = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/hook", endpoint.local_addr().unwrap());
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut node = dev(dirs[0].path(), "topics: [{name: t}]\nqueues: [{name: q}]", &[]);
+    let http = ready(&mut node).await;
+    let (topic, queue) = (
+        ("TopicArn", "arn:aws:sns:us-east-1:000000000000:t"),
+        ("QueueUrl", "q"),
+    );
+    let policy = r#"{"http":{"defaultHealthyRetryPolicy":{"numRetries":77}}}"#;
+    let set = [
+        topic,
+        ("AttributeName", "DeliveryPolicy"),
+        ("AttributeValue", policy),
+    ];
+    aws(&http, "SetTopicAttributes", &set).await;
+    for (protocol, address) in [("http", &*url), ("sqs", "arn:aws:sqs:us-east-1:000000000000:q")] {
+        let subscribe = [
+            topic,
+            ("Protocol", protocol),
+            ("Endpoint", address),
+            ("Attributes.entry.1.key", "DeliveryPolicy"),
+            (
+                "Attributes.entry.1.value",
+                r#"{"healthyRetryPolicy":{"numRetries":9}}"#,
+            ),
+        ];
+        aws(&http, "Subscribe", &subscribe).await;
+    }
+    aws(
+        &http,
+        "TagQueue",
+        &[queue, ("Tag.1.Key", "team"), ("Tag.1.Value", "billing")],
+    )
+    .await;
+    let wait = [
+        queue,
+        ("Attribute.1.Name", "ReceiveMessageWaitTimeSeconds"),
+        ("Attribute.1.Value", "17"),
+    ];
+    aws(&http, "SetQueueAttributes", &wait).await;
+    let ctl = |http: &Http, args: &[&str]| {
+        let output = crate::broker::output(&[&["ctl", "--timeout", "60", "--url", &http.url], args].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let exported = ctl(&http, &["export"]);
+
+    let mut node = dev(dirs[1].path(), &exported, &[]);
+    let copy = ready(&mut node).await;
+    assert_eq!(ctl(&copy, &["export"]), exported);
+    let attributes = aws(&copy, "GetTopicAttributes", &[topic]).await;
+    assert!(attributes.contains(":77}"), "{attributes}");
+    let listed = aws(&copy, "ListSubscriptionsByTopic", &[topic]).await;
+    assert_eq!(listed.matches("PendingConfirmation").count(), 1, "{listed}");
+    assert!(aws(&copy, "ListQueueTags", &[queue]).await.contains("billing"));
+    let attributes = aws(&copy, "GetQueueAttributes", &[queue, ("AttributeName.1", "All")]).await;
+    assert!(attributes.contains(">17<"), "{attributes}");
+
+    let path = dirs[1].path().join("file");
+    let apply = ["apply", "-f", path.to_str().unwrap()];
+    assert_eq!(ctl(&copy, &apply), "no changes\n");
+    let emptied = "topics: [{name: t, snsAttributes: {}}]\nqueues: [{name: q, tags: {}, sqsAttributes: {}}]";
+    std::fs::write(&path, emptied).unwrap();
+    assert!(ctl(&copy, &apply).ends_with("made 2 of 2 change(s)\n"));
+    assert_eq!(ctl(&copy, &apply), "no changes\n");
 }

@@ -2,6 +2,7 @@
 
 mod cancel;
 mod relay;
+mod schedules;
 
 use std::fs;
 use std::process::{Child, Command, Stdio};

@@ -40,6 +40,11 @@ fn access_commands_and_rows_of_level_3_are_golden() {
     check(records(&AuditAction::ALL[12..14]).collect(), 3);
 }
 
+#[test]
+fn access_commands_and_rows_of_level_4_are_golden() {
+    check(records(&AuditAction::ALL[14..19]).collect(), 4);
+}
+
 fn records(actions: &[AuditAction]) -> impl Iterator<Item = AccessCommand> {
     let text = str::to_owned;
     actions.iter().map(move |&action| {

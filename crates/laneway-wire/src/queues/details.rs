@@ -1,5 +1,7 @@
 //! Queues with the settings that [`QueueRequest`] and [`Queue`] have no field for.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::de::{Deserializer, MapAccess};
 use serde::{Deserialize, Serialize};
@@ -55,6 +57,12 @@ pub struct QueueSpec {
     /// Encrypts the bodies that are sent from now on. The nodes need an encryption key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_enabled: Option<bool>,
+    /// At most 50, shared with SQS. They replace all earlier tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tags: Option<BTreeMap<String, String>>,
+    /// The attributes of SQS that have no field here, such as `ReceiveMessageWaitTimeSeconds`. They replace all earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sqs_attributes: Option<BTreeMap<String, String>>,
 }
 
 impl From<QueueRequest> for QueueSpec {
@@ -76,6 +84,10 @@ impl Extras for QueueSpec {
             self.dead_letter_on_expiry = flag(map)?;
         } else if is_key(key, "encryptionEnabled") {
             self.encryption_enabled = flag(map)?;
+        } else if key == "tags" {
+            self.tags = map.next_value()?;
+        } else if is_key(key, "sqsAttributes") {
+            self.sqs_attributes = map.next_value()?;
         } else {
             return self.on_exhausted.take_from(key, map);
         }
@@ -111,6 +123,12 @@ pub struct QueueDetails {
     /// Whether new bodies are encrypted.
     #[serde(default)]
     pub encryption_enabled: bool,
+    /// Absent if there are none, and in a list of queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+    /// The attributes of SQS that have no field here. Absent if there are none, and in a list of queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sqs_attributes: BTreeMap<String, String>,
     /// Null while a partition is unavailable, and before an upgrade is finalized.
     #[serde(default)]
     pub jobs: Option<JobCounts>,
@@ -124,6 +142,8 @@ impl From<Queue> for QueueDetails {
             limits: None,
             dead_letter_on_expiry: false,
             encryption_enabled: false,
+            tags: BTreeMap::new(),
+            sqs_attributes: BTreeMap::new(),
             jobs: None,
         }
     }

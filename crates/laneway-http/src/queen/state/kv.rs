@@ -1,5 +1,6 @@
 //! `/api/v1/kv`
 
+mod audit;
 mod request;
 mod results;
 

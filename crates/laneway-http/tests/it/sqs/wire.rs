@@ -71,6 +71,18 @@ async fn browsers_and_proxies(mut sqs: Sqs<'_>) {
     sqs.headers = "x-forwarded-proto: https\r\nauthorization: anything\r\n";
     sqs.run(r#"GetQueueUrl q {} => {"QueueUrl":"https://test/000000000000/q"}"#)
         .await;
+    sqs.headers = "x-forwarded-host: queues.example:8443, inner\r\nx-forwarded-proto: https, http\r\n";
+    sqs.run(r#"GetQueueUrl q {} => {"QueueUrl":"https://queues.example:8443/000000000000/q"}"#)
+        .await;
+    for unusable in [
+        "x-forwarded-host: a/b\r\n",
+        "x-forwarded-host: a@b\r\n",
+        "x-forwarded-host: \r\n",
+    ] {
+        sqs.headers = unusable;
+        sqs.run(r#"GetQueueUrl q {} => {"QueueUrl":"http://test/000000000000/q"}"#)
+            .await;
+    }
 }
 
 async fn shares_queues_with_v1(sqs: &Sqs<'_>) {

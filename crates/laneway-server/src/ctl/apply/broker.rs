@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use anyhow::{Result, anyhow, ensure};
+use laneway_client::wire::queues::QueueDetails;
 use laneway_client::wire::{ConfigureRequest, QueueOptionsPatch, QueueRow};
 use laneway_client::{Client, ClientError};
 use laneway_node::messages::DEFAULT_PROJECT;
@@ -17,9 +18,9 @@ use super::secrets::HIDDEN;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
-const READ_ONLY: [&str; 15] = [
+const READ_ONLY: [&str; 14] = [
     "id", "createdAt", "updatedAt", "approximate", "jobs", "queueId", "signed", "subscriptions",
-    "topic", "pending", "backlog", "lastError", "lastErrorAt", "lastRunAt", "nextRuns",
+    "topic", "backlog", "lastError", "lastErrorAt", "lastRunAt", "nextRuns",
 ];
 
 #[derive(Default)]
@@ -62,7 +63,8 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
             .approximate
             .as_ref()
             .map(|counts| counts.visible + counts.in_flight + counts.delayed);
-        live.add(Kind::Queue, "", fields_of(details), messages)?;
+        let fields = queue_fields(client, definitions, details).await?;
+        live.add(Kind::Queue, "", fields, messages)?;
         if needs_webhooks && has(Kind::Queue, &queue.name) {
             live.add_webhooks(client, &queue.name).await?;
         }
@@ -100,6 +102,29 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
     Ok(live)
 }
 
+/// A list of queues lacks their tags and SQS attributes, so a queue is read again if those matter.
+async fn queue_fields(
+    client: &Client,
+    definitions: Option<&Definitions>,
+    listed: &QueueDetails,
+) -> Result<Fields> {
+    let name = &listed.settings.name;
+    let needs_all = definitions.is_none_or(|file| {
+        let given = file.resources.get(&Key::top_level(Kind::Queue, name));
+        given.is_some_and(|given| {
+            given.fields.contains_key("tags") || given.fields.contains_key("sqsAttributes")
+        })
+    });
+    if !needs_all {
+        return Ok(fields_of(listed));
+    }
+    match client.message_queue(&by_name(name)).details().await {
+        // It was deleted after the list was read.
+        Err(ClientError::Refused(refusal)) if refusal.status == 404 => Ok(fields_of(listed)),
+        details => Ok(fields_of(&details?)),
+    }
+}
+
 async fn lane_queues(client: &Client, are_in_file: bool) -> Result<Vec<QueueRow<'static>>> {
     match client.queues().await {
         Err(ClientError::Refused(refusal))
@@ -132,7 +157,11 @@ impl Live {
     fn add(&mut self, kind: Kind, parent: &str, mut fields: Fields, messages: Option<u64>) -> Result<()> {
         let id = take(&mut fields, &READ_ONLY).remove("id").unwrap_or_default();
         let id = id.as_str().unwrap_or_default().to_owned();
-        fields.retain(|_, value| !value.is_null());
+        fields.retain(|name, value| !value.is_null() && (name != "pending" || *value == true));
+        // SNS accepts a delivery policy for a queue, where it has no effect and `retry` is refused.
+        if kind == Kind::Subscription && fields.contains_key("queue") {
+            fields.remove("retry");
+        }
         self.name_dead_letter_queue(&mut fields);
         ensure!(
             !fields

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use croner::parser::{CronParser, Year};
-use jiff::civil::DateTime;
-use jiff::tz::TimeZoneDatabase;
 use laneway_client::wire::limits::{
     COUNT_MAX, LEASE_EXPIRY_LIMIT_MAX, LEASE_SECONDS_MAX, NAMES_BYTES_MAX, RETRY_BACKOFF_MS_MAX,
     RETRY_LIMIT_MAX, SECONDS_MAX, SINK_HOLD_SECONDS, WAIT_MS_MAX,
 };
+use laneway_client::wire::queues::QueueSpec;
 use laneway_topics::internal::{FilterPolicy, Scope};
+use serde::Deserialize;
 use serde_json::Value;
 
+use super::check_schedule;
 use super::definitions::{Fields, Key, Kind, field};
 
 const YEAR_SECONDS: u64 = 366 * 86_400;
@@ -60,58 +60,76 @@ pub(super) fn alone(key: &Key, fields: &Fields) -> Result<(), String> {
         }
     }
     let (name, paused) = (key.name.as_str(), field(fields, "paused"));
-    let is_name = |name: &str, bytes_max: usize, punctuation: &str| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
-        (1..=bytes_max).contains(&name.len()) && name.chars().all(is_allowed)
-    };
     let problem = match key.kind {
+        Kind::Schedule if matches!(name, "." | "..") => "name cannot be only dots",
         Kind::Queue | Kind::Schedule if !is_name(name, 80, "_-.") => {
             "name must have 1 to 80 of A-Z, a-z, 0-9, '_', '-' and '.'"
         }
-        Kind::Topic if !is_name(name.strip_suffix(".fifo").unwrap_or(name), 256, "_-") => {
+        Kind::Topic
+            if name.len() > 256 || !is_name(name.strip_suffix(".fifo").unwrap_or(name), 256, "_-") =>
+        {
             "name must have 1 to 256 of A-Z, a-z, 0-9, '_' and '-', and may end in .fifo"
         }
         Kind::LaneQueue | Kind::GroupRate
-            if matches!(name, "" | "." | "..") || name.len() > NAMES_BYTES_MAX =>
+            if matches!(name, "" | "." | "..") || key.parent.len() + name.len() > NAMES_BYTES_MAX =>
         {
             "name is empty, too long, or only dots"
         }
-        Kind::Webhook | Kind::Subscription if fields.contains_key("url") && !is_plain_url(name) => {
-            "url must be an http or https URL of at most 2048 bytes, without a user name or password"
+        Kind::LaneQueue | Kind::GroupRate if name.contains(char::is_control) => {
+            "name cannot have a control character"
+        }
+        Kind::Webhook | Kind::Subscription if fields.contains_key("url") && !is_http_url(name) => {
+            "url must be an http or https URL of at most 2048 bytes"
+        }
+        Kind::Webhook if url::Url::parse(name).is_ok_and(|url| url.authority().contains('@')) => {
+            "url cannot have a user name or password; put them in headers"
         }
         Kind::Webhook if !paused.is_null() && !paused.is_boolean() => "paused must be true or false",
-        Kind::Schedule => return schedule(fields),
+        Kind::Topic => return topic(fields),
+        Kind::Subscription if fields.contains_key("queue") && field(fields, "pending") == true => {
+            "pending applies only to a url"
+        }
+        Kind::Subscription => {
+            return laneway_http::check_subscription_attributes(&text_map(fields, "snsAttributes"));
+        }
+        Kind::Schedule => return check_schedule::alone(fields),
         _ => return Ok(()),
     };
     Err(problem.to_owned())
 }
 
-fn is_plain_url(text: &str) -> bool {
-    let is_plain = |url: url::Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@');
-    text.len() <= 2_048 && url::Url::parse(text).is_ok_and(is_plain)
+fn is_http_url(text: &str) -> bool {
+    text.len() <= 2_048 && url::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }
 
-fn schedule(fields: &Fields) -> Result<(), String> {
-    if fields.contains_key("cron") == fields.contains_key("every") {
-        return Err("cron or every is required, but not both".to_owned());
+pub(super) fn is_name(name: &str, bytes_max: usize, punctuation: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
+    (1..=bytes_max).contains(&name.len()) && name.chars().all(is_allowed)
+}
+
+/// A field that maps names to text. It is empty if the field is absent.
+pub(super) fn text_map(fields: &Fields, name: &str) -> BTreeMap<String, String> {
+    BTreeMap::deserialize(field(fields, name)).unwrap_or_default()
+}
+
+fn topic(fields: &Fields) -> Result<(), String> {
+    let tags = text_map(fields, "tags");
+    let fits = |(key, value): (&String, &String)| {
+        (1..=128).contains(&key.chars().count()) && value.chars().count() <= 256
+    };
+    if tags.len() > 50 || !tags.iter().all(fits) {
+        return Err("tags can be 50, with keys of 1 to 128 characters and values of at most 256".to_owned());
     }
-    if let Some(text) = field(fields, "cron").as_str() {
-        let parser = CronParser::builder()
-            .year(Year::Disallowed)
-            .sloppy_ranges(true)
-            .build();
-        let cron = parser
-            .parse(text)
-            .map_err(|error| format!("cron {text:?} is invalid: {error}"))?;
-        let next = cron.find_next_occurrence(&DateTime::constant(2000, 1, 1, 0, 0, 0, 0), false);
-        next.map_err(|_| "cron never fires: none of its months has such a day")?;
-    }
-    match field(fields, "timeZone").as_str() {
-        Some(zone) if TimeZoneDatabase::bundled().get(zone).is_err() => Err(format!(
-            "timeZone {zone:?} is unknown; use an IANA name such as Europe/Berlin"
-        )),
-        _ => Ok(()),
-    }
+    laneway_http::check_topic_attributes(&text_map(fields, "snsAttributes"))
+}
+
+fn sqs_fields(fields: &Fields, is_fifo: bool) -> Result<(), String> {
+    let mut spec = QueueSpec::default();
+    (spec.tags, spec.sqs_attributes) = (
+        Some(text_map(fields, "tags")),
+        Some(text_map(fields, "sqsAttributes")),
+    );
+    laneway_http::check_sqs_fields(&spec, is_fifo)
 }
 
 /// The other resources that one names, each with the field that does.
@@ -157,7 +175,9 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
     );
     let deduplicates = get("contentBasedDeduplication") == true;
     let (fifo, fifo_name) = (is_fifo(fields), key.name.ends_with(".fifo"));
-    let is_for_standard = has("message.priority") || has("message.uniqueKey");
+    let dead_letter_queue = get("deadLetterQueue").as_str();
+    let dead_letter_queue =
+        dead_letter_queue.and_then(|name| outcome.get(&Key::top_level(Kind::Queue, name)));
     let problem = match key.kind {
         _ if has("retry.maxDelay") && get("retry.maxDelay").as_u64() < get("retry.delay").as_u64() => {
             "retry.maxDelay must be at least retry.delay"
@@ -178,6 +198,7 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         Kind::Queue if target.is_some_and(|target| is_fifo(target) != fifo) => {
             "redrive.deadLetterQueue must have the same type as this queue"
         }
+        Kind::Queue => return sqs_fields(fields, fifo),
         Kind::Topic if has("type") && fifo != fifo_name => {
             "type must be fifo if, and only if, the name ends in .fifo"
         }
@@ -196,15 +217,11 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         {
             "queue is a fifo queue, which cannot subscribe to a standard topic"
         }
+        Kind::Subscription if dead_letter_queue.is_some_and(is_fifo) && !key.parent.ends_with(".fifo") => {
+            "deadLetterQueue is a fifo queue, to which a standard topic cannot deliver"
+        }
         Kind::Subscription if has("filter") => return filter(fields),
-        Kind::Schedule
-            if has("lane") && (is_for_standard || has("message.groupId") || has("message.ttl")) =>
-        {
-            "message to a lane queue takes only body and attributes"
-        }
-        Kind::Schedule if target.is_some_and(is_fifo) && (is_for_standard || !has("message.groupId")) => {
-            "message to a fifo queue needs groupId, and takes no priority or uniqueKey"
-        }
+        Kind::Schedule => return check_schedule::in_context(fields, current, target),
         _ => return Ok(()),
     };
     Err(problem.to_owned())

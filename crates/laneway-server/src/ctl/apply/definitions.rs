@@ -11,6 +11,7 @@ use laneway_client::wire::queues::{QueueSpec, Rate, SubscriptionSpec, WithOnExha
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::wire::topics::{TopicRequest, TopicSubscriptionRequest};
 use laneway_client::wire::{Object, QueueOptionsPatch};
+use laneway_webhook::internal::redact_url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -129,14 +130,16 @@ impl Key {
         })
     }
 
+    pub(super) fn is_url(&self) -> bool {
+        self.kind.identity().contains(&"url") && url::Url::parse(&self.name).is_ok()
+    }
+
     /// The name, without the parts of a URL that may hold a token.
     pub(super) fn shown_name(&self) -> String {
-        match url::Url::parse(&self.name) {
-            Ok(url) if self.kind.identity().contains(&"url") => {
-                let query = url.query().map_or("", |_| "?***");
-                format!("{}{}{query}", url.origin().ascii_serialization(), url.path())
-            }
-            _ => self.name.clone(),
+        if self.is_url() {
+            redact_url(&self.name)
+        } else {
+            self.name.clone()
         }
     }
 }

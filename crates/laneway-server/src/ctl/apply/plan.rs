@@ -12,6 +12,9 @@ use super::broker::Live;
 use super::check::{self, Outcome};
 use super::definitions::{Definitions, Fields, Key, Kind, field};
 
+/// The broker can leave these out when they are empty.
+const MAPS: [&str; 3] = ["tags", "sqsAttributes", "snsAttributes"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Action {
@@ -133,6 +136,10 @@ fn merge(kind: Kind, mut given: Fields, current: Option<&Fields>, live: &Live) -
             }
         }
     }
+    // Only a new subscription can wait for a confirmation, and only its endpoint can give that.
+    if current.is_some() || given.get("pending") == Some(&Value::Bool(false)) {
+        given.remove("pending");
+    }
     live.name_dead_letter_queue(&mut given);
     fields.extend(given);
     fields.retain(|_, value| !value.is_null());
@@ -145,7 +152,8 @@ fn compare(key: &Key, live: &Live, wanted: &Fields, rotates: bool) -> Option<Cha
     let mut fields = BTreeMap::new();
     for name in current.keys().chain(wanted.keys()) {
         let (from, to) = (field(current, name).clone(), field(wanted, name).clone());
-        if from != to && !key.kind.identity().contains(&&**name) {
+        let is_same = from == to || (MAPS.contains(&&**name) && from.is_null() && to == json!({}));
+        if !is_same && !key.kind.identity().contains(&&**name) {
             fields.insert(name.clone(), Difference { from, to });
         }
     }
@@ -189,7 +197,15 @@ impl fmt::Display for Change {
             Action::Delete => "- delete",
         };
         let messages = self.messages.map(|count| format!(" with {count} message(s)"));
-        writeln!(f, "{verb} {}{}", self.key, messages.unwrap_or_default())?;
+        // Without their paths, the URLs of one host look alike.
+        let id = (self.key.is_url() && !self.id.is_empty()).then(|| format!(" (id {})", self.id));
+        writeln!(
+            f,
+            "{verb} {}{}{}",
+            self.key,
+            id.unwrap_or_default(),
+            messages.unwrap_or_default()
+        )?;
         for (name, Difference { from, to }) in &self.fields {
             match self.action {
                 Action::Create => writeln!(f, "    {name}: {to}")?,

@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use laneway_webhook::internal::SecretHeaders;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -81,7 +82,10 @@ impl Secrets {
                 text => *slot = text.into(),
             }
         }
-        Ok(())
+        let headers = fields
+            .get("headers")
+            .and_then(|headers| Deserialize::deserialize(headers).ok());
+        SecretHeaders::validate(headers.unwrap_or_default()).map_err(|problem| format!("headers: {problem}"))
     }
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use laneway_client::Client;
-use laneway_client::wire::state::{KvRow, LockHolder, LockOperation, LockResult};
+use laneway_client::wire::state::{KvOperation, KvRow, LockHolder, LockOperation, LockResult};
 use serde_json::Value;
 
 use super::{DryRun, Paging, show_page, table};
@@ -69,6 +69,8 @@ impl LockCommand {
 }
 
 /// Reads the token again, because a stuck holder may have renewed while the question was open.
+///
+/// It deletes the permit's key, which the broker audits. A release would look like the holder's own.
 async fn release(client: &Client, name: &str, seen: &LockHolder) -> Result<LockResult> {
     let changed = "the permit has just changed, and was not released; run the command again";
     let current = holder(client, name, Some(seen.slot)).await?;
@@ -76,11 +78,21 @@ async fn release(client: &Client, name: &str, seen: &LockHolder) -> Result<LockR
         (&current.owner, &current.since) == (&seen.owner, &seen.since),
         changed
     );
-    let mut release = operation("release", name);
-    (release.slot, release.token) = (Some(current.slot.into()), current.token.map(u64::cast_signed));
-    let result = client.lock_call(&release).await?;
-    ensure!(result.released == Some(true), changed);
-    Ok(result)
+    let delete = KvOperation {
+        op: Some("delete".to_owned()),
+        ns: Some(NAMESPACE.to_owned()),
+        key: Some(format!("{name}#{}", current.slot)),
+        expect: Some(serde_json::value::to_raw_value(&current.token.context(changed)?)?),
+        ..KvOperation::default()
+    };
+    ensure!(client.kv_call(&delete).await?.applied == Some(true), changed);
+    Ok(LockResult {
+        op: "release".to_owned(),
+        name: name.to_owned(),
+        released: Some(true),
+        slot: Some(current.slot),
+        ..LockResult::default()
+    })
 }
 
 async fn holder(client: &Client, name: &str, slot: Option<u32>) -> Result<LockHolder> {

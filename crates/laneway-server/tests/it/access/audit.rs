@@ -1,4 +1,4 @@
-//! Data events: reads of payloads.
+//! Data events, which are reads of payloads, and the events of changes.
 
 use serde_json::json;
 
@@ -73,4 +73,50 @@ async fn listing_a_realms_dead_letters_is_a_data_event() {
         .expect(200, "GET /v1/audit?category=data&target=acme")
         .await;
     assert_eq!(column(&trail["events"], "actor"), ["tyo-mq"]);
+}
+
+#[tokio::test]
+async fn each_change_leaves_one_event_and_everyday_traffic_none() {
+    let cluster = Cluster::start(1).await;
+    let admin = &cluster.admin;
+    admin.expect(201, r#"POST /v1/queues {"name":"q"}"#).await;
+    admin.expect(201, r#"POST /v1/topics {"name":"t"}"#).await;
+    let subscription = admin
+        .expect(201, r#"POST /v1/topics/t/subscriptions {"queue":"q"}"#)
+        .await;
+    let id = subscription["id"].as_str().unwrap();
+    let register =
+        r#"POST /streams/v1/queries {"name":"s","source_queue":"a","config_hash":"1","reset":true}"#;
+    let acquire = r#"POST /api/v1/locks [{"op":"acquire","name":"l","ttlSeconds":60}]"#;
+    let token = &admin.expect(200, acquire).await["results"][0]["token"];
+    for line in [
+        &format!(r#"POST /api/v1/locks [{{"op":"release","name":"l","token":{token}}}]"#),
+        "DELETE /api/v1/kv/queen-locks/l%230",
+        r#"PUT /api/v1/kv/other/k {"value":1,"forever":true}"#,
+        register,
+        register,
+        &register.replace('1', "2").replace("v2", "v1"),
+        &format!(r#"PATCH /v1/topics/t/subscriptions/{id} {{"filter":{{"k":["v"]}}}}"#),
+        r#"PATCH /v1/topics/t {"maxMessageBytes":2048}"#,
+        r#"PATCH /v1/queues/q {"paused":true}"#,
+        acquire,
+        "DELETE /api/v1/kv/queen-locks/l%230",
+        acquire,
+    ] {
+        admin.expect(200, line).await;
+    }
+    let login = ["ctl", "--url", &admin.url, "--token", &admin.token];
+    let released = crate::broker::output(&[&login[..], &["lock", "release", "l"]].concat());
+    assert!(released.status.success(), "{released:?}");
+
+    let events = &admin.expect(200, "GET /v1/audit?category=management").await["events"];
+    assert_eq!(
+        column(events, "action").join(" "),
+        "lock.free lock.free configure configure subscription.change stream.reset subscribe"
+    );
+    assert_eq!(column(events, "target").join(" "), "l l q t t a t");
+    assert!(
+        column(events, "detail")[4].ends_with(r#"{"filter":{"k":["v"]}}"#),
+        "{events}"
+    );
 }

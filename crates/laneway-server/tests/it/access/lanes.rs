@@ -152,7 +152,7 @@ async fn patterns_hold_for_paths_queries_bodies_and_ids() {
         .await;
     assert_eq!(
         column(&trail["events"], "action").join(" "),
-        "delete delete purge delete redrive redrive rate.change rate.change"
+        "delete delete purge delete redrive redrive rate.change rate.change seek configure"
     );
     assert_eq!(
         trail["events"][0]["detail"],

@@ -20,6 +20,7 @@ impl KvCall {
         gateway: &Gateway,
         results: &[StateResult],
     ) -> Result<Vec<KvResult>, ApiError> {
+        super::audit::record_freed_locks(gateway, &self.operations, results).await;
         let (mut all, mut room) = (Vec::with_capacity(self.steps.len()), KV_READ_BYTES_MAX);
         for (index, (op, step)) in self.steps.iter().enumerate() {
             let result = match step {
