@@ -16,6 +16,7 @@ use laneway_wire::limits::{
 use laneway_wire::{ConfigureResponse, Given, Int, QueueOptions, QueueOptionsPatch, Text};
 
 use crate::access::caller;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::json;
@@ -42,7 +43,11 @@ pub(crate) async fn configure(gateway: Gateway, request: Request) -> Result<Resp
         );
     }
     warn_of_unenforced(&row.settings, gateway.node.is_max_wait_inert(&row));
-    Ok(json::response(StatusCode::OK, &answer(&row)))
+    let note = AuditNote::Changed {
+        queue: row.name.clone(),
+        detail: String::new(),
+    };
+    Ok(note.on(json::response(StatusCode::OK, &answer(&row))))
 }
 
 fn warn_of_unenforced(settings: &QueueSettings, is_max_wait_inert: bool) {
