@@ -76,7 +76,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     let mut page = Page::default();
     series::node(&mut page, &scrape.status, &scrape.metrics);
     series::memory(&mut page, gateway.node.memory());
-    series::cluster(&mut page, &scrape.cluster);
+    series::cluster(&mut page, &gateway.node, &scrape.cluster);
     super::placement::metrics(&mut page, &placement);
     super::deployment::series(&mut page, &gateway);
     series::clock(&mut page, &gateway.node);

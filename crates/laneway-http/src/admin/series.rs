@@ -79,7 +79,7 @@ pub(super) fn message_totals(page: &mut Page, metrics: &Metrics) {
 }
 
 #[rustfmt::skip]
-pub(super) fn cluster(page: &mut Page, cluster: &ClusterStatus) {
+pub(super) fn cluster(page: &mut Page, node: &Node, cluster: &ClusterStatus) {
     let quorum = cluster.unserved.is_empty().into();
     page.add_all(&[], &[("quorum", quorum, "1 if every partition has a reachable leader with a quorum.")]);
     for group in &cluster.groups {
@@ -88,7 +88,7 @@ pub(super) fn cluster(page: &mut Page, cluster: &ClusterStatus) {
             ("partition_quorum", quorum.into(), "1 if the partition has a reachable leader with a quorum."),
         ]);
     }
-    for peer in cluster.nodes.iter().filter(|peer| peer.node != cluster.node) {
+    for peer in cluster.nodes.iter().filter(|peer| peer.node != cluster.node && !node.is_outsider(peer.node)) {
         page.add_all(&[("peer", &peer.node.to_string())], &[
             ("peer_up", peer.connected.into(), "1 if the peer is connected and responding."),
         ]);

@@ -69,6 +69,26 @@ async fn leader_without_a_quorum_reports_no_counts_and_no_leadership() {
     assert!(json["quorum"] == false && json["countsKnown"] == false, "{json}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn series_of_a_peer_ends_when_it_is_removed() {
+    use laneway_node::internal::test_util::eventually;
+
+    let (broker, mut others) = Broker::start_three().await;
+    let (_, stopped, _dir) = others.pop().unwrap().stop_serving();
+    stopped.shutdown().await;
+    page_with(&broker, &["laneway_peer_up{peer=\"3\"} 0"]).await;
+    let remove = serde_json::json!({"change": "remove_node", "node": 3});
+    eventually(async || {
+        (broker.post("/admin/v1/cluster/changes", &remove).await.status == 200).then_some(())
+    })
+    .await;
+    eventually(async || {
+        let page = page_with(&broker, &["laneway_peer_up{peer=\"2\"} 1"]).await;
+        (!page.contains("peer=\"3\"")).then_some(())
+    })
+    .await;
+}
+
 /// Scrapes until the page has all of `lines`.
 pub(crate) async fn page_with(broker: &Broker, lines: &[&str]) -> String {
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -15,6 +15,7 @@ use serde::Deserialize;
 
 use super::{aborted, op, page_limit, page_query, run, value_of};
 use crate::access::caller;
+use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{check_name, check_names, quoted};
@@ -109,11 +110,19 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
         generation: 0,
     };
     may_change(&query)?;
-    let registration = gateway
+    let note = AuditNote::Changed {
+        queue: query.source_queue.clone(),
+        detail: format!(" {name:?}"),
+    };
+    let registered = gateway
         .node
         .state()
         .register(query, reset == Some(true), may_change)
-        .await?;
+        .await;
+    let registration = match registered {
+        Err(error) if reset == Some(true) => return Ok(note.on_result(Err(error))),
+        other => other?,
+    };
     if registration == Registration::Mismatch {
         let message = "config_hash mismatch; the query has changed: register it with reset: true to delete its state, or under a new name".to_owned();
         return Err(ApiError::from(RequestError {
@@ -131,7 +140,12 @@ pub(crate) async fn register(gateway: Gateway, request: Request) -> Result<Respo
         fresh: registration == Registration::Fresh,
         reset: registration == Registration::Reset,
     };
-    Ok(json::response(StatusCode::OK, &registered))
+    let response = json::response(StatusCode::OK, &registered);
+    Ok(if registered.reset {
+        note.on(response)
+    } else {
+        response
+    })
 }
 
 pub(crate) async fn state(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
