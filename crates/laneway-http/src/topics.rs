@@ -1,5 +1,6 @@
 //! Handlers of `/v1/topics`, and the rules that they share with the SNS adapter. A caller's queue patterns cover topic names.
 
+pub(crate) mod certificate;
 pub(crate) mod subscription;
 pub(crate) mod topic;
 

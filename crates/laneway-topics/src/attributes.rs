@@ -5,13 +5,26 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::topics::Topics;
-use crate::types::Subscription;
+use crate::types::{Subscription, TopicRef};
 
 const DELIVERY_POLICY: &str = "sns.DeliveryPolicy";
+const SIGNATURE_VERSION: &str = "sns.SignatureVersion";
 
 const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=UTF-8";
 
 impl Topics {
+    /// `None` unless it was set.
+    pub(crate) fn signature_version(&self, topic: &TopicRef) -> Option<String> {
+        let directory = self.directory();
+        directory
+            .topic(topic)?
+            .value
+            .settings
+            .metadata
+            .get(SIGNATURE_VERSION)
+            .cloned()
+    }
+
     /// The `Content-Type` of the POSTs to a subscription's URL.
     pub(crate) fn content_type(&self, subscription: &Subscription) -> String {
         let of_topic = || {

@@ -8,7 +8,7 @@ use laneway_node::messages::{ResourceId, SettleAction};
 use laneway_webhook::internal::Post;
 
 use crate::dispatcher::Outcome;
-use crate::fan_out::is_permanent;
+use crate::fan_out::{Destination, is_permanent};
 use crate::ids::now;
 use crate::queues::named;
 use crate::record::{Delivery, Notification};
@@ -19,9 +19,6 @@ use crate::types::{Endpoint, Subscription};
 const RETRY_SECONDS_MAX: u64 = 14 * 86_400;
 
 const POST_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// A queue message cannot carry more.
-const QUEUE_ATTRIBUTES_MAX: usize = 10;
 
 /// How one attempt ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,7 +115,14 @@ impl Topics {
     }
 
     async fn post(&self, subscription: &Subscription, url: &str, delivery: Delivery<'_>) -> Verdict {
-        let (mut headers, body) = self.for_url(delivery, url);
+        let (mut headers, body) =
+            match Box::pin(self.for_url(&subscription.topic.project, delivery, url)).await {
+                Ok(request) => request,
+                Err(error) => {
+                    self.report(&subscription.topic, subscription.id, error.message);
+                    return Verdict::wait_unless_old(delivery);
+                }
+            };
         headers.push(("content-type", self.content_type(subscription)));
         let post = Post {
             project: &subscription.topic.project,
@@ -168,17 +172,10 @@ impl Topics {
             counters.dropped.fetch_add(failed.len() as u64, Relaxed);
             return;
         };
-        let render = |delivery: Delivery<'_>, is_fifo| {
-            let Delivery { notification, target } = delivery;
-            let fits_raw = notification.record.message.attributes.len() <= QUEUE_ATTRIBUTES_MAX;
-            let mut copy = self.for_queue(delivery, target.raw && fits_raw, is_fifo);
-            // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of another's.
-            let unique = || format!("{}:{}", notification.stamp.id, target.subscription);
-            copy.dedup_id = copy.dedup_id.is_some().then(unique);
-            copy
-        };
         let queue = named(&subscription.topic.project, name);
-        let results = self.send_copies(&queue, &failed, render).await;
+        let results = self
+            .send_copies(&queue, &failed, Destination::DeadLetterQueue)
+            .await;
         for (result, verdict) in results.into_iter().zip(failed_verdicts) {
             match result {
                 Ok(()) => drop(counters.dead_lettered.fetch_add(1, Relaxed)),

@@ -51,6 +51,7 @@ pub(crate) struct Routes {
     pub(crate) subscriptions: Vec<Arc<Subscription>>,
     /// Differs after any change of them.
     pub(crate) fingerprint: u128,
+    pub(crate) filters_body: bool,
     /// Built by the first publish, outside the directory's lock.
     index: OnceLock<FilterIndex<Arc<Subscription>>>,
 }
@@ -252,6 +253,7 @@ impl Directory {
             Arc::new(Routes {
                 subscriptions: confirmed().map(|one| Arc::clone(&one.value)).collect(),
                 fingerprint: hash(&confirmed().map(|one| one.revision).collect::<Vec<_>>()),
+                filters_body: confirmed().any(|one| one.value.settings.filters_body),
                 index: OnceLock::new(),
             })
         };

@@ -5,19 +5,32 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use laneway_node::messages::{Attribute, NewMessage};
+use laneway_node::FeatureLevel;
+use laneway_node::messages::{Attribute, Error, NewMessage};
 use serde_json::{Map, Value, json};
 
 use crate::record::{Delivery, Notification};
 use crate::topics::Topics;
-use crate::types::is_fifo;
+use crate::types::{TopicRef, is_fifo};
 
-/// Verifiers trust only Amazon's certificates, so a real signature would be of no use. Parsers need the field.
-const SIGNATURE: &str = "dW5zaWduZWQ=";
+/// Parsers need the field also in an envelope that is not signed.
+const NO_SIGNATURE: &str = "dW5zaWduZWQ=";
+
+/// Who gets an envelope, and the project of its topic.
+#[derive(Clone, Copy)]
+enum Receiver<'a> {
+    Queue(&'a str),
+    Url(&'a str),
+}
 
 impl Topics {
-    /// The message for a subscribed queue or a dead-letter queue.
-    pub(crate) fn for_queue(&self, delivery: Delivery<'_>, raw: bool, is_fifo_queue: bool) -> NewMessage {
+    /// The message for a subscribed queue or a dead-letter queue, without its group.
+    pub(crate) async fn for_queue(
+        &self,
+        project: &str,
+        delivery: Delivery<'_>,
+        raw: bool,
+    ) -> Result<NewMessage, Error> {
         let notification = delivery.notification;
         let message = &notification.record.message;
         let text = message.queue_body.as_ref().unwrap_or(&message.body);
@@ -30,20 +43,22 @@ impl Topics {
             copy.body = notification.raw_body.get_or_init(|| text.clone().into()).clone();
             copy.attributes.clone_from(&message.attributes);
         } else {
-            let build = || self.envelope_start(notification, text);
-            copy.body = finish_envelope(delivery, notification.envelope_start.get_or_init(build));
+            let build = || Box::pin(self.envelope_start(Receiver::Queue(project), notification, text));
+            copy.body = finish_envelope(
+                delivery,
+                notification.envelope_start.get_or_try_init(build).await?,
+            );
         }
-        if is_fifo_queue && is_fifo(&notification.record.topic) {
-            copy.group_id.clone_from(&message.group_id);
-            copy.dedup_id.clone_from(&message.dedup_id);
-        } else {
-            copy.tenant.clone_from(&message.group_id);
-        }
-        copy
+        Ok(copy)
     }
 
     /// The headers and body of a POST.
-    pub(crate) fn for_url(&self, delivery: Delivery<'_>, url: &str) -> (Vec<(&'static str, String)>, Bytes) {
+    pub(crate) async fn for_url(
+        &self,
+        project: &str,
+        delivery: Delivery<'_>,
+        url: &str,
+    ) -> Result<(Vec<(&'static str, String)>, Bytes), Error> {
         let Delivery { notification, target } = delivery;
         let (record, message) = (&notification.record, &notification.record.message);
         let mut headers = vec![
@@ -52,7 +67,7 @@ impl Topics {
         ];
         if let Some(token) = &record.token {
             headers.push(("x-amz-sns-message-type", "SubscriptionConfirmation".to_owned()));
-            return (headers, self.confirmation(notification, token));
+            return Ok((headers, self.confirmation(project, notification, token).await?));
         }
         let arn = self.subscription_arn(&record.topic, target.subscription);
         headers.push(("x-amz-sns-message-type", "Notification".to_owned()));
@@ -68,10 +83,12 @@ impl Topics {
         let text = own.as_ref().unwrap_or(&message.body);
         if target.raw {
             headers.push(("x-amz-sns-rawdelivery", "true".to_owned()));
-            return (headers, text.clone().into());
+            return Ok((headers, text.clone().into()));
         }
-        let start = self.envelope_start(notification, text);
-        (headers, finish_envelope(delivery, &start))
+        let start = self
+            .envelope_start(Receiver::Url(project), notification, text)
+            .await?;
+        Ok((headers, finish_envelope(delivery, &start)))
     }
 
     fn origin<'a>(&'a self, notification: &'a Notification) -> &'a str {
@@ -93,21 +110,48 @@ impl Topics {
         });
         if is_fifo(topic) {
             fields["SequenceNumber"] = stamp.seq.to_string().into();
-        } else {
-            fields["SignatureVersion"] = "1".into();
-            fields["Signature"] = SIGNATURE.into();
-            fields["SigningCertURL"] = format!("{}/unsigned.pem", self.origin(notification)).into();
         }
         fields
     }
 
+    /// An RSA signature costs far more than a copy. So a queue gets one only if SNS is in use: the message was published
+    /// through its API, which gives it an origin, or the topic has a `SignatureVersion`.
+    async fn add_signature(
+        &self,
+        receiver: Receiver<'_>,
+        notification: &Notification,
+        fields: &mut Value,
+    ) -> Result<(), Error> {
+        let (record, origin) = (&notification.record, self.origin(notification));
+        if is_fifo(&record.topic) {
+            return Ok(());
+        }
+        let (Receiver::Queue(project) | Receiver::Url(project)) = receiver;
+        let version = self.signature_version(&TopicRef::new(project, &record.topic));
+        let is_wanted =
+            matches!(receiver, Receiver::Url(_)) || version.is_some() || !record.origin.is_empty();
+        if is_wanted && self.0.node.feature_level() >= FeatureLevel::RELEASE_0_4 {
+            return self.sign(fields, version.as_deref() == Some("2"), origin).await;
+        }
+        fields["SignatureVersion"] = "1".into();
+        fields["Signature"] = NO_SIGNATURE.into();
+        fields["SigningCertURL"] = format!("{origin}/unsigned.pem").into();
+        Ok(())
+    }
+
     /// The envelope up to the place in `UnsubscribeURL` where the subscription's id goes.
-    fn envelope_start(&self, notification: &Notification, text: &str) -> Vec<u8> {
+    async fn envelope_start(
+        &self,
+        receiver: Receiver<'_>,
+        notification: &Notification,
+        text: &str,
+    ) -> Result<Vec<u8>, Error> {
         let message = &notification.record.message;
         let mut fields = self.common_fields(notification, "Notification", text);
         if let Some(subject) = &message.subject {
             fields["Subject"] = subject.as_str().into();
         }
+        self.add_signature(receiver, notification, &mut fields).await?;
         if !message.attributes.is_empty() {
             let attributes: Map<_, _> = message.attributes.iter().map(attribute).collect();
             fields["MessageAttributes"] = attributes.into();
@@ -123,10 +167,15 @@ impl Topics {
         start.extend_from_slice(br#","UnsubscribeURL":"#);
         serde_json::to_writer(&mut start, &url).expect("a string serializes");
         start.pop();
-        start
+        Ok(start)
     }
 
-    fn confirmation(&self, notification: &Notification, token: &str) -> Bytes {
+    async fn confirmation(
+        &self,
+        project: &str,
+        notification: &Notification,
+        token: &str,
+    ) -> Result<Bytes, Error> {
         let (origin, arn) = (
             self.origin(notification),
             self.topic_arn(&notification.record.topic),
@@ -138,7 +187,9 @@ impl Topics {
         fields["Token"] = token.into();
         fields["SubscribeURL"] =
             format!("{origin}/?Action=ConfirmSubscription&TopicArn={arn}&Token={token}").into();
-        fields.to_string().into()
+        self.add_signature(Receiver::Url(project), notification, &mut fields)
+            .await?;
+        Ok(fields.to_string().into())
     }
 }
 

@@ -19,7 +19,7 @@ use crate::queues::{Holder, named};
 use crate::record::{Delivery, Notification};
 use crate::status::total;
 use crate::topics::Topics;
-use crate::types::TopicRef;
+use crate::types::{TopicRef, is_fifo};
 
 /// Subscribers that one batch sends to at a time.
 const PARALLEL_SENDS_MAX: usize = 32;
@@ -38,6 +38,15 @@ const FORMS_IN_FLIGHT: u64 = 3;
 
 /// What a backlog stores beside the message, roughly.
 const RECORD_OVERHEAD_BYTES: usize = 128;
+
+/// A queue message cannot carry more.
+const QUEUE_ATTRIBUTES_MAX: usize = 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Destination {
+    Subscriber,
+    DeadLetterQueue,
+}
 
 /// Whether sending the same copy again would fail the same way.
 pub(crate) fn is_permanent(error: &Error) -> bool {
@@ -216,31 +225,41 @@ impl Topics {
         queue: &QueueRef,
         deliveries: &[Delivery<'_>],
     ) -> Vec<Result<(), Error>> {
-        let render = |delivery: Delivery<'_>, is_fifo| self.for_queue(delivery, delivery.target.raw, is_fifo);
-        let results = self.send_copies(queue, deliveries, render).await;
+        let results = self.send_copies(queue, deliveries, Destination::Subscriber).await;
         let delivered = results.iter().filter(|result| result.is_ok()).count();
         self.counters().delivered.fetch_add(delivered as u64, Relaxed);
         results
     }
 
-    /// Sends one batch and returns a result for each copy. `render` is told whether the queue is FIFO.
+    /// Sends one batch and returns a result for each copy.
     pub(crate) async fn send_copies(
         &self,
         queue: &QueueRef,
         deliveries: &[Delivery<'_>],
-        render: impl Fn(Delivery<'_>, bool) -> NewMessage,
+        destination: Destination,
     ) -> Vec<Result<(), Error>> {
         let _room = self.room_for(deliveries).await;
-        let send = async {
-            let is_fifo = self.messages().resolve(queue).await?.is_fifo();
-            let copy = |delivery: &Delivery<'_>| {
-                let job = Job {
-                    encrypts: delivery.notification.record.is_encrypted,
-                    ..Job::default()
-                };
-                (render(*delivery, is_fifo), job)
+        let (mut copies, is_dead) = (Vec::new(), destination == Destination::DeadLetterQueue);
+        for delivery in deliveries {
+            let record = &delivery.notification.record;
+            let fits_raw = !is_dead || record.message.attributes.len() <= QUEUE_ATTRIBUTES_MAX;
+            let job = Job {
+                encrypts: record.is_encrypted,
+                ..Job::default()
             };
-            let copies = deliveries.iter().map(copy).collect();
+            match self
+                .for_queue(&queue.project, *delivery, delivery.target.raw && fits_raw)
+                .await
+            {
+                Ok(copy) => copies.push((copy, job)),
+                Err(error) => return vec![Err(error); deliveries.len()],
+            }
+        }
+        let send = async {
+            let is_fifo_queue = self.messages().resolve(queue).await?.is_fifo();
+            for ((copy, _), delivery) in copies.iter_mut().zip(deliveries) {
+                set_group(copy, delivery, is_fifo_queue, destination);
+            }
             self.messages().send_jobs(queue, copies, None).await
         };
         let too_slow = |_| {
@@ -271,4 +290,18 @@ impl Topics {
         let charge = self.0.node.memory().charge(MemoryKind::Deliveries, bytes);
         (room.expect("the semaphore is never closed"), charge)
     }
+}
+
+fn set_group(copy: &mut NewMessage, delivery: &Delivery<'_>, is_fifo_queue: bool, destination: Destination) {
+    let Notification { record, stamp, .. } = delivery.notification;
+    if !(is_fifo_queue && is_fifo(&record.topic)) {
+        copy.tenant.clone_from(&record.message.group_id);
+        return;
+    }
+    copy.group_id.clone_from(&record.message.group_id);
+    copy.dedup_id = match destination {
+        Destination::Subscriber => record.message.dedup_id.clone(),
+        // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of another's.
+        Destination::DeadLetterQueue => Some(format!("{}:{}", stamp.id, delivery.target.subscription)),
+    };
 }

@@ -29,6 +29,7 @@ mod progress;
 mod publish;
 mod queues;
 mod record;
+mod signing;
 mod status;
 mod subscriptions;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use laneway_node::messages::{MessageId, Queue, ResourceId, SettleAction, WallTime};
-use laneway_node::registry::{Table, Write};
+use laneway_node::registry::{Table, Write, tables};
 use laneway_node::{FeatureLevel, RequestError};
 use laneway_storage::codec;
 
@@ -16,7 +16,7 @@ use crate::topics::Topics;
 use crate::types::TopicRef;
 
 /// [`Positions`] under the key of their topic. Needs feature level 4.
-pub(crate) const POSITIONS: Table = Table(218);
+pub(crate) const POSITIONS: Table = tables::TOPIC_POSITIONS;
 
 /// The longest pause between two attempts at a copy that has no room.
 const RETRY_SECONDS_MAX: u32 = 10;

@@ -96,12 +96,17 @@ impl Publisher {
     fn plan(&self, messages: Vec<Publish>, origin: &str) -> Result<(Vec<Result<Plan>>, Records)> {
         let (topic, queues) = (&*self.topic, self.topics.messages());
         let (mut plans, mut stored, mut encrypted) = (Vec::new(), Records::default(), BTreeMap::new());
+        let memory = self.topics.0.node.memory();
         for message in messages {
             if let Err(error) = validate::message(topic, &message, queues.attribute_prefix()) {
                 plans.push(Err(error));
                 continue;
             }
             let subject = Subject::new(message.body.as_bytes(), &message.attributes);
+            let _parsed = memory.try_charge(
+                MemoryKind::Requests,
+                subject.parsed_bytes(self.routes.filters_body),
+            )?;
             let matching = self.routes.index().matching(&subject);
             if subject.is_too_costly() {
                 plans.push(Err(Error::invalid(format!(
@@ -131,7 +136,7 @@ impl Publisher {
                     is_encrypted,
                     ..Record::default()
                 });
-                let (memory, bytes) = (self.topics.0.node.memory(), record.0.body.len() as u64);
+                let bytes = record.0.body.len() as u64;
                 stored
                     .charges
                     .push(memory.try_charge(MemoryKind::Requests, bytes)?);

@@ -7,6 +7,7 @@ use laneway_node::internal::Job;
 use laneway_node::messages::{Message, MessageId, NewMessage, ResourceId, WallTime};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
 use crate::types::{Endpoint, Publish, Subscription};
 
@@ -102,7 +103,7 @@ pub(crate) struct Notification {
     pub(crate) tenant: Option<String>,
     /// What the copies for queues share: the raw body, and the envelope up to its last field.
     pub(crate) raw_body: OnceLock<Bytes>,
-    pub(crate) envelope_start: OnceLock<Vec<u8>>,
+    pub(crate) envelope_start: OnceCell<Vec<u8>>,
     copy_bytes: u64,
 }
 
@@ -128,7 +129,7 @@ impl Notification {
             receive_count: message.receive_count,
             tenant: message.group_id.clone(),
             raw_body: OnceLock::new(),
-            envelope_start: OnceLock::new(),
+            envelope_start: OnceCell::new(),
         })
     }
 

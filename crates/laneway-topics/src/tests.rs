@@ -6,6 +6,7 @@ use laneway_storage::codec;
 use crate::directory::{Row, subscription_key, topic_key};
 use crate::progress::Positions;
 use crate::record::{Record, Stamp, Target};
+use crate::signing::StoredKey;
 use crate::types::{Endpoint, Publish, RetryPolicy, TopicRef};
 
 const TOPIC: &str = r#"{"Topic":{"id":1,"project":"p","name":"t.fifo","settings":{"message_bytes_max":2048,"content_based_dedup":true,"dedup_per_group":true,"retry":{"retries":1,"delay_seconds_min":2,"delay_seconds_max":3},"tags":{"a":"b"},"metadata":{"c":"d"}},"created":4}}"#;
@@ -72,6 +73,14 @@ fn positions_are_golden() {
     let stored = b"\x01\x01\x07\x08\x09";
     assert_eq!(codec::encode(&positions), stored);
     assert_eq!(codec::decode::<Positions>(stored).unwrap(), positions);
+}
+
+#[test]
+fn signing_key_is_golden() {
+    let stored = b"\x01\x01c\x01k";
+    let key: StoredKey = codec::decode(stored).unwrap();
+    assert_eq!((&key.certificate[..], &key.private_key[..]), ("c", &b"k"[..]));
+    assert_eq!(codec::encode(&key), stored);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::directory::{Directory, Row, Stored, TABLE, topic_key};
 use crate::error::{Error, Result};
 use crate::ids::{new_id, now};
+use crate::signing::Signer;
 use crate::status::{Counters, Failures};
 use crate::types::{Topic, TopicDetails, TopicRef, TopicSettings};
 use crate::validate;
@@ -54,6 +55,7 @@ pub(crate) struct Shared {
     last_sync: tokio::sync::Mutex<Option<(Instant, Result<(), RequestError>)>>,
     pub(crate) counters: Counters,
     pub(crate) failures: Failures,
+    pub(crate) signer: Signer,
     /// One permit for each byte of `copies_bytes_max`.
     pub(crate) copies: Semaphore,
     pub(crate) copies_bytes_max: u32,
@@ -78,6 +80,7 @@ impl Topics {
             last_sync: tokio::sync::Mutex::default(),
             counters: Counters::default(),
             failures: Failures::default(),
+            signer: Signer::new(),
             copies: Semaphore::new(copies_bytes_max as usize),
             copies_bytes_max,
         }))

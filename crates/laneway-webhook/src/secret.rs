@@ -80,14 +80,15 @@ impl Credentials {
     }
 }
 
-pub(crate) struct SecretCipher {
+#[derive(Debug)]
+pub struct SecretCipher {
     encryption: LessSafeKey,
     digest: hmac::Key,
 }
 
 impl SecretCipher {
     /// `None` if the node has no master key.
-    pub(crate) fn of(node: &Node) -> Option<Self> {
+    pub fn of(node: &Node) -> Option<Self> {
         let derive = |label| node.access().derive_key(label);
         Some(Self::new(
             derive("webhook secret encryption")?,
@@ -132,7 +133,7 @@ impl SecretCipher {
         }
     }
 
-    fn seal(&self, secret: &[u8]) -> Result<Bytes, Unspecified> {
+    pub fn seal(&self, secret: &[u8]) -> Result<Bytes, Unspecified> {
         let digest = hmac::sign(&self.digest, secret);
         let nonce: [u8; NONCE_LEN] = ring::rand::generate(&SystemRandom::new())?.expose();
         let mut sealed = secret.to_vec();
@@ -145,7 +146,7 @@ impl SecretCipher {
     }
 
     /// `None` if it is corrupt or was sealed under another master key.
-    fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+    pub fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let (digest, rest) = sealed.split_at_checked(SHA256_OUTPUT_LEN)?;
         let (nonce, ciphertext) = rest.split_first_chunk()?;
         let mut buffer = ciphertext.to_vec();

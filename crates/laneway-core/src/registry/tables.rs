@@ -57,4 +57,8 @@ tables! {
     SCHEDULE_QUOTAS = 208,
     /// The dispatcher of each limited queue, and its partitions' shares of the limit.
     QUEUE_SHARES = 210,
+    /// How far the subscriptions of a FIFO topic have got, if some had to wait.
+    TOPIC_POSITIONS = 218,
+    /// The keys that sign the envelopes of topics.
+    TOPIC_SIGNING_KEYS = 219,
 }

@@ -3,6 +3,7 @@
 mod access;
 mod client;
 mod limits;
+mod signatures;
 mod urls;
 
 use self::client::Sns;

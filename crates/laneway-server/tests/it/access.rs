@@ -109,6 +109,7 @@ async fn only_health_metrics_and_the_schema_are_public() {
         }
     }
     let expected = [
+        "v1/signing-certificates/x",
         "health",
         "livez",
         "readyz",

@@ -32,6 +32,27 @@ impl<'a> Subject<'a> {
         }
     }
 
+    /// The memory that its parsed parts can take. Small objects take a hundred times their text.
+    pub(crate) fn parsed_bytes(&self, with_body: bool) -> u64 {
+        let is_array = |attribute: &&Attribute| attribute.data_type.as_deref() == Some("String.Array");
+        let arrays = self
+            .attributes
+            .iter()
+            .filter(is_array)
+            .map(|attribute| &attribute.value[..]);
+        let of_byte = |byte: &u8| match *byte {
+            b'{' => 640_u64,
+            b'[' => 128,
+            b',' => 96,
+            _ => 1,
+        };
+        arrays
+            .chain(with_body.then_some(self.body))
+            .flatten()
+            .map(of_byte)
+            .sum()
+    }
+
     /// If so, matching stopped early and its result means nothing.
     pub fn is_too_costly(&self) -> bool {
         self.comparisons.load(Relaxed) > COMPARISONS_MAX

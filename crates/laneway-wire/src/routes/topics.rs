@@ -36,6 +36,9 @@ macro_rules! topics_routes { ($expand:ident) => { $expand! {
         doc("Update the given settings of a topic's subscription").body::<TopicSubscriptionRequest>().json::<TopicSubscription>();
     delete "/v1/topics/{topic}/subscriptions/{subscription}" => topics::subscription::delete, QueuesUpdate, "topics",
         doc("Delete a topic's subscription and its backlog");
+
+    get "/v1/signing-certificates/{certificate}" => topics::certificate::get, Public, "topics",
+        doc("Get the certificate that an envelope's SigningCertURL names, as PEM").text();
 } } }
 
 pub(super) const OPERATIONS: &[Operation] = topics_routes!(describe);

@@ -156,6 +156,18 @@ async fn topics_and_filters_count_towards_the_quota_and_the_memory_account() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn body_that_a_filter_cannot_parse_within_the_memory_is_refused() {
+    let (broker, _) = &start(|_, settings| settings.memory_bytes_max = 64 << 20).await;
+    create_topic(broker, "t").await;
+    let spec = json!({"url": "http://127.0.0.1:1/", "filter": {"a": [1]}, "filterScope": "body"});
+    broker.post("/v1/topics/t/subscriptions", &spec).await.expect(201);
+    publish(broker, "t", &"a".repeat(900_000)).await.expect(201);
+    let objects = json!(vec![json!({"": 1}); 120_000]).to_string();
+    let refusal = publish(broker, "t", &objects).await.expect(429);
+    assert!(refusal.body.contains("memory_bytes_max"), "{refusal:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_obey_the_quota_and_each_arrives_once() {
     for topic in ["t", "t.fifo"] {
         let (broker, node) = &start(|_, _| {}).await;
