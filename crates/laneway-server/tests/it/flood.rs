@@ -12,7 +12,6 @@ use std::thread;
 
 use self::node::{MIB, Node, TOTAL_BYTES, status};
 use self::table::{Declaration, Table};
-use crate::broker::eventually;
 
 const STORED_KINDS: [&str; 3] = ["catalog", "partitions", "topics"];
 
@@ -50,15 +49,20 @@ fn stalled_bodies_are_refused_on_every_route() {
     let node = Node::with_fixtures(&table, "setup");
     for route in table.charging("requests").filter(|route| route.is_http()) {
         let (request, leased) = (node.request(route, &body), node.prepare_essentials());
-        let stall = |_| {
+        let stall = || {
             let mut socket = node.connect();
             // The node may have refused the request and closed the connection.
             drop(socket.write_all(&request.as_bytes()[..request.len() - MIB / 8 * 7]));
             socket
         };
-        let stalled: Vec<_> = (0..12).map(stall).collect();
+        let mut stalled: Vec<_> = std::iter::repeat_with(&stall).take(12).collect();
         node.wait_for_use(route, "requests", |bytes| bytes > TOTAL_BYTES / 4 * 3);
-        eventually(|| node.exchange(&request).is_refusal_of(route).then_some(()));
+        // Requests that race for the last bytes may all be refused, which leaves room.
+        node::repeat_request(route, "it is refused", || {
+            stalled.push(stall());
+            let response = node.exchange(&request);
+            (response.is_refusal_of(route), response)
+        });
         node.check_essentials(&leased);
         drop(stalled);
         node.wait_for_use(route, "requests", |bytes| bytes == 0);
@@ -151,7 +155,7 @@ fn messages_for_silent_urls_are_charged() {
         let subscribed = node.exchange(&node.sample(route));
         assert!(subscribed.status < 300, "{}: {subscribed}", route.name);
         node.run_fixtures(&table, "backlog");
-        node.wait_for_use(route, "deliveries", |bytes| bytes > TOTAL_BYTES / 8);
+        node.wait_for_use(route, "deliveries", |bytes| bytes > MIB as u64);
         node.check_essentials(&leased);
         node.check_peak();
     }

@@ -184,18 +184,10 @@ impl Node {
     /// Sends new samples of `route` until `is_done` says so.
     #[track_caller]
     pub(super) fn repeat_until(&self, route: &Declaration, what: &str, is_done: impl Fn(&Response) -> bool) {
-        let started = Instant::now();
-        loop {
+        repeat_request(route, what, || {
             let response = self.exchange(&self.sample(route));
-            if is_done(&response) {
-                return;
-            }
-            assert!(
-                started.elapsed() < WAIT_MAX,
-                "{route}: waited in vain until {what}: {response}"
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
+            (is_done(&response), response)
+        });
     }
 
     /// The sample of `laneway_memory_bytes`.
@@ -269,6 +261,19 @@ impl Node {
         };
         let peak = bytes("VmHWM:") - bytes("RssFile:");
         assert!(peak < PEAK_BYTES_MAX, "the node took {} MiB", peak >> 20);
+    }
+}
+
+/// Repeats `attempt` until it says that `what` has happened.
+#[track_caller]
+pub(super) fn repeat_request(route: &Declaration, what: &str, mut attempt: impl FnMut() -> (bool, Response)) {
+    let started = Instant::now();
+    while let (false, response) = attempt() {
+        assert!(
+            started.elapsed() < WAIT_MAX,
+            "{route}: waited in vain until {what}: {response}"
+        );
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
