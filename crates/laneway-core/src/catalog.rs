@@ -11,6 +11,7 @@ mod checkpoint;
 mod controls;
 mod discovery;
 mod groups;
+mod memory;
 mod messages;
 mod patch;
 mod registry;
@@ -341,6 +342,8 @@ impl CatalogMachine {
 
     /// Head of an entry: lease time becomes max(last, given), wall time max(last + 1 µs, given).
     pub fn begin_entry(&mut self, stamps: Stamps) {
+        // This keeps the set of rows to weigh small, also if nobody asks for the sum.
+        self.measure_memory();
         self.touch(CatalogRowKey::Meta);
         let last = &mut self.tables.meta.stamps;
         *last = Stamps {
@@ -761,6 +764,7 @@ impl CatalogMachine {
     /// Must come before every change of a row.
     fn touch(&mut self, key: CatalogRowKey) {
         let tables = &self.tables;
+        self.tracker.gauge.touch(key, || tables.weight(key));
         self.tracker
             .touch(key, || tables.contains(key), || tables.row(key));
     }

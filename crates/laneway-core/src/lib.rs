@@ -23,6 +23,7 @@ pub mod ids;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;
+mod memory;
 pub mod messages;
 pub mod mutant;
 mod parking;

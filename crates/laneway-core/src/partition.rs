@@ -23,6 +23,7 @@ mod index;
 mod intervene;
 mod kept;
 mod lease;
+mod memory;
 mod messages;
 mod ownership;
 mod parking;
@@ -134,6 +135,8 @@ impl PartitionMachine {
     /// lapse and as many (lane, group) ripen; the rest waits for the next entry, though a lapsed lease is dead for
     /// every decision. Returns hints for the leader.
     pub fn begin_entry(&mut self, stamps: Stamps) -> Vec<Effect> {
+        // This keeps the set of rows to weigh small, also if nobody asks for the sum.
+        self.measure_memory();
         let meta = self.meta_mut();
         meta.stamps = Stamps {
             lease: meta.stamps.lease.max(stamps.lease),
@@ -212,6 +215,7 @@ impl PartitionMachine {
     /// Must come before every change of a row.
     fn touch(&mut self, key: RowKey) {
         let tables = &self.tables;
+        self.tracker.gauge.touch(key, || tables.weight(key));
         self.tracker
             .touch(key, || tables.contains(key), || tables.row(key));
     }

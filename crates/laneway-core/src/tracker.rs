@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::memory::Gauge;
 use crate::rows::{Row, RowKey};
 
 /// How many keys of a command or two are remembered.
@@ -26,6 +27,8 @@ pub(crate) struct Tracker<K, R> {
     /// A few of the keys touched since the last cut: touching them again changes nothing.
     recent: [Option<K>; RECENT],
     recent_next: usize,
+    /// It is here because it must hear of the same changes.
+    pub(crate) gauge: Gauge<K>,
 }
 
 #[derive(Debug)]
@@ -48,6 +51,7 @@ impl<K: Copy, R> Default for Tracker<K, R> {
             cut: None,
             recent: [None; RECENT],
             recent_next: 0,
+            gauge: Gauge::new(0),
         }
     }
 }

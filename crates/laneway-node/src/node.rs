@@ -194,6 +194,7 @@ impl Node {
         tasks.extend(inner.waiters.spawn_tasks());
         tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));
         tasks.push(tokio::spawn(Arc::clone(&inner.router).follow_level()));
+        tasks.push(tokio::spawn(Arc::clone(&inner.router).report_full_memory()));
         tasks.push(tokio::spawn(keep_history(self.clone())));
         tasks.push(tokio::spawn(self.clone().keep_queue_history()));
     }

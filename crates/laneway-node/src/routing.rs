@@ -20,6 +20,7 @@ pub(crate) mod layout;
 mod leader;
 pub(crate) mod liveness;
 pub(crate) mod membership;
+pub(crate) mod memory;
 pub(crate) mod partial;
 mod retry;
 mod route;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::admission::Permit;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::memory::MemoryCharge;
 use crate::options::NodeLimits;
 
 /// Who waits for an answer of type `A`.
@@ -19,6 +20,8 @@ pub(crate) struct Caller<A> {
     ticket: Arc<Ticket>,
     since: Instant,
     _permit: Option<Permit>,
+    /// Memory for what the request may add to the machine.
+    room: Option<MemoryCharge>,
 }
 
 /// The other end of a [`Caller`].
@@ -72,12 +75,17 @@ pub(crate) fn caller<A>(permit: Option<Permit>) -> (Caller<A>, Waiting<A>) {
             ticket: Arc::clone(&ticket),
             since: Instant::now(),
             _permit: permit,
+            room: None,
         },
         Waiting { answer, ticket },
     )
 }
 
 impl<A> Caller<A> {
+    pub(crate) fn hold(&mut self, room: Option<MemoryCharge>) {
+        self.room = room;
+    }
+
     pub(crate) fn waited(&self) -> Duration {
         self.since.elapsed()
     }
@@ -89,6 +97,8 @@ impl<A> Caller<A> {
 
     /// Gives the answer back when nobody waits for it any more.
     pub(crate) fn answer(self, answer: Result<A, RequestError>) -> Result<(), Result<A, RequestError>> {
+        // The asker's next request must find the room free.
+        drop(self.room);
         self.reply.send(answer)
     }
 }

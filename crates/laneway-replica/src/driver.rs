@@ -9,6 +9,7 @@ mod checkpoint;
 mod depth;
 mod handle;
 mod leadership;
+mod memory;
 mod open;
 mod proposals;
 
@@ -65,10 +66,8 @@ pub(crate) trait Replica: Sized + Send + 'static {
 
     fn machine(&mut self) -> impl DerefMut<Target = Self::Machine>;
 
-    /// Passes a request on to [`Driver::enqueue`], or rejects it.
-    fn on_request(&mut self, request: Self::Request, caller: Caller<Self>) {
-        self.driver().enqueue(request, Some(caller));
-    }
+    /// Passes a request on to [`Driver::enqueue_within_memory`], or rejects it.
+    fn on_request(&mut self, request: Self::Request, caller: Caller<Self>);
 
     /// May send [`Msg::Flush`] again and return true, so that more requests join the next entry.
     fn postpone_flush(&mut self) -> impl Future<Output = bool> + Send {
@@ -144,6 +143,7 @@ pub(crate) struct Driver<R: Replica> {
     group: Option<Group>,
     clock: Arc<ClusterClock>,
     time: TimeKeeper,
+    memory: memory::ReplicaMemory,
 
     /// The term in which this node leads, whether or not it serves yet.
     leader_term: Option<u64>,
@@ -184,6 +184,7 @@ impl<R: Replica> Driver<R> {
         let applied = manifest.map(|manifest| manifest.applied);
         let membership = manifest.map_or_else(Bytes::new, |manifest| manifest.membership.clone());
         Self {
+            memory: memory::ReplicaMemory::new(&context.memory, handle.common().id),
             handle,
             myself: None,
             raft_id: context.raft_id,

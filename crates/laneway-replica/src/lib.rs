@@ -20,6 +20,8 @@ pub mod error;
 pub mod internal;
 pub mod journal;
 mod maintenance;
+#[doc(hidden)]
+pub mod memory;
 pub mod metrics;
 mod open_error;
 pub mod options;

@@ -9,6 +9,7 @@ mod gate;
 mod gather;
 mod group_deletion;
 mod leadership;
+mod memory;
 mod messages;
 mod open;
 mod overlay;

@@ -17,6 +17,7 @@ use laneway_storage::wal::{RecoveredPartition, Wal};
 use tokio::sync::mpsc;
 
 use crate::clock::ClusterClock;
+use crate::memory::MemoryAccount;
 use crate::metrics::NodeCounters;
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
@@ -39,6 +40,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) dir: PathBuf,
     pub(crate) ready: Arc<dyn ReadySink>,
     pub(crate) counters: Arc<NodeCounters>,
+    pub(crate) memory: MemoryAccount,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) limits: Arc<NodeLimits>,
     pub(crate) settings: Arc<NodeSettings>,

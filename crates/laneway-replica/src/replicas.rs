@@ -3,6 +3,7 @@
 mod fence;
 mod forks;
 mod hosting;
+mod memory;
 mod recovery;
 mod start;
 

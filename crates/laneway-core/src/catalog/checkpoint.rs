@@ -260,7 +260,10 @@ impl CatalogTables {
     }
 
     /// Keys of all rows beyond `after`, ascending.
-    fn keys_after(&self, after: Option<CatalogRowKey>) -> impl Iterator<Item = CatalogRowKey> + '_ {
+    pub(super) fn keys_after(
+        &self,
+        after: Option<CatalogRowKey>,
+    ) -> impl Iterator<Item = CatalogRowKey> + '_ {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let beyond = move |key: &CatalogRowKey| match from {
             Bound::Excluded(after) => *key > after,
@@ -350,6 +353,8 @@ impl CatalogMachine {
 
     /// Hash of all rows.
     pub fn digest(&self) -> u64 {
+        #[cfg(test)]
+        self.check_gauge();
         digest::of_rows(
             self.tables
                 .keys_after(None)
@@ -432,6 +437,7 @@ impl CatalogMachine {
             }
         }
         self.tracker.reset();
+        self.weigh_all_rows();
         Ok(())
     }
 }

@@ -76,6 +76,8 @@ impl PartitionMachine {
 
     /// Hash of all rows: equal on replicas (of one build) that applied the same log, and after a restore.
     pub fn digest(&self) -> u64 {
+        #[cfg(test)]
+        self.check_gauge();
         digest::of_rows(
             self.tables
                 .keys_after(None)
@@ -118,6 +120,7 @@ impl PartitionMachine {
         self.loading = false;
         self.rebuild_index()?;
         self.tracker.reset();
+        self.weigh_all_rows();
         Ok(())
     }
 

@@ -13,6 +13,7 @@ mod expiring;
 mod index;
 mod intervene;
 mod jobs;
+mod memory;
 mod parking;
 mod query;
 mod queues;

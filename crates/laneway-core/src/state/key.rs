@@ -8,6 +8,9 @@ use crate::ids::{LaneId, SLOTS, Slot};
 /// The KV namespace of lock permits, which clients may read.
 pub const LOCK_NAMESPACE: &str = "queen-locks";
 
+/// What a record takes in memory besides its key, in bytes. `apply` uses it, so it never changes.
+const RECORD_BYTES: u64 = 128;
+
 /// What a record is. The scope of its key is a namespace, a queue name or a [`StreamScope`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
@@ -65,6 +68,11 @@ impl Key {
 
     pub fn name(&self) -> &str {
         self.0.split_once('\0').map_or("", |(_, name)| name)
+    }
+
+    /// What its record counts for towards the limits and quotas, without its value.
+    pub fn weight(&self) -> u64 {
+        RECORD_BYTES + self.0.len() as u64
     }
 
     pub fn is_permit(&self) -> bool {

@@ -2,6 +2,7 @@
 
 mod kv;
 mod locks;
+mod memory;
 mod messages;
 mod streams;
 mod timers;

@@ -63,6 +63,11 @@ impl StateRequest {
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty() && self.moves.is_empty()
     }
+
+    fn fires_timers(&self) -> bool {
+        let is_timer = |op: &StateOp| op.operation.key.kind() == Kind::Timer;
+        self.drops_duplicates && self.operations.iter().all(is_timer)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +94,25 @@ impl StateOp {
 
     pub fn operation(&self) -> &Operation {
         &self.operation
+    }
+
+    /// What it adds to the `storedBytes` quota if its key is new.
+    fn stored_bytes(&self) -> u64 {
+        let Operation { key, action, .. } = &self.operation;
+        let may_create = matches!(
+            action,
+            Action::Put { .. }
+                | Action::Incr { .. }
+                | Action::Schedule { .. }
+                | Action::Acquire { .. }
+                | Action::AcquireCounted { .. }
+        );
+        // The schedules of all projects keep their progress here, and one project's quota must not stop them.
+        if may_create && key.scope() != SCHEDULES_NAMESPACE {
+            key.weight() + self.frame.len() as u64
+        } else {
+            0
+        }
     }
 }
 
@@ -169,7 +193,12 @@ impl<'a> StateStore<'a> {
                 self.require("a request with KV, locks, timers, positions or streams")
                     .await?;
             }
-            let _reserved = lanes.quotas.admit_push(&request.pushes).await?;
+            let _reserved = if state.fires_timers() {
+                lanes.quotas.admit_timers(&request.pushes).await?
+            } else {
+                let bytes = state.operations.iter().map(StateOp::stored_bytes).sum();
+                lanes.quotas.admit_transaction(&request.pushes, bytes).await?
+            };
             let partitions = u64::from(lanes.router.slots().count());
             let bytes = state.bytes_to_reserve(partitions, !request.acks.is_empty());
             let grant = budget::reserve_exactly(bytes).await?;

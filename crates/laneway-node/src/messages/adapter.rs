@@ -58,7 +58,7 @@ impl Messages {
     /// Reserves `storedBytes` for a topic or subscription. Hold the result until the write has ended.
     #[doc(hidden)]
     pub async fn reserve_for_topics(&self, project: &str, bytes: u64) -> Reserved {
-        Ok(Box::new(self.quotas.admit_topic(project, bytes).await?))
+        Ok(Box::new(self.quotas.admit_definition(project, bytes).await?))
     }
 
     /// The same, for published messages.

@@ -311,7 +311,7 @@ impl Foundation {
             pulses: Pulses::default(),
             known_layout: tokio::sync::watch::Sender::default(),
             quorum_lost_after: self.options.raft.quorum_lost_after(),
-            memory: crate::memory::MemoryAccount::new(replicas.settings.memory_bytes_max),
+            memory: replicas.memory().clone(),
         });
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();

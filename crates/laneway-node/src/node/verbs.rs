@@ -73,6 +73,7 @@ verbs! {
         33: lanes::traces::FindTraces => replicas,
         34: lanes::traces::ListTraceNames => replicas,
         35: waiting::Probe => replicas,
+        36: routing::memory::ReplicaFull => replicas,
         47: access::keys::ListKeys => replicas,
         48: access::audit::ListEvents => replicas,
         49: access::owner::FindOwners => replicas,
@@ -200,6 +201,7 @@ impl GroupVerb for cluster::totals::ReadTotals {}
 impl GroupVerb for growth::SplitPartition {}
 impl GroupVerb for routing::Confirm {}
 impl GroupVerb for routing::catalog::AwaitCatalog {}
+impl GroupVerb for routing::memory::ReplicaFull {}
 
 // These use only the memory of the leader's node.
 impl GroupVerb for messages::dispatch::Dispatch {}

@@ -6,12 +6,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use laneway_core::ids::{QueueId, Slot};
+use laneway_core::internal::Growth;
 use laneway_core::messages::{AdminAction, LaneName, Queue, QueueAction, QueueKey};
 
 use super::ledger::Reservation;
-use super::measure::LaneKey;
+use super::measure::{KEY_RATE_BYTES, LaneKey};
 use super::{Amounts, DEFAULT_PROJECT, Limits, Quota, Quotas};
 use crate::api::{PushItem, RequestError};
+use crate::memory::MemoryKind;
+
+/// A push creates a queue only while this much memory is left, which is more than the queue takes in a few partitions.
+const NEW_QUEUE_BYTES: u64 = 64 * 1024;
 
 /// `None` if no quota applies.
 type Admitted = Result<Option<Reservation>, RequestError>;
@@ -37,6 +42,9 @@ impl Quotas {
             }
         }
         wanted[Quota::Lanes] = lanes.len() as u64;
+        if queue.key_limit().rate.is_some() {
+            wanted[Quota::StoredBytes] += KEY_RATE_BYTES * wanted[Quota::Lanes];
+        }
         let keys = move || {
             let key = |&(slot, group): &(Slot, &str)| {
                 let name = LaneName {
@@ -59,6 +67,28 @@ impl Quotas {
 
     /// Admits a push to lane queues, which may also create them.
     pub(crate) async fn admit_push(&self, items: &[PushItem]) -> Admitted {
+        self.admit_transaction(items, 0).await
+    }
+
+    /// Admits pushes together with `state_bytes` of writes to the state store, which belongs to the default project.
+    pub(crate) async fn admit_transaction(&self, items: &[PushItem], state_bytes: u64) -> Admitted {
+        // The catalog lets a push create its queue from the memory reserve, which is meant for timers.
+        let memory = &self.router.memory;
+        if memory.free_bytes(MemoryKind::Catalog) < NEW_QUEUE_BYTES
+            && items.iter().any(|item| !self.has_lane_queue(&item.queue))
+        {
+            memory.admit(MemoryKind::Catalog, Growth::New(NEW_QUEUE_BYTES))?;
+        }
+        let payloads: u64 = items.iter().map(|item| item.payload.len() as u64).sum();
+        self.admit_lanes(items, payloads + state_bytes).await
+    }
+
+    /// Admits the pushes of timers. Their bytes already count, and firing is what frees a quota that timers have filled.
+    pub(crate) async fn admit_timers(&self, items: &[PushItem]) -> Admitted {
+        self.admit_lanes(items, 0).await
+    }
+
+    async fn admit_lanes(&self, items: &[PushItem], bytes: u64) -> Admitted {
         let limits = self.limits(DEFAULT_PROJECT);
         if limits == Limits::default() {
             return Ok(None);
@@ -68,7 +98,7 @@ impl Quotas {
         let mut wanted = Amounts::default();
         wanted[Quota::Queues] = Box::pin(self.count_new_lane_queues(limits, &queues)).await?;
         wanted[Quota::Lanes] = lanes.len() as u64;
-        wanted[Quota::StoredBytes] = items.iter().map(|item| item.payload.len() as u64).sum();
+        wanted[Quota::StoredBytes] = bytes;
         let keys = move || {
             let catalog = self.router.replicas.catalog.machine();
             // No queue has the id 0, so the lanes of a queue that does not exist yet count as new.

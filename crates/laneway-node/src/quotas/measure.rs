@@ -5,19 +5,29 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use laneway_core::catalog::CatalogMachine;
-use laneway_core::ids::{LaneId, PartitionId, QueueId, Slot};
+use laneway_core::ids::{LaneId, PartitionId, QueueId, SLOTS, Slot};
+use laneway_core::internal::jobs::SlotKey;
+use laneway_core::internal::state::value_lane;
 use laneway_core::messages::LaneName;
+use laneway_core::registry::tables;
 use laneway_replica::Replicas;
-use laneway_replica::partition::Running;
+use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::DEFAULT_PROJECT;
 use crate::api::RequestError;
+use crate::hash::name_hash;
 use crate::routing::{AtLeader, Route, RouteTable, Router};
 
 /// Queues and lanes visited in one turn of a partition's actor.
 const STEP_MAX: usize = 1_024;
+
+/// The same for slots of the state store.
+const STEP_SLOTS: u16 = 64;
+
+/// What a key counts for until its rate has refilled.
+pub(super) const KEY_RATE_BYTES: u64 = 128;
 
 /// Lane queues that were only popped from hold nothing, and do not count.
 pub(super) fn queue_count(catalog: &CatalogMachine, project: &str) -> u64 {
@@ -80,6 +90,7 @@ impl AtLeader for Measure {
         let mut scan = Scan {
             queues: queue_ids(&replicas.catalog.machine(), &self.project).collect(),
             next_lane: LaneId(0),
+            next_key: None,
             with_bytes: self.with_bytes,
             share: Share::default(),
         };
@@ -87,15 +98,53 @@ impl AtLeader for Measure {
             scan = partition.look(move |running| scan.step(running)).await?;
             tokio::task::yield_now().await;
         }
+        if self.with_bytes && self.project == DEFAULT_PROJECT {
+            scan.share.bytes += state_bytes(partition).await?;
+        }
+        // Every node has the catalog, so one partition reports it.
+        if self.with_bytes && group == PartitionId(0) {
+            scan.share.bytes += definition_bytes(&replicas.catalog.machine(), &self.project);
+        }
         Ok(scan.share)
     }
 }
 
+/// The keys, timers, locks and stream state of a partition, with their values.
+async fn state_bytes(partition: &PartitionHandle) -> Result<u64, RequestError> {
+    let mut bytes = partition
+        .look(|running| running.machine.state_counts().bytes)
+        .await?;
+    if bytes == 0 {
+        return Ok(0);
+    }
+    for first in (0..SLOTS).step_by(STEP_SLOTS.into()) {
+        let values = move |running: &Running| {
+            let lanes = (first..first + STEP_SLOTS).map(|slot| value_lane(Slot(slot)));
+            lanes
+                .map(|lane| running.payloads().retained_and_pinned_bytes(lane))
+                .sum::<u64>()
+        };
+        bytes += partition.look(values).await?;
+    }
+    Ok(bytes)
+}
+
+/// A project's schedules, and the queries of streams.
+fn definition_bytes(catalog: &CatalogMachine, project: &str) -> u64 {
+    let first = u128::from(name_hash(project)) << 64;
+    let mut bytes = catalog.registry_bytes(tables::SCHEDULES, first..=first | u128::from(u64::MAX));
+    if project == DEFAULT_PROJECT {
+        bytes += catalog.registry_bytes(tables::STREAM_QUERIES, 0..=u128::MAX);
+    }
+    bytes
+}
+
 /// A [`Measure`] in progress. It proceeds in steps, so that the partition applies commands in between.
 struct Scan {
-    /// The queues that are left. The last one continues at `next_lane`.
+    /// The queues that are left. The last one continues at `next_lane`, or at `next_key` once its lanes are done.
     queues: Vec<QueueId>,
     next_lane: LaneId,
+    next_key: Option<SlotKey>,
     with_bytes: bool,
     share: Share,
 }
@@ -115,11 +164,19 @@ impl Scan {
                     self.share.bytes += running.payloads().retained_and_pinned_bytes(lane);
                     visited += 1;
                 }
+                for key in machine.messages().key_rates_from(queue, self.next_key) {
+                    if visited == STEP_MAX {
+                        (self.next_lane, self.next_key) = (LaneId(u64::MAX), Some(key));
+                        return self;
+                    }
+                    self.share.bytes += KEY_RATE_BYTES;
+                    visited += 1;
+                }
             }
             self.share.lanes +=
                 machine.queue_counts(queue).lanes + machine.messages().lane_count(queue) as u64;
             self.queues.pop();
-            self.next_lane = LaneId(0);
+            (self.next_lane, self.next_key) = (LaneId(0), None);
             visited += 1;
         }
         self

@@ -15,7 +15,7 @@ use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::Router;
+use super::{Router, memory};
 use crate::api::{ErrorClass, RequestError};
 use crate::routing::{AtLeader, RetryDeadline};
 
@@ -163,7 +163,11 @@ impl AtLeader for Catalog {
                 return Ok(response);
             }
         }
+        let room = Box::pin(memory::admit_copies(replicas, &self.0)).await?;
         let reply = catalog.propose(self.0).await?;
+        if let Some(room) = room {
+            memory::hold_until_copied(replicas, room, catalog.version().0);
+        }
         Ok(reply.map(|reply| (reply, catalog.version().0)))
     }
 }

@@ -11,7 +11,7 @@ use laneway_storage::codec;
 use tokio::sync::oneshot;
 
 use super::CatalogHandle;
-use crate::driver::{Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
+use crate::driver::{Caller, Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings};
 use crate::position::At;
@@ -36,10 +36,11 @@ impl Replica for RunningCatalog {
         Depth::fixed(4)
     }
 
-    fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError> {
+    fn recover(mut driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError> {
         let mut machine = empty_machine(&recovery.context.limits);
         recovery.load(&mut machine)?;
         recovery.finish()?;
+        driver.charge_machine(machine.measure_memory());
         let (handle, version) = (Arc::clone(&driver.handle), machine.version());
         *handle.machine_mut() = machine;
         handle.refresh_slots();
@@ -53,6 +54,11 @@ impl Replica for RunningCatalog {
 
     fn machine(&mut self) -> impl DerefMut<Target = CatalogMachine> {
         self.handle.machine_mut()
+    }
+
+    fn on_request(&mut self, command: CatalogCommand, caller: Caller<Self>) {
+        let growth = self.handle.machine().growth(&command);
+        self.driver.enqueue_within_memory(command, caller, growth);
     }
 
     fn flush(&mut self) {
@@ -91,6 +97,7 @@ impl Replica for RunningCatalog {
                 }
                 replies.push(reply);
             }
+            self.driver.charge_machine(machine.measure_memory());
             machine.version().0
         };
         self.handle.refresh_slots();

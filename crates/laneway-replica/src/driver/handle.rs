@@ -11,6 +11,7 @@ use ractor::ActorCell;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::memory::FullReplica;
 use super::{Msg, Replica};
 use crate::admission::Admission;
 use crate::caller::{Waiting, Waits, WhoseOutcome, caller};
@@ -48,6 +49,7 @@ impl Common<'_> {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) admission: Admission,
+    pub(crate) full_replica: FullReplica,
     pub(crate) waits: Waits,
     /// Locked by whoever changes the replica's files: maintenance, recovery or the installation of a snapshot.
     pub(crate) disk: Arc<ReplicaDisk>,
@@ -68,6 +70,7 @@ impl Link {
     pub(crate) fn new(limits: &NodeLimits) -> Self {
         Self {
             admission: Admission::new(limits),
+            full_replica: FullReplica::default(),
             waits: Waits::new(limits),
             disk: Arc::default(),
             current: RwLock::default(),

@@ -75,6 +75,7 @@ impl Running {
                 for command in commands {
                     self.apply_command(command, stamps, &place);
                 }
+                self.charge_memory();
             }
         }
         // Published once per entry, because each change wakes everyone who waits for a version.
@@ -99,6 +100,7 @@ impl Running {
         let is_split = matches!(commands[..], [Command::Split(_)]);
         let apply = |command| self.apply_command(command, stamps, place);
         let answers: Vec<_> = commands.into_iter().map(apply).collect();
+        self.charge_memory();
         if (self.publish_ready() || is_split)
             && let Some(group) = self.driver.group()
         {

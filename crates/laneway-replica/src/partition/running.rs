@@ -81,7 +81,9 @@ impl Replica for Running {
     }
 
     fn recover(driver: Driver<Self>, recovery: Recovery<'_>) -> Result<Self, OpenError> {
-        super::open::recover(driver, recovery)
+        let mut running = super::open::recover(driver, recovery)?;
+        running.charge_memory();
+        Ok(running)
     }
 
     fn driver(&mut self) -> &mut Driver<Self> {
@@ -97,7 +99,8 @@ impl Replica for Running {
         if request.ask.adds_messages() && self.is_overloaded() {
             drop(caller.answer(Err(overloaded("writes"))));
         } else {
-            self.driver.enqueue(request, Some(caller));
+            let growth = self.growth(&request);
+            self.driver.enqueue_within_memory(request, caller, growth);
         }
     }
 
@@ -150,6 +153,7 @@ impl Replica for Running {
             PartitionMsg::Retain => {
                 self.release_values();
                 self.retain();
+                self.expire_replies();
             }
             PartitionMsg::Read(read) => read(self),
         }

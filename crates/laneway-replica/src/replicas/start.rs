@@ -14,6 +14,7 @@ use super::{Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
 use crate::maintenance::{Disk, Maintenance, Work};
+use crate::memory::MemoryAccount;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
 use crate::partition::OpenError;
 use crate::partition::table::PartitionTable;
@@ -69,6 +70,7 @@ impl Setup {
             data_dir: self.data_dir,
             ready: self.ready,
             counters: Arc::default(),
+            memory: MemoryAccount::new(self.settings.memory_bytes_max),
             clock: Arc::new(ClusterClock::new(self.seams.clock, others)),
             limits: Arc::new(self.limits),
             settings: Arc::new(self.settings),

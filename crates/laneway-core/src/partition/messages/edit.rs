@@ -11,6 +11,9 @@ impl Engine<'_> {
     /// Must come before every change of a row.
     pub(super) fn touch(&mut self, key: MessageKey) {
         let tables = &*self.tables;
+        self.tracker
+            .gauge
+            .touch(RowKey::Messages(key), || tables.weight(key));
         self.tracker.touch(
             RowKey::Messages(key),
             || tables.contains(key),

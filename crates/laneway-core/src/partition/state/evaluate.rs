@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::StateTable;
-use super::records::weight;
 use crate::ids::{SLOTS, Slot};
 use crate::partition::PartitionMachine;
 use crate::state::{
@@ -274,7 +273,7 @@ impl Evaluator<'_> {
             .scopes
             .get(key.kind_and_scope())
             .map_or(0, |size| size.bytes);
-        let is_full = records.counts.bytes.max(2 * in_scope) + weight(key) > BYTES_MAX;
+        let is_full = records.counts.bytes.max(2 * in_scope) + key.weight() > BYTES_MAX;
         if is_full && record.is_some() && records.get(key.as_str()).is_none() {
             return Err(Rejection::Full(key.clone()));
         }

@@ -8,10 +8,7 @@ use std::sync::Arc;
 
 use super::{ScopeSize, StateCounts};
 use crate::ids::{LaneId, Slot};
-use crate::state::{Clock, Key, Record, RecordId, Value};
-
-/// What a record takes in memory besides its key, in bytes.
-const RECORD_BYTES: u64 = 128;
+use crate::state::{Clock, Record, RecordId, Value};
 
 /// Declares a record that sorts by one of its fields.
 macro_rules! sorted {
@@ -55,7 +52,7 @@ sorted!(ByKey, str, |record| record.key.as_str());
 pub(super) struct Records {
     by_id: BTreeSet<ById>,
     by_key: BTreeSet<ByKey>,
-    /// By [`Key::kind_and_scope`].
+    /// By [`crate::state::Key::kind_and_scope`].
     pub(super) scopes: BTreeMap<Box<str>, ScopeSize>,
     /// The scopes of stream state, by lane.
     streams: BTreeSet<(LaneId, Box<str>)>,
@@ -143,7 +140,7 @@ impl Records {
 
     fn count(&mut self, record: &Record, change: impl Fn(&mut u64, u64)) {
         let scope = self.scopes.get_mut(record.key.kind_and_scope());
-        let (scope, bytes) = (scope.expect("a record's scope is listed"), weight(&record.key));
+        let (scope, bytes) = (scope.expect("a record's scope is listed"), record.key.weight());
         change(&mut scope.records, 1);
         change(&mut scope.bytes, bytes);
         change(&mut self.counts.bytes, bytes);
@@ -153,9 +150,4 @@ impl Records {
             matches!(record.value, Value::Postponed(_)).into(),
         );
     }
-}
-
-/// What a record counts for towards the limits. An owner's name is not counted, and is at most twice this.
-pub(super) fn weight(key: &Key) -> u64 {
-    RECORD_BYTES + key.as_str().len() as u64
 }

@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Response, StateStore};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::quotas::DEFAULT_PROJECT;
 use crate::registry::Registry;
 use crate::routing::{AtLeader, RouteError, RouteTable, unexpected, unreadable};
 
@@ -215,6 +216,14 @@ impl<'a> StateStore<'a> {
     /// Returns false if the entry no longer has this revision.
     fn write_query(self, key: u128, value: Option<Bytes>, revision: u64) -> Response<'a, bool> {
         Box::pin(async move {
+            let old = self.registry().get(STREAM_QUERIES, key);
+            let old = old.map_or(0, |entry| entry.value.len());
+            let added = value.as_ref().map_or(0, Bytes::len).saturating_sub(old);
+            let _reserved = self
+                .0
+                .quotas
+                .admit_definition(DEFAULT_PROJECT, added as u64)
+                .await?;
             let write = Write {
                 table: STREAM_QUERIES,
                 key,

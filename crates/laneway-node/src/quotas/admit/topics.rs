@@ -42,8 +42,8 @@ impl Quotas {
         shares.iter().flatten().map(|(_, share)| share.bytes).sum()
     }
 
-    /// Admits a new or larger topic or subscription.
-    pub(crate) async fn admit_topic(&self, project: &str, bytes: u64) -> Admitted {
+    /// Admits a definition in the catalog that grows by `bytes`: a topic, a subscription, a schedule or a stream's query.
+    pub(crate) async fn admit_definition(&self, project: &str, bytes: u64) -> Admitted {
         reserve(self.ledger(project), self.limits(project), bytes).await
     }
 

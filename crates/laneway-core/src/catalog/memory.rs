@@ -1,0 +1,205 @@
+//! The memory of the catalog, and which commands add to it.
+
+use std::ops::RangeInclusive;
+
+use super::checkpoint::CatalogTables;
+use super::{CatalogCommand, CatalogMachine, CatalogRowKey, GroupCommand, SettingsPatch};
+use crate::access::AccessCommand;
+use crate::ids::QueueId;
+use crate::memory::{Gauge, Growth, content_bytes, count};
+use crate::messages::{AdminAction, AdminCommand, QueueAction, QueueKey, QueuePatch};
+use crate::registry::{RegistryKey, RegistryRow, Table, Write, tables};
+use crate::settings::QueueSettings;
+
+/// A row's key and its entries in the indexes, which repeat its names.
+const ROW_BYTES: u64 = 512;
+
+/// A new queue or group without its names, here or in one partition.
+const QUEUE_BYTES: u64 = 3072;
+
+/// Begins the metadata entries that hold a queue's own settings, such as its limits. There are few, and they are short.
+const SETTING_PREFIX: &str = "laneway.";
+
+/// Metadata beyond this size makes the copy in a kept reply count.
+const KEPT_METADATA_BYTES_MAX: u64 = 4096;
+
+/// Only operators and the cluster itself write these, and must be able to when memory is full.
+const OPERATOR_TABLES: &[Table] = &[
+    tables::FEATURE_LEVEL,
+    tables::TYO_NONCES,
+    tables::TYO_AUTH_CHANGES,
+    tables::DEAD_LETTER_TASKS,
+    tables::QUOTAS,
+    tables::FENCED,
+    tables::PLACEMENT_UNDO,
+    tables::SPLITS_SENT,
+    tables::LAYOUT,
+    tables::GROWTH,
+    tables::INHERITED,
+    tables::RENEWED_MAX_WAITS,
+    tables::SCHEDULE_QUOTAS,
+];
+
+impl CatalogTables {
+    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
+    pub(super) fn weight(&self, key: CatalogRowKey) -> u64 {
+        self.row(key)
+            .filter(|_| key != CatalogRowKey::Meta)
+            .map_or(0, |row| ROW_BYTES + content_bytes(&row))
+    }
+}
+
+#[doc(hidden)]
+impl CatalogMachine {
+    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the last call.
+    pub fn measure_memory(&mut self) -> u64 {
+        let tables = &self.tables;
+        self.tracker.gauge.settle(|key| tables.weight(key))
+    }
+
+    pub(super) fn weigh_all_rows(&mut self) {
+        let weights = self.tables.keys_after(None).map(|key| self.tables.weight(key));
+        self.tracker.gauge = Gauge::new(weights.sum());
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_gauge(&self) {
+        let keys = self.tables.keys_after(None);
+        self.tracker.gauge.check(keys, |key| self.tables.weight(key));
+    }
+
+    /// The size of the values under these keys of a registry table.
+    pub fn registry_bytes(&self, table: Table, keys: RangeInclusive<u128>) -> u64 {
+        let range = RegistryKey::Entry(table, *keys.start())..=RegistryKey::Entry(table, *keys.end());
+        let sizes = self.tables.registry.range(range).map(|(_, row)| match row {
+            RegistryRow::Entry(entry) => count(entry.value.len()),
+            RegistryRow::Header(_) => 0,
+        });
+        sizes.sum()
+    }
+
+    /// Every command is listed, so that a new one has to say whether it adds.
+    pub fn growth(&self, command: &CatalogCommand) -> Growth {
+        match command {
+            CatalogCommand::CreateQueue { name, .. } if self.queue(name).is_some() => Growth::None,
+            // A timer that falls due creates its queue. Gateways reject other pushes to new queues earlier.
+            CatalogCommand::CreateQueue { name, listed: true } => Growth::Urgent(named_bytes(name)),
+            CatalogCommand::CreateQueue { name, listed: false } => Growth::New(named_bytes(name)),
+            CatalogCommand::Configure { name, patch, merge } => self.configure_growth(name, patch, *merge),
+            CatalogCommand::RegisterGroup { queue, group, .. }
+            | CatalogCommand::RegisterConflatingGroup { queue, group, .. }
+            | CatalogCommand::Groups(GroupCommand::Resume { queue, group, .. }) => {
+                self.group_growth(queue, group)
+            }
+            CatalogCommand::Groups(GroupCommand::Subscribe { filter, group, .. }) => {
+                if self.is_subscribed(filter, group) {
+                    Growth::None
+                } else {
+                    Growth::New(named_bytes(group) + content_bytes(filter))
+                }
+            }
+            CatalogCommand::Messages(command) => self.admin_growth(command),
+            CatalogCommand::Registry(write) => self.registry_growth(write),
+            CatalogCommand::Access(AccessCommand::CreateKey { spec, .. }) => {
+                Growth::Urgent(2 * ROW_BYTES + content_bytes(spec))
+            }
+            // The audit trail has a limit of its own.
+            CatalogCommand::Access(
+                AccessCommand::RevokeKey { .. } | AccessCommand::Record(_) | AccessCommand::LimitPerProject,
+            )
+            | CatalogCommand::Groups(
+                GroupCommand::Unsubscribe(_)
+                | GroupCommand::Delete { .. }
+                | GroupCommand::Renew(_)
+                | GroupCommand::Expire,
+            )
+            | CatalogCommand::DeleteQueue { .. }
+            | CatalogCommand::DeleteGroup { .. }
+            | CatalogCommand::SetGroupStart { .. }
+            | CatalogCommand::ForgetTombstones { .. }
+            | CatalogCommand::Controls(..)
+            | CatalogCommand::SetParking(..)
+            | CatalogCommand::Repair { .. }
+            | CatalogCommand::Tick => Growth::None,
+        }
+    }
+
+    fn configure_growth(&self, name: &str, patch: &SettingsPatch, merge: bool) -> Growth {
+        let defaults = QueueSettings::configured();
+        let Some(row) = self.queue(name) else {
+            return Growth::New(named_bytes(name) + content_bytes(&patch.apply(&defaults, &defaults)));
+        };
+        let new = patch.apply(if merge { &row.settings } else { &defaults }, &defaults);
+        Growth::of_edit(content_bytes(&row.settings), content_bytes(&new))
+    }
+
+    /// A queue's first group is always admitted, so that its backlog can be consumed.
+    fn group_growth(&self, queue: &str, group: &str) -> Growth {
+        match self.queue(queue) {
+            None => Growth::New(named_bytes(queue) + named_bytes(group)),
+            Some(row) if self.group(row.id, group).is_some() => Growth::None,
+            Some(row) if row.listed && self.groups(row.id).next().is_none() => Growth::None,
+            Some(_) => Growth::New(named_bytes(group)),
+        }
+    }
+
+    fn admin_growth(&self, command: &AdminCommand) -> Growth {
+        match &command.action {
+            AdminAction::Create(new) => {
+                let name = QueueKey::Name(new.name.clone());
+                match self.messages().find(&new.project, &name) {
+                    Some(_) => Growth::None,
+                    None => Growth::New(named_bytes(&new.name) + content_bytes(&new.settings.metadata)),
+                }
+            }
+            AdminAction::Change(queue, action) => match action {
+                QueueAction::Update(patch) => {
+                    self.update_growth(*queue, patch, command.idempotency.is_some())
+                }
+                QueueAction::Subscribe(new) => Growth::New(ROW_BYTES + content_bytes(new)),
+                QueueAction::Delete { .. }
+                | QueueAction::StartRedrive(..)
+                | QueueAction::StartDeadLetterRedrive(..)
+                | QueueAction::CancelRedrive(_)
+                | QueueAction::FinishRedrive(..)
+                | QueueAction::PauseSubscription(..)
+                | QueueAction::Unsubscribe(_) => Growth::None,
+            },
+        }
+    }
+
+    fn update_growth(&self, queue: QueueId, patch: &QueuePatch, keeps_reply: bool) -> Growth {
+        let Some(queue) = self.messages().queue(queue) else {
+            return Growth::None;
+        };
+        let (metadata, mut old, mut new) = (&queue.settings.metadata, 0, 0);
+        for (key, value) in &patch.metadata {
+            if !key.starts_with(SETTING_PREFIX) {
+                let entry = |value: &String| content_bytes(key) + content_bytes(value);
+                old += metadata.get(key).map_or(0, entry);
+                new += value.as_ref().map_or(0, entry);
+            }
+        }
+        let copy = match content_bytes(metadata) {
+            bytes if keeps_reply && bytes > KEPT_METADATA_BYTES_MAX => Growth::Urgent(bytes),
+            _ => Growth::None,
+        };
+        Growth::of_edit(old, new).and(copy)
+    }
+
+    fn registry_growth(&self, write: &Write) -> Growth {
+        let Some(value) = &write.value else {
+            return Growth::None;
+        };
+        match self.registry_entry(write.table, write.key) {
+            _ if OPERATOR_TABLES.contains(&write.table) => Growth::None,
+            Some(old) => Growth::of_edit(count(old.value.len()), count(value.len())),
+            None => Growth::New(2 * ROW_BYTES + count(value.len())),
+        }
+    }
+}
+
+/// A row is stored with its name, and indexed by it.
+fn named_bytes(name: &str) -> u64 {
+    QUEUE_BYTES + 2 * count(name.len())
+}

@@ -1,0 +1,188 @@
+//! The memory of a partition, and which commands add to it.
+
+use super::PartitionMachine;
+use super::tables::Tables;
+use crate::command::{Bundle, Command, Push};
+use crate::ids::QueueId;
+use crate::memory::{Gauge, Growth, ROW_BYTES, content_bytes, count, row_bytes};
+use crate::rows::{LaneRow, RowKey};
+use crate::state::{Action, Key, StateCommand, StatePart};
+
+/// A lane with its indexes and its entry in the payload store, without its name and groups.
+const LANE_BYTES: u64 = 512;
+
+/// One group on one lane, with its place in the ready order or its lease.
+const CURSOR_BYTES: u64 = 128;
+
+/// What a pushed message may add to a kept reply, or to the list of delayed messages.
+const ITEM_BYTES: u64 = 32;
+
+/// The indexes of a queue or a group.
+const INDEX_BYTES: u64 = 1024;
+
+/// A record of the state store, without its key.
+const RECORD_BYTES: u64 = 320;
+
+impl Tables {
+    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
+    pub(super) fn weight(&self, key: RowKey) -> u64 {
+        let indexed = |bytes| if bytes > 0 { bytes + INDEX_BYTES } else { 0 };
+        match key {
+            RowKey::Meta | RowKey::Split => 0,
+            RowKey::Slot(slot) => row_bytes(self.slots.get(&slot)),
+            RowKey::Queue(queue) => indexed(row_bytes(self.queues.get(&queue))),
+            RowKey::Group(queue, number) => indexed(row_bytes(self.groups.get(&(queue, number)))),
+            RowKey::Tombstone(queue) => row_bytes(self.tombstones.get(&queue)),
+            RowKey::Lane(lane) => self.lanes.get(&lane).map_or(0, lane_bytes),
+            RowKey::DeadLetter(id) => {
+                let row = self.dead_letters.get(&id);
+                row_bytes(row) + row.map_or(0, |_| 2 * ROW_BYTES)
+            }
+            RowKey::Request(number) => row_bytes(self.requests.get(&number)),
+            RowKey::Settled(number) => row_bytes(self.settled.get(&number)),
+            RowKey::Bundle(id) => row_bytes(self.bundles.get(&id)),
+            RowKey::NackContexts(id) => row_bytes(self.nack_contexts.get(&id)),
+            RowKey::OffsetFloor(queue, slot) => row_bytes(self.offset_floors.get(&(queue, slot))),
+            RowKey::LaneStart(lane) => row_bytes(self.lane_starts.get(&lane)),
+            RowKey::Addressee(lane, offset) => row_bytes(self.addressees.get(&(lane, offset))),
+            RowKey::Messages(key) => self.messages.weight(key),
+            RowKey::Controls(key) => row_bytes(self.controls.get(key)),
+            RowKey::State(key) => row_bytes(self.state.row(key).as_ref()),
+        }
+    }
+}
+
+/// Uses lengths only, because every push, pop and ack changes a lane.
+fn lane_bytes(lane: &LaneRow) -> u64 {
+    let unripe = lane.unripe.as_ref().map_or(0, |unripe| unripe.runs.len());
+    LANE_BYTES + count(lane.name.len()) + CURSOR_BYTES * count(lane.groups.len()) + ITEM_BYTES * count(unripe)
+}
+
+#[doc(hidden)]
+impl PartitionMachine {
+    /// The estimated memory of the machine, in bytes. It takes time only for the rows that changed since the last call.
+    pub fn measure_memory(&mut self) -> u64 {
+        let tables = &self.tables;
+        self.tracker.gauge.settle(|key| tables.weight(key))
+    }
+
+    pub(super) fn weigh_all_rows(&mut self) {
+        let weights = self.tables.keys_after(None).map(|key| self.tables.weight(key));
+        self.tracker.gauge = Gauge::new(weights.sum());
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_gauge(&self) {
+        let keys = self.tables.keys_after(None);
+        self.tracker.gauge.check(keys, |key| self.tables.weight(key));
+    }
+
+    /// Whether it keeps replies for retries. Only a later entry frees them.
+    pub fn has_kept_replies(&self) -> bool {
+        let tables = &self.tables;
+        !tables.requests.is_empty() || !tables.settled.is_empty() || tables.messages.has_kept_replies()
+    }
+
+    /// What one more consumer group of this queue adds here.
+    pub fn group_bytes(&self, queue: QueueId) -> u64 {
+        let lanes = self.index.queues.get(&queue).map_or(0, |index| index.lanes.len());
+        CURSOR_BYTES * count(lanes)
+    }
+
+    /// What creating this lane adds, or 0 if it exists.
+    pub fn new_lane_bytes(&self, queue: QueueId, lane: &str) -> u64 {
+        if self.lane_id(queue, lane).is_some() {
+            return 0;
+        }
+        let groups = self
+            .index
+            .queues
+            .get(&queue)
+            .map_or(0, |index| index.groups.len());
+        // The lane may be the first of its slot.
+        2 * ROW_BYTES + LANE_BYTES + count(lane.len()) + CURSOR_BYTES * count(groups)
+    }
+
+    pub fn push_growth(&self, queue: QueueId, lane: &str, items: usize) -> Growth {
+        Growth::New(self.new_lane_bytes(queue, lane) + ROW_BYTES + ITEM_BYTES * count(items))
+    }
+
+    pub fn state_growth(&self, part: &StatePart) -> Growth {
+        let growths = part.operations.iter().map(|operation| {
+            let key = &operation.key;
+            // The reply that is kept for a retry holds a copy of the record.
+            let bytes = RECORD_BYTES + count(key.as_str().len());
+            match &operation.action {
+                Action::Put { .. } | Action::Incr { .. } | Action::Schedule { .. } => {
+                    if self.has_record(key) {
+                        Growth::Urgent(bytes)
+                    } else {
+                        Growth::New(2 * bytes)
+                    }
+                }
+                Action::Acquire { owner, .. } | Action::AcquireCounted { owner, .. } => {
+                    Growth::New(2 * (bytes + content_bytes(owner)))
+                }
+                Action::Get
+                | Action::Check { .. }
+                | Action::Delete { .. }
+                | Action::Postpone { .. }
+                | Action::Holders
+                | Action::Renew { .. } => Growth::None,
+            }
+        });
+        growths.fold(Growth::None, Growth::and)
+    }
+
+    fn has_record(&self, key: &Key) -> bool {
+        let first = self.records_from(key.as_str()).next();
+        first.is_some_and(|record| record.key == *key)
+    }
+
+    /// Every command is listed, so that a new one has to say whether it adds.
+    pub fn growth(&self, command: &Command) -> Growth {
+        let of_push = |push: &Push| self.push_growth(push.queue, &push.lane, push.items.len());
+        let of_bundle = |bundle: &Bundle| bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and);
+        match command {
+            Command::Push(push) => of_push(push),
+            Command::Bundle(bundle) => of_bundle(bundle),
+            Command::BundleV2(bundle) => of_bundle(&bundle.command),
+            Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
+            Command::PrepareBundleV2(prepare) => of_bundle(&prepare.command.bundle),
+            Command::State(StateCommand::Transact(transaction)) => {
+                of_bundle(transaction.lanes.bundle()).and(self.state_growth(&transaction.state))
+            }
+            Command::Messages(command) => command.growth(),
+            // Consumers.
+            Command::Claim(_)
+            | Command::Ack(_)
+            | Command::Nack(_)
+            | Command::NackV2(_)
+            | Command::Extend(_)
+            | Command::ReleaseClaim(_)
+            | Command::Seek(_)
+            | Command::State(StateCommand::Claim(_))
+            // Deletions.
+            | Command::DeleteDeadLetter(_)
+            | Command::DeleteQueue(_)
+            | Command::DeleteGroup(_)
+            | Command::Sweep(_)
+            | Command::Trim(_)
+            | Command::ReclaimLanes(_)
+            | Command::State(StateCommand::DropStreamState { .. })
+            // The catalog or the first phase has admitted these.
+            | Command::PutQueue(_)
+            | Command::RegisterGroup(_)
+            | Command::FinishBundle(_)
+            | Command::ForgetBundle(_)
+            | Command::FinishRedirect(_)
+            // Operators and upkeep.
+            | Command::ReplayDeadLetter(_)
+            | Command::ReplayToGroup(_)
+            | Command::Controls(_)
+            | Command::Split(_)
+            | Command::Recovery(_)
+            | Command::Tick => Growth::None,
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The memory of a partition's message queues, and which commands add to it.
+
+use super::MessageTables;
+use crate::memory::{Growth, ROW_BYTES, content_bytes, count, row_bytes};
+use crate::messages::jobs::JobOperation;
+use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch};
+
+/// A queue's indexes.
+const QUEUE_BYTES: u64 = 2048;
+
+/// A lane with its indexes and its entry in the payload store. Its group is stored twice beside this.
+const LANE_BYTES: u64 = 640;
+
+/// A delivery record's entries in indexes.
+const DELIVERY_INDEX_BYTES: u64 = 64;
+
+const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
+
+/// A job's row and its three index entries.
+const JOB_BYTES: u64 = 384;
+
+impl MessageTables {
+    /// The estimated memory of a row with its index entries, or 0 if it does not exist.
+    pub(in crate::partition) fn weight(&self, key: MessageKey) -> u64 {
+        match key {
+            MessageKey::LaneCounter => 0,
+            MessageKey::Queue(id) => {
+                let state = self.queues.get(&id);
+                state.map_or(0, |state| QUEUE_BYTES + content_bytes(state))
+            }
+            MessageKey::Lane(id) => {
+                let lane = self.lanes.get(&id);
+                lane.map_or(0, |lane| lane_bytes(&lane.name.group))
+            }
+            MessageKey::Page(page) => self.pages.get(&page).map_or(0, |records| {
+                // A page keeps its capacity while its messages are settled.
+                let slots = count(records.capacity() * size_of::<Delivery>());
+                let record = |record: &Delivery| DELIVERY_INDEX_BYTES + content_bytes(&record.last_error);
+                2 * ROW_BYTES + slots + records.iter().map(record).sum::<u64>()
+            }),
+            MessageKey::Acks(key) => row_bytes(self.acks.rows().get(&key)),
+            MessageKey::Reply(key) => row_bytes(self.replies.rows().get(&key)),
+            MessageKey::Parking(id) => row_bytes(self.parking.get(&id)),
+            MessageKey::Job(key) => self.jobs.get(&key).map_or(0, |_| JOB_BYTES),
+            MessageKey::JobQueue(key) => row_bytes(self.job_queues.get(&key)),
+            MessageKey::KeyRate(key) => row_bytes(self.key_rates.get(&key)),
+            MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
+        }
+    }
+
+    pub(in crate::partition) fn has_kept_replies(&self) -> bool {
+        !self.acks.rows().is_empty() || !self.replies.rows().is_empty()
+    }
+}
+
+fn lane_bytes(group: &str) -> u64 {
+    LANE_BYTES + 2 * count(group.len())
+}
+
+impl MessageCommand {
+    /// Every operation is listed, so that a new one has to say whether it adds.
+    pub(in crate::partition) fn growth(&self) -> Growth {
+        let operation = match self {
+            Self::PutQueue(_) | Self::Trim => return Growth::None,
+            Self::Queue { operation, .. } => operation,
+        };
+        match operation {
+            Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
+            Operation::Job(JobOperation::Send(send, _)) => send_growth(send, DELIVERY_BYTES + JOB_BYTES),
+            // These deliver, move or delete messages that are stored.
+            Operation::Receive(_)
+            | Operation::Settle(_)
+            | Operation::Purge
+            | Operation::Expire(_)
+            | Operation::DeadLetter { .. }
+            | Operation::Hold { .. }
+            | Operation::HoldV2 { .. }
+            | Operation::HoldDeadLetters { .. }
+            | Operation::Import(_)
+            | Operation::ImportUnexpired(_)
+            | Operation::FinishBatch(_)
+            | Operation::Transfer(_)
+            | Operation::Intervene(_)
+            | Operation::Job(
+                JobOperation::Receive(..)
+                | JobOperation::Fence(_)
+                | JobOperation::Requeue(_)
+                | JobOperation::Cancel(_)
+                | JobOperation::Expire
+                | JobOperation::Supersede
+                | JobOperation::Retention(_)
+                | JobOperation::Import(..)
+                | JobOperation::Transfer(..)
+                | JobOperation::ForgetSource(_),
+            ) => Growth::None,
+        }
+    }
+}
+
+/// Assumes that every lane is new and that every message is delayed.
+fn send_growth(send: &SendBatch, item_bytes: u64) -> Growth {
+    let lanes = send.lanes.iter().map(|lane| {
+        Growth::New(lane_bytes(&lane.group) + 4 * DELIVERY_BYTES + item_bytes * count(lane.items.len()))
+    });
+    lanes.fold(Growth::None, Growth::and)
+}

@@ -1,0 +1,105 @@
+//! Charges a replica to the node's memory account, and rejects requests that would not fit.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use laneway_core::ids::PartitionId;
+use laneway_core::internal::Growth;
+use tokio::time::Instant;
+
+use super::{Caller, Driver, Handle, Replica};
+use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::memory::{MemoryAccount, MemoryCharge, MemoryKind};
+
+/// How long a follower's report counts. It repeats the report for as long as it is full.
+const REPORT_LASTS: Duration = Duration::from_secs(2);
+
+/// Memory is short when less than this fraction of the total is left for stored state.
+const SHORT_DIVISOR: u64 = 8;
+
+/// What one replica has in the account. Dropping the replica frees it.
+#[derive(Debug)]
+pub(super) struct ReplicaMemory {
+    account: MemoryAccount,
+    kind: MemoryKind,
+    machine: MemoryCharge,
+}
+
+impl ReplicaMemory {
+    pub(super) fn new(account: &MemoryAccount, group: PartitionId) -> Self {
+        let kind = if group == PartitionId::CATALOG {
+            MemoryKind::Catalog
+        } else {
+            MemoryKind::Partitions
+        };
+        Self {
+            account: account.clone(),
+            kind,
+            machine: account.charge(kind, 0),
+        }
+    }
+}
+
+/// The follower that last reported to have no memory left, and when.
+#[derive(Debug, Default)]
+pub(crate) struct FullReplica(Mutex<Option<(u16, Instant)>>);
+
+impl FullReplica {
+    pub(crate) fn note(&self, node: u16) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((node, Instant::now()));
+    }
+
+    fn node(&self) -> Option<u16> {
+        let (node, at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (at.elapsed() < REPORT_LASTS).then_some(node)
+    }
+}
+
+impl<R: Replica> Driver<R> {
+    /// Call this before an entry's callers get their replies, because that frees the room that they hold.
+    pub(crate) fn charge_machine(&mut self, bytes: u64) {
+        self.memory.machine.resize(bytes);
+    }
+
+    /// Queues a request if there is memory for `growth`, and rejects it otherwise. The caller holds the room until it gets its reply.
+    pub(crate) fn enqueue_within_memory(
+        &mut self,
+        request: R::Request,
+        mut caller: Caller<R>,
+        growth: Growth,
+    ) {
+        match self.admit(growth) {
+            Ok(room) => {
+                caller.hold(room);
+                self.enqueue(request, Some(caller));
+            }
+            Err(error) => drop(caller.answer(Err(error))),
+        }
+    }
+
+    /// Whether this node or a follower may be rejecting requests for lack of memory.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        let ReplicaMemory { account, kind, .. } = &self.memory;
+        account.free_bytes(*kind) < account.total_bytes() / SHORT_DIVISOR || self.full_replica().is_some()
+    }
+
+    fn admit(&self, growth: Growth) -> Result<Option<MemoryCharge>, RequestError> {
+        if matches!(growth, Growth::New(_))
+            && let Some(node) = self.full_replica()
+        {
+            let message = format!(
+                "the memory for stored state is full on node {node}, which holds a replica: delete data, or raise memory_bytes_max there"
+            );
+            return Err(RequestError::of(
+                ErrorClass::Overloaded,
+                ErrorCode::LimitReached,
+                message,
+            ));
+        }
+        self.memory.account.admit(self.memory.kind, growth)
+    }
+
+    fn full_replica(&self) -> Option<u16> {
+        self.handle.common().link.full_replica.node()
+    }
+}

@@ -1,0 +1,52 @@
+//! What a partition and its requests take of the node's memory account.
+
+use laneway_core::command::Command;
+use laneway_core::internal::Growth;
+
+use super::running::Running;
+use super::state::Request;
+use super::{Ask, PushAsk};
+
+impl Running {
+    pub(super) fn charge_memory(&mut self) {
+        self.driver.charge_machine(self.machine.measure_memory());
+    }
+
+    /// What the request may add to the machine.
+    pub(super) fn growth(&self, request: &Request) -> Growth {
+        let machine = &self.machine;
+        let of_push = |push: &PushAsk| machine.push_growth(push.queue.id, &push.lane, push.items.len());
+        // Timers and schedules were admitted when they were set, so only a new lane needs room.
+        let of_due_push = |push: &PushAsk| match machine.new_lane_bytes(push.queue.id, &push.lane) {
+            0 => Growth::None,
+            bytes => Growth::Urgent(bytes),
+        };
+        let state = request.state.as_ref().map(|state| &state.part);
+        let of_lanes = match &request.ask {
+            Ask::Push(push) => of_push(push),
+            // Only those two drop duplicates.
+            Ask::Bundle(bundle) if state.is_some_and(|part| part.drops_duplicates) => bundle
+                .pushes
+                .iter()
+                .map(of_due_push)
+                .fold(Growth::None, Growth::and),
+            Ask::Bundle(bundle) => bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and),
+            Ask::Command(command, _) => machine.growth(command),
+            // The catalog has admitted its changes.
+            Ask::Claim(_) | Ask::Changes(_) => Growth::None,
+        };
+        of_lanes.and(state.map_or(Growth::None, |part| machine.state_growth(part)))
+    }
+
+    /// Replies that are kept for retries expire with the next entry, and a partition that rejects every write would have none.
+    pub(super) fn expire_replies(&mut self) {
+        let driver = &self.driver;
+        if driver.is_serving()
+            && driver.is_idle()
+            && self.machine.has_kept_replies()
+            && driver.is_memory_short()
+        {
+            self.propose_internal(Command::Tick);
+        }
+    }
+}
