@@ -38,6 +38,7 @@ const OPERATOR_TABLES: &[Table] = &[
     tables::INHERITED,
     tables::RENEWED_MAX_WAITS,
     tables::SCHEDULE_QUOTAS,
+    tables::QUEUE_SHARES,
 ];
 
 impl CatalogTables {
