@@ -172,6 +172,10 @@ impl Schedules {
             let value = codec::encode(&stored);
             self.check_room(key, value.len())?;
             self.lanes.quotas.admit_schedule(project, name, &new.definition)?;
+            let added = value
+                .len()
+                .saturating_sub(entry.as_ref().map_or(0, |entry| entry.value.len()));
+            let _reserved = Box::pin(self.lanes.quotas.admit_definition(project, added as u64)).await?;
             let revision = entry.map_or(0, |entry| entry.revision);
             if self.write(key, Some(value.into()), revision).await? {
                 // The change is committed. If this fails, the runner starts it.

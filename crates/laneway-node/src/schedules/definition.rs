@@ -7,11 +7,11 @@ use bytes::Bytes;
 use laneway_core::registry::Entry;
 use laneway_core::time::WallTime;
 use laneway_storage::codec;
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::invalid;
 use crate::api::RequestError;
+use crate::hash::name_hash;
 use crate::routing::unreadable;
 
 const NAME_BYTES_MAX: usize = 80;
@@ -101,13 +101,9 @@ impl Stored {
     }
 }
 
-/// The key of a schedule's entry. The hash is cryptographic, so that no project can aim at the keys of another.
+/// The key of a schedule's entry. Quotas find a project's entries by its upper half.
 pub(super) fn key_of(project: &str, name: &str) -> u128 {
-    let hash = |text: &str| {
-        let hash = digest(&SHA256, text.as_bytes());
-        u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
-    };
-    u128::from(hash(project)) << 64 | u128::from(hash(name))
+    u128::from(name_hash(project)) << 64 | u128::from(name_hash(name))
 }
 
 /// The part of a key that all schedules of a project share.
