@@ -96,17 +96,15 @@ fn names_and_subscriptions_of_tyo_sockets_are_refused() {
     let table = Table::read();
     let node = start(&table);
     for event in events(&table, "connections") {
-        let (leased, mut sockets) = (node.prepare_essentials(), Vec::new());
-        let mut is_refused = false;
-        while !is_refused {
-            assert!(sockets.len() < 20, "{event} is never refused");
-            let mut socket = node.connect_tyo();
-            is_refused = (0..900).any(|_| is_refusal(&call(&node, &mut socket, event)));
-            sockets.push(socket);
-        }
-        node.wait_for_use(event, "connections", |bytes| bytes > TOTAL_BYTES / 8);
+        let (leased, mut socket) = (node.prepare_essentials(), node.connect_tyo());
+        // These leave room for a few hundred, which is below the limit of one socket.
+        let idle: Vec<_> = (0..240).map(|_| node.connect()).collect();
+        node.wait_for_use(event, "connections", |bytes| bytes > 240 * (32 << 10));
+        let is_refused = (0..900).any(|_| is_refusal(&call(&node, &mut socket, event)));
+        assert!(is_refused, "{event} is never refused");
+        node.wait_for_use(event, "connections", |bytes| bytes > TOTAL_BYTES / 4 - (64 << 10));
         node.check_essentials(&leased);
-        drop(sockets);
+        drop((idle, socket));
         node.wait_for_use(event, "connections", |bytes| bytes < MIB as u64);
     }
     node.check_peak();
