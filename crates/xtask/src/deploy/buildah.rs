@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use laneway_rig::{Process, WAIT_MAX, free_port};
+use laneway_rig::{Process, Signal, WAIT_MAX, free_port};
 use serde_json::Value;
 
 use super::{items, output, retry, text};
@@ -109,7 +109,9 @@ impl Buildah<'_> {
             let mut broker = Process::spawn(serve.arg("--until-input-ends"), &self.0.join("broker.log"))?;
             retry(|| exec("laneway ctl ready"))?;
             last_output = exec(&format!("laneway ctl {request}"))?;
-            broker.stop(WAIT_MAX)?;
+            // buildah turns this into a SIGKILL for the broker.
+            broker.signal(Signal::TERM)?;
+            broker.wait_for_exit(WAIT_MAX)?.context("buildah did not stop")?;
         }
         ensure!(last_output.contains("kept"), "the message is lost: {last_output}");
         Ok(())
