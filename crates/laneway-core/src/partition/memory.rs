@@ -20,8 +20,8 @@ const ITEM_BYTES: u64 = 32;
 /// The indexes of a queue or a group.
 const INDEX_BYTES: u64 = 1024;
 
-/// A record of the state store, without its key.
-const RECORD_BYTES: u64 = 320;
+/// A record of the state store without its key, or its share of a kept reply. Either may be the first row of its kind.
+const RECORD_BYTES: u64 = 512;
 
 impl Tables {
     /// The estimated memory of a row with its index entries, or 0 if it does not exist.

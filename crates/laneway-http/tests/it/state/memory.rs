@@ -223,7 +223,7 @@ async fn data_beyond_the_limit_opens_and_can_be_consumed_and_deleted() {
     served.await.unwrap().unwrap();
     node.shutdown().await;
 
-    let (broker, limited) = start_in(dir, 100_000).await;
+    let (broker, limited) = start_in(dir, 500_000).await;
     eventually(async || (limited.stored() > 1_500_000).then_some(())).await;
     assert_rejected(
         &broker.post("/v1/queues/m/messages", &send).await,
