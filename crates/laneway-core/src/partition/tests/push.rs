@@ -304,6 +304,7 @@ fn lane_ids_are_not_reused_after_a_sweep() {
 fn exhausted_slot_refuses_new_lanes() {
     let mut driver = Driver::new();
     let slot = Slot::of(QUEUE, "a");
+    driver.machine.touch(crate::rows::RowKey::Slot(slot));
     driver.machine.tables.slots.insert(
         slot,
         crate::rows::SlotRow {
