@@ -450,16 +450,16 @@ async fn former_leader_that_stalled_repeats_no_run_in_the_old_queue() {
     let cluster = Cluster::start_of(3, |options| options.partitions = 1).await;
     let node = cluster.node(0);
     eventually(async || node.finalize_upgrade().await.ok()).await;
-    let lead = async |to| {
-        let change = ClusterChange::TransferLeader(Some(PartitionId::CATALOG), to);
-        eventually(async || node.change_cluster(change).await.ok()).await;
-    };
-    lead(1).await;
     create_queues(node).await;
     put(node, each_second("q")).await;
     let (old, _) = node.schedules().find("", "q").await.unwrap();
-    lead(2).await;
-    eventually(async || (cluster.node(1).schedules().totals().runs > 0).then_some(())).await;
+    // Any node may lead by now. The next leader must be one that has not run the schedule.
+    until_run(node, "q", old.since + 1).await;
+    let has_run = |at: u16| cluster.node(at.into()).schedules().totals().runs > 0;
+    let first = eventually(async || (0..3).find(|at| has_run(*at))).await;
+    let next = (first + 1) % 3;
+    let change = ClusterChange::TransferLeader(Some(PartitionId::CATALOG), next + 1);
+    eventually(async || node.change_cluster(change).await.ok().filter(|_| has_run(next))).await;
     replace(node, each_second("fifo"), || {}).await;
     until_run(node, "q", node.schedules().now_seconds() + 1).await;
 
