@@ -2,6 +2,7 @@
 
 pub(crate) mod reads;
 pub(crate) mod scope;
+pub(crate) mod subscriptions;
 
 use axum::http::Extensions;
 use laneway_node::access::{AccessError, Denied, Principal};

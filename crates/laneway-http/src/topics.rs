@@ -1,14 +1,12 @@
-//! Handlers of `/v1/topics`, and the rules that they share with the SNS adapter. A caller's queue patterns cover topic names.
+//! Handlers of `/v1/topics`. A caller's queue patterns cover topic names.
 
 pub(crate) mod certificate;
 pub(crate) mod subscription;
 pub(crate) mod topic;
 
 use axum::extract::Request;
-use laneway_node::access::{Denied, Permission, Principal};
 use laneway_node::{ErrorClass, RequestError};
-use laneway_topics::internal::{Endpoint, Error, TopicRef, Topics};
-use laneway_webhook::internal::redact_url;
+use laneway_topics::internal::{Error, TopicRef, Topics};
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -31,32 +29,6 @@ impl Gateway {
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         RequestError::from(error).into()
-    }
-}
-
-/// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them elsewhere.
-pub(crate) fn check_subscription(
-    caller: &Principal,
-    topic: &str,
-    endpoint: &Endpoint,
-    dead_letter_queue: Option<&str>,
-) -> Result<(), Denied> {
-    for permission in [Permission::QueuesUpdate, Permission::Receive, Permission::Send] {
-        caller.check(permission)?;
-    }
-    caller.check_queue(topic)?;
-    match endpoint {
-        Endpoint::Queue(name) => caller.check_queue(name)?,
-        Endpoint::Url(_) => caller.check(Permission::SubscriptionsManage)?,
-    }
-    dead_letter_queue.map_or(Ok(()), |name| caller.check_queue(name))
-}
-
-/// A URL may hold a token, so only those who manage such subscriptions see its path and query.
-pub(crate) fn visible_url(caller: &Principal, url: &str) -> String {
-    match caller.check(Permission::SubscriptionsManage) {
-        Ok(()) => url.to_owned(),
-        Err(_) => redact_url(url),
     }
 }
 

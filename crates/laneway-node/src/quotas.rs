@@ -109,12 +109,12 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
-    pub(crate) fn new(router: Arc<Router>) -> Self {
+    pub(crate) fn new(router: Arc<Router>, runs_per_minute: schedule_runs::RunsPerMinute) -> Self {
         Self {
             router,
             ledgers: Mutex::default(),
             last_usage: Mutex::default(),
-            schedule_runs: Mutex::default(),
+            schedule_runs: Mutex::new(schedule_runs::ScheduleRuns::new(runs_per_minute)),
         }
     }
 

@@ -171,7 +171,9 @@ impl Schedules {
             }
             let value = codec::encode(&stored);
             self.check_room(key, value.len())?;
-            self.lanes.quotas.admit_schedule(project, name, &new.definition)?;
+            self.lanes
+                .quotas
+                .admit_schedule(project, key, rates::runs_per_minute(&new.definition))?;
             let added = value
                 .len()
                 .saturating_sub(entry.as_ref().map_or(0, |entry| entry.value.len()));

@@ -39,6 +39,8 @@ const OPERATOR_TABLES: &[Table] = &[
     tables::RENEWED_MAX_WAITS,
     tables::SCHEDULE_QUOTAS,
     tables::QUEUE_SHARES,
+    tables::TOPIC_POSITIONS,
+    tables::TOPIC_SIGNING_KEYS,
 ];
 
 impl CatalogTables {

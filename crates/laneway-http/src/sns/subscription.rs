@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::attributes::{self, boolean, edit_subscription};
 use super::{arn, page_request};
+use crate::access::subscriptions::{check_subscription, visible_url};
 use crate::gateway::Gateway;
 use crate::sqs::call::{Call, name_in_arn};
 use crate::sqs::error::{Code, Error, Result, invalid};
 use crate::sqs::params::Params;
-use crate::topics::{check_subscription, visible_url};
 
 pub(super) async fn create(call: &Call, mut params: Params) -> Result<Value> {
     let (topics, topic) = (call.gateway.topics()?, arn::topic(call, &params)?);

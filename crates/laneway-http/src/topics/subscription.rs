@@ -10,7 +10,8 @@ use laneway_topics::internal::{
 use laneway_wire::Given;
 use laneway_wire::topics as wire;
 
-use super::{check_subscription, read, visible_url};
+use super::read;
+use crate::access::subscriptions::{check_subscription, visible_url};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;

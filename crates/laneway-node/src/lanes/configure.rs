@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use laneway_core::catalog::{CatalogCommand, CatalogReply, Patch};
+use laneway_core::registry::Write;
+use laneway_core::registry::tables::{FEATURE_LEVEL, RENEWED_MAX_WAITS};
 use laneway_core::settings::QueueRow;
+use laneway_raft::FeatureLevel;
 
 use super::Lanes;
-use crate::api::{ConfigureRequest, RequestError};
+use crate::api::{ConfigureRequest, ErrorClass, ErrorCode, RequestError};
 use crate::registry::Registry;
-use crate::routing::features::inherited;
+use crate::routing::features::inherited::is_max_wait_inert;
 use crate::routing::unexpected;
 
 impl Lanes {
@@ -31,7 +35,7 @@ impl Lanes {
             let registry = Registry {
                 router: Arc::clone(&self.router),
             };
-            Box::pin(inherited::renew_max_wait(&registry, &row)).await?;
+            Box::pin(renew_max_wait(&registry, &row)).await?;
         }
         self.router.taken_everywhere(row.version.0).await?;
         Ok(row)
@@ -51,4 +55,30 @@ impl Lanes {
         self.router.taken_everywhere(version).await?;
         Ok(existed)
     }
+}
+
+/// Records that the queue's `maxWaitTimeSeconds` has just been set. Below level 3 it stays inert.
+async fn renew_max_wait(registry: &Registry, queue: &QueueRow) -> Result<(), RequestError> {
+    let router = &registry.router;
+    if router.feature_level() < FeatureLevel::RELEASE_0_3 {
+        // An error means that a member of a new cluster is missing, and so the level is below 3.
+        if router.has_level(FeatureLevel::RELEASE_0_3).await != Ok(true) {
+            return Ok(());
+        }
+        registry.sync(FEATURE_LEVEL).await?;
+    }
+    if !is_max_wait_inert(&router.replicas.catalog.machine(), queue) {
+        return Ok(());
+    }
+    let write = Write {
+        table: RENEWED_MAX_WAITS,
+        key: queue.id.0.into(),
+        value: Some(Bytes::new()),
+        if_revision: None,
+        ttl_seconds: None,
+    };
+    registry.write(write).await?.map_err(|error| {
+        let message = format!("maxWaitTimeSeconds is stored but cannot be enforced: {error}");
+        RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message)
+    })
 }

@@ -317,7 +317,10 @@ impl Foundation {
         let master_key = replicas.settings.master_key.clone();
         let keyring =
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
-        let quotas = Arc::new(crate::quotas::Quotas::new(Arc::clone(&router)));
+        let quotas = Arc::new(crate::quotas::Quotas::new(
+            Arc::clone(&router),
+            crate::schedules::rates::of_entry,
+        ));
         let messages = Arc::new(Messages::new(
             Arc::clone(&router),
             Arc::clone(&waiters),

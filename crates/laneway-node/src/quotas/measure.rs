@@ -1,6 +1,7 @@
 //! Measuring usage: queues and subscriptions in the catalog, lanes and bytes at the partitions' leaders.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
@@ -129,10 +130,15 @@ async fn state_bytes(partition: &PartitionHandle) -> Result<u64, RequestError> {
     Ok(bytes)
 }
 
+/// The registry keys of a project's schedules.
+pub(super) fn schedule_keys(project: &str) -> RangeInclusive<u128> {
+    let first = u128::from(name_hash(project)) << 64;
+    first..=first | u128::from(u64::MAX)
+}
+
 /// A project's schedules, and the queries of streams.
 fn definition_bytes(catalog: &CatalogMachine, project: &str) -> u64 {
-    let first = u128::from(name_hash(project)) << 64;
-    let mut bytes = catalog.registry_bytes(tables::SCHEDULES, first..=first | u128::from(u64::MAX));
+    let mut bytes = catalog.registry_bytes(tables::SCHEDULES, schedule_keys(project));
     if project == DEFAULT_PROJECT {
         bytes += catalog.registry_bytes(tables::STREAM_QUERIES, 0..=u128::MAX);
     }

@@ -3,6 +3,8 @@
 //! A schedule that would exceed it is rejected. The runner enforces it too, because a project can be over it already: the
 //! quota was lowered, or schedules were created at the same moment.
 
+mod rates;
+
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,10 +15,10 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::rates::Rates;
+pub(super) use self::rates::RunsPerMinute;
 use super::{Quotas, key_of, limit_reached};
 use crate::api::RequestError;
-use crate::schedules::Definition;
-use crate::schedules::rates::{Rates, runs_per_minute};
 
 /// Its name in the API.
 pub(crate) const SCHEDULE_RUNS: &str = "scheduleRunsPerMinute";
@@ -35,11 +37,20 @@ struct Row {
     limit: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ScheduleRuns {
     rates: Rates,
     /// For each limited project, when its runs so far will have been paid for at its rate.
     paid_at: BTreeMap<String, Instant>,
+}
+
+impl ScheduleRuns {
+    pub(super) fn new(runs_per_minute: RunsPerMinute) -> Self {
+        Self {
+            rates: Rates::new(runs_per_minute),
+            paid_at: BTreeMap::new(),
+        }
+    }
 }
 
 /// Allows one run. Dropping it returns the allowance, so that a schedule which keeps failing does not starve the others.
@@ -93,8 +104,8 @@ impl Quotas {
     pub(crate) fn admit_schedule(
         &self,
         project: &str,
-        name: &str,
-        new: &Definition,
+        key: u128,
+        runs_per_minute: u64,
     ) -> Result<(), RequestError> {
         let Some(limit) = self.schedule_runs_limit(project) else {
             return Ok(());
@@ -102,7 +113,7 @@ impl Quotas {
         let mut runs = self.runs();
         let rates = runs.rates.refresh(&self.registry());
         let used = rates.of_project(project);
-        let wanted = runs_per_minute(new).saturating_sub(rates.of_schedule(project, name));
+        let wanted = runs_per_minute.saturating_sub(rates.of_schedule(key));
         if wanted == 0 || used + wanted <= limit {
             return Ok(());
         }

@@ -40,8 +40,10 @@ const CRATES: &[(&str, Layers)] = &[
         "crates/laneway-http/src",
         &[
             &["gateway"],
-            &["queen", "queues", "sqs", "admin"],
-            &["sns"],
+            &["queen", "sqs", "admin"],
+            // `/v1` shows the attributes of SQS and SNS, so that an export keeps them.
+            &["queues", "sns"],
+            &["topics"],
             &["aws"],
             &["server"],
         ],

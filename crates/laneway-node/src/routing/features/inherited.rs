@@ -10,9 +10,6 @@ use laneway_core::registry::tables::{INHERITED, RENEWED_MAX_WAITS};
 use laneway_core::settings::QueueRow;
 use laneway_raft::FeatureLevel;
 
-use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::registry::Registry;
-
 /// Present if projects have no default quotas.
 const NO_DEFAULT_QUOTAS: u128 = 0;
 
@@ -59,32 +56,6 @@ pub(crate) fn is_max_wait_inert(catalog: &CatalogMachine, queue: &QueueRow) -> b
     let id = queue.id.0;
     let is_inherited = id <= last_inert && catalog.registry_entry(RENEWED_MAX_WAITS, id.into()).is_none();
     queue.settings.wait_seconds_max > 0 && (is_inherited || !has_level_3(catalog))
-}
-
-/// Records that the queue's `maxWaitTimeSeconds` has just been set. Below level 3 it stays inert.
-pub(crate) async fn renew_max_wait(registry: &Registry, queue: &QueueRow) -> Result<(), RequestError> {
-    let router = &registry.router;
-    if router.feature_level() < FeatureLevel::RELEASE_0_3 {
-        // An error means that a member of a new cluster is missing, and so the level is below 3.
-        if router.has_level(FeatureLevel::RELEASE_0_3).await != Ok(true) {
-            return Ok(());
-        }
-        registry.sync(super::TABLE).await?;
-    }
-    if !is_max_wait_inert(&router.replicas.catalog.machine(), queue) {
-        return Ok(());
-    }
-    let write = Write {
-        table: RENEWED_MAX_WAITS,
-        key: queue.id.0.into(),
-        value: Some(Bytes::new()),
-        if_revision: None,
-        ttl_seconds: None,
-    };
-    registry.write(write).await?.map_err(|error| {
-        let message = format!("maxWaitTimeSeconds is stored but cannot be enforced: {error}");
-        RequestError::of(ErrorClass::Overloaded, ErrorCode::LimitReached, message)
-    })
 }
 
 /// Tells an operator how this cluster differs from a new one.

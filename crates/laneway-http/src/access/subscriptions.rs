@@ -1,0 +1,31 @@
+//! Who may change and see a topic's subscriptions, through `/v1` and through SNS.
+
+use laneway_node::access::{Denied, Permission, Principal};
+use laneway_topics::internal::Endpoint;
+use laneway_webhook::internal::redact_url;
+
+/// The rights needed to make, change or delete a subscription. It reads the topic's messages and writes them elsewhere.
+pub(crate) fn check_subscription(
+    caller: &Principal,
+    topic: &str,
+    endpoint: &Endpoint,
+    dead_letter_queue: Option<&str>,
+) -> Result<(), Denied> {
+    for permission in [Permission::QueuesUpdate, Permission::Receive, Permission::Send] {
+        caller.check(permission)?;
+    }
+    caller.check_queue(topic)?;
+    match endpoint {
+        Endpoint::Queue(name) => caller.check_queue(name)?,
+        Endpoint::Url(_) => caller.check(Permission::SubscriptionsManage)?,
+    }
+    dead_letter_queue.map_or(Ok(()), |name| caller.check_queue(name))
+}
+
+/// A URL may hold a token, so only those who manage such subscriptions see its path and query.
+pub(crate) fn visible_url(caller: &Principal, url: &str) -> String {
+    match caller.check(Permission::SubscriptionsManage) {
+        Ok(()) => url.to_owned(),
+        Err(_) => redact_url(url),
+    }
+}
