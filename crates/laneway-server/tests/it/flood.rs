@@ -97,13 +97,13 @@ fn every_large_read_is_refused_while_the_memory_is_full() {
     let routes: Vec<_> = table.charging("responses").collect();
     let leased = node.prepare_essentials();
     let readers = node.fill_with_slow_readers(table.charging("slow-readers").next().unwrap());
-    check_all(&routes, |route| {
-        let sockets: Vec<_> = (0..4).map(|_| node.send(&node.sample(route))).collect();
-        let mut responses = sockets.into_iter().map(node::Response::read);
-        responses
-            .find(|response| !response.is_refusal_of(route))
-            .map(|response| response.to_string())
-    });
+    // More connections than this would be refused before their routes are reached.
+    for routes in routes.chunks(32) {
+        check_all(routes, |route| {
+            let response = node.exchange(&node.sample(route));
+            (!response.is_refusal_of(route)).then(|| response.to_string())
+        });
+    }
     node.check_essentials(&leased);
     drop(readers);
     for route in routes {
