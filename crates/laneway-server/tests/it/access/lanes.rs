@@ -176,6 +176,10 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
         if line.contains(" /v1/schedules") {
             continue;
         }
+        // The receivers of topics fetch these without a key.
+        if line.contains(" /v1/signing-certificates/") {
+            continue;
+        }
         let is_filtered_list =
             line.ends_with("/queues") || line.ends_with("/topics") || FILTERED.contains(&&*line);
         let names_queue_in_query = BY_QUERY
