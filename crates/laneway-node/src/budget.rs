@@ -51,7 +51,14 @@ tokio::task_local! {
 
 /// The budget. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ResponseBudget(Arc<Shared>, Option<(MemoryAccount, MemoryKind)>);
+pub struct ResponseBudget(Handle);
+
+#[derive(Clone, Debug)]
+struct Handle {
+    shared: Arc<Shared>,
+    /// Where the charges made through this handle also count.
+    account: Option<(MemoryAccount, MemoryKind)>,
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -67,8 +74,8 @@ struct Shared {
 impl ResponseBudget {
     /// A budget of `bytes`, but at least 256 KiB.
     pub fn new(bytes: u64) -> Self {
-        Self(
-            Arc::new(Shared {
+        Self(Handle {
+            shared: Arc::new(Shared {
                 capacity: bytes.max(GRANT_BYTES_MIN),
                 used: AtomicU64::new(0),
                 grants: AtomicU64::new(0),
@@ -76,20 +83,23 @@ impl ResponseBudget {
                 freed: Notify::new(),
                 unsized_reads: Arc::new(Semaphore::new(UNSIZED_READS_MAX)),
             }),
-            None,
-        )
+            account: None,
+        })
     }
 
     /// The same budget, whose charges also count in `memory` as `kind`.
     #[doc(hidden)]
     #[must_use]
     pub fn charged_to(&self, memory: &MemoryAccount, kind: MemoryKind) -> Self {
-        Self(Arc::clone(&self.0), Some((memory.clone(), kind)))
+        Self(Handle {
+            shared: Arc::clone(&self.0.shared),
+            account: Some((memory.clone(), kind)),
+        })
     }
 
     /// Bytes that are reserved or charged now.
     pub fn used_bytes(&self) -> u64 {
-        self.0.used.load(Ordering::Acquire)
+        self.0.shared.used.load(Ordering::Acquire)
     }
 
     /// Runs a request under this budget. Keep the returned charge until its response is sent.
@@ -106,7 +116,7 @@ impl ResponseBudget {
     /// The size of the budget.
     #[doc(hidden)]
     pub fn capacity_bytes(&self) -> u64 {
-        self.0.capacity
+        self.0.shared.capacity
     }
 
     /// Charges memory that is already in use.
@@ -115,7 +125,11 @@ impl ResponseBudget {
         let mut charge = Charge {
             budget: self.clone(),
             bytes: 0,
-            memory: self.1.as_ref().map(|(memory, kind)| memory.charge(*kind, 0)),
+            memory: self
+                .0
+                .account
+                .as_ref()
+                .map(|(memory, kind)| memory.charge(*kind, 0)),
             was_reserved: false,
         };
         charge.resize(bytes);
@@ -123,7 +137,8 @@ impl ResponseBudget {
     }
 
     fn free_memory_bytes(&self) -> u64 {
-        self.1
+        self.0
+            .account
             .as_ref()
             .map_or(u64::MAX, |(memory, kind)| memory.free_bytes(*kind))
     }
@@ -132,15 +147,16 @@ impl ResponseBudget {
     fn free_bytes(&self, own: u64) -> u64 {
         let others = self.used_bytes().saturating_sub(own);
         self.0
+            .shared
             .capacity
             .saturating_sub(others)
             .min(self.free_memory_bytes())
     }
 
     fn full(&self) -> RequestError {
-        let message = match &self.1 {
+        let message = match &self.0.account {
             Some((memory, _))
-                if self.free_memory_bytes() < self.0.capacity.saturating_sub(self.used_bytes()) =>
+                if self.free_memory_bytes() < self.0.shared.capacity.saturating_sub(self.used_bytes()) =>
             {
                 format!(
                     "the node's memory for requests in flight is full (memory_bytes_max is {}); retry after a moment",
@@ -149,7 +165,7 @@ impl ResponseBudget {
             }
             _ => format!(
                 "responses in flight are at their limit of {} bytes (http.responses_bytes_max); retry after a moment",
-                self.0.capacity
+                self.0.shared.capacity
             ),
         };
         RequestError::of(ErrorClass::Overloaded, ErrorCode::Overloaded, message)
@@ -161,7 +177,7 @@ impl ResponseBudget {
             return None;
         }
         // Most reads use little of their grant, so the share shrinks fast enough to admit hundreds at once.
-        let others = self.0.grants.fetch_add(1, Ordering::Relaxed);
+        let others = self.0.shared.grants.fetch_add(1, Ordering::Relaxed);
         let bytes = (free / (SHARES + 4 * others))
             .max(GRANT_BYTES_MIN)
             .max(*wanted.start())
@@ -174,11 +190,11 @@ impl ResponseBudget {
     }
 
     async fn grant(&self, wanted: &RangeInclusive<u64>, own: u64) -> Grant {
-        let _turn = self.0.turn.lock().await;
+        let _turn = self.0.shared.turn.lock().await;
         loop {
             match self.try_grant(wanted, own) {
                 Some(grant) => return grant,
-                None => drop(timeout(POLL, self.0.freed.notified()).await),
+                None => drop(timeout(POLL, self.0.shared.freed.notified()).await),
             }
         }
     }
@@ -209,7 +225,7 @@ impl Charge {
         if let Some(memory) = &mut self.memory {
             memory.resize(bytes);
         }
-        let shared = &self.budget.0;
+        let shared = &self.budget.0.shared;
         if bytes > self.bytes {
             shared.used.fetch_add(bytes - self.bytes, Ordering::AcqRel);
         } else if bytes < self.bytes {
@@ -258,7 +274,7 @@ impl Grant {
 impl Drop for Grant {
     fn drop(&mut self) {
         if let Some(reserved) = &self.reserved {
-            reserved.budget.0.grants.fetch_sub(1, Ordering::Relaxed);
+            reserved.budget.0.shared.grants.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -303,7 +319,10 @@ async fn acquire(wanted: RangeInclusive<u64>, mode: Mode) -> Result<Grant, Reque
     let waiting = async {
         let mut permit = None;
         if mode == Mode::Unsized {
-            permit = Arc::clone(&budget.0.unsized_reads).acquire_owned().await.ok();
+            permit = Arc::clone(&budget.0.shared.unsized_reads)
+                .acquire_owned()
+                .await
+                .ok();
         }
         let mut grant = budget
             .grant(&wanted, if mode == Mode::Exact { held } else { 0 })
