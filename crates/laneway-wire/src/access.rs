@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A [`NewKey`] with roles only.
+/// A `NewKey` with roles only.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
@@ -30,7 +30,7 @@ pub struct ApiKey {
     pub created_at: String,
 }
 
-/// An [`IssuedKey`] without its single permissions.
+/// An `IssuedKey` without its single permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CreatedKey {
     #[serde(flatten)]
@@ -39,7 +39,7 @@ pub struct CreatedKey {
     pub token: String,
 }
 
-/// A [`KeyPage`] without single permissions.
+/// A `KeyPage` without single permissions.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyList {
@@ -66,7 +66,7 @@ pub struct AuditEvent {
     pub detail: String,
 }
 
-/// An [`AuditPage`] without categories.
+/// An `AuditPage` without categories.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AuditList {
