@@ -87,20 +87,25 @@ impl PartitionMachine {
     }
 }
 
+/// The version that the key must have, where 0 means absent.
+fn expected_version(action: &Action) -> Option<u64> {
+    match *action {
+        Action::Check { expect } | Action::Postpone { version: expect, .. } => Some(expect),
+        Action::Put { expect, .. } | Action::Delete { expect } => expect,
+        Action::Get
+        | Action::Incr { .. }
+        | Action::Schedule { .. }
+        | Action::Acquire { .. }
+        | Action::AcquireCounted { .. }
+        | Action::Holders
+        | Action::Renew { .. } => None,
+    }
+}
+
 impl Evaluator<'_> {
     fn run(&mut self, key: &Key, action: &Action) -> Result<OpResult, Rejection> {
         let current = self.read(key)?;
-        let expect = match *action {
-            Action::Check { expect } | Action::Postpone { version: expect, .. } => Some(expect),
-            Action::Put { expect, .. } | Action::Delete { expect } => expect,
-            Action::Get
-            | Action::Incr { .. }
-            | Action::Schedule { .. }
-            | Action::Acquire { .. }
-            | Action::AcquireCounted { .. }
-            | Action::Holders
-            | Action::Renew { .. } => None,
-        };
+        let expect = expected_version(action);
         match (expect, &current) {
             (Some(0), Some(_)) => return Ok(result(Verdict::Exists, current)),
             (Some(1..), None) => return Ok(result(Verdict::Absent, None)),
