@@ -304,15 +304,8 @@ impl Foundation {
             .start_replicas(settings, peers.as_ref(), Arc::clone(&feed))
             .await?;
         let recovered = self.recovered(started);
-        let router = Arc::new(Router {
-            replicas: Arc::clone(&replicas),
-            standing,
-            peers,
-            pulses: Pulses::default(),
-            known_layout: tokio::sync::watch::Sender::default(),
-            quorum_lost_after: self.options.raft.quorum_lost_after(),
-            memory: replicas.memory().clone(),
-        });
+        let quorum_lost_after = self.options.raft.quorum_lost_after();
+        let router = new_router(&replicas, standing, peers, quorum_lost_after);
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();
         let keyring =
@@ -364,6 +357,23 @@ impl Foundation {
         election::wait_if_alone(&node.inner.router).await;
         Ok(Some((node, recovered)))
     }
+}
+
+fn new_router(
+    replicas: &Arc<Replicas>,
+    standing: Arc<Standing>,
+    peers: Option<Peers>,
+    quorum_lost_after: Duration,
+) -> Arc<Router> {
+    Arc::new(Router {
+        replicas: Arc::clone(replicas),
+        standing,
+        peers,
+        pulses: Pulses::default(),
+        known_layout: tokio::sync::watch::Sender::default(),
+        quorum_lost_after,
+        memory: replicas.memory().clone(),
+    })
 }
 
 /// Boxed, so that the start is compiled in this crate only.

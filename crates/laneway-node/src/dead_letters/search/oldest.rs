@@ -137,7 +137,9 @@ impl<'a> Oldest<'a> {
         if let Some(ids) = self.search.filter.ids.clone() {
             let present = leader.query(move |tables, _| {
                 let has_source = |at: &Position| {
-                    let lane = tables.message_at(queue, *at).and(tables.lane(queue, at.lane));
+                    let lane = tables
+                        .message_at(queue, *at)
+                        .and_then(|_| tables.lane(queue, at.lane));
                     lane.is_some_and(|lane| lane.name.source.is_some())
                 };
                 ids.into_iter()
