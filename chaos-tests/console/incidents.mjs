@@ -118,7 +118,7 @@ export async function blockedGroups(cluster, tab) {
 
   await tab.scenario('a correction of a parked FIFO group changes only what was edited', async () => {
     await tab.click('link', 'Settings');
-    await tab.confirm('Edit failures', 'spent its retries', { 'spent its retries': { value: 'park' } });
+    await tab.confirm('Edit failures', 'spent its attempts', { 'spent its attempts': { value: 'park' } });
     await tab.sees('Park its group');
     await worker.send([`\r\nstreet\u202e${MARKUP}`, 'next']);
     await worker.failHead(0);
@@ -144,7 +144,7 @@ export async function parkedLanes(cluster, tab) {
 
   await tab.scenario('parked lanes resume in order: one corrected, one as it is, and then all', async () => {
     await tab.open('queue?kind=lane&queue=ledger&tab=settings');
-    await tab.confirm('Edit failures', 'spent its retries', { 'spent its retries': { value: 'park' } });
+    await tab.confirm('Edit failures', 'spent its attempts', { 'spent its attempts': { value: 'park' } });
     const lanes = [`a&lane=b ${MARKUP}`, 'b', 'c', 'd', 'e'];
     for (const lane of lanes) await worker.push(lane, ['head', 'next']);
     await worker.failHeads(lanes.length);

@@ -26,13 +26,13 @@ export async function jobs(cluster, tab) {
 
   await tab.scenario('a limit is set, throttles and is removed', async () => {
     await tab.click('link', 'Jobs');
-    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '1', 'Each group: deliveries': '50', 'Each group: per seconds': '60' });
+    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '1', 'Each group: attempts': '50', 'Each group: per seconds': '60' });
     assert.deepEqual((await cluster.api(path)).limits, { maxInFlight: 1, perKey: { rate: { count: 50, per: 60 } } });
     await cluster.api(`${path}/messages`, { messages: [9, 9, 0].map((priority) => ({ body: `priority ${priority}`, priority })) });
     await until(async () => (await cluster.api(`${path}/receive`, {})).messages.length);
     await tab.sees('Messages wait for the in-flight limit');
     await tab.audit('jobs');
-    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '', 'Each group: deliveries': '', 'Each group: per seconds': '' });
+    await tab.confirm('Edit limits', 'whole cluster', { 'Queue: most in flight': '', 'Each group: attempts': '', 'Each group: per seconds': '' });
     assert.equal((await cluster.api(path)).limits, null);
 
     await tab.open('queue?kind=lane&queue=payments&tab=groups');

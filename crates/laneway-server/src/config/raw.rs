@@ -162,7 +162,7 @@ pub struct RawNodeLimits {
     ///
     /// Unit: pops per node, from 0 to 4294967295. Default: `100000`.
     pub parked_pops_max: u32,
-    /// Size of a pop response. Messages that do not fit are released without using a retry. A single larger message is still
+    /// Size of a pop response. Messages that do not fit are released without using an attempt. A single larger message is still
     /// delivered.
     ///
     /// Unit: bytes, from 1. Default: `33554432`.

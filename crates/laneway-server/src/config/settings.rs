@@ -289,7 +289,7 @@ impl Default for RawTls {
     }
 }
 
-/// Keys of `[tyo]`.
+/// The port for tyo-mq clients.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct RawTyo {

@@ -25,7 +25,7 @@ pub(super) struct LaneOptions {
     /// Whether --retention and --completed-retention apply [default: true if one of them is given].
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     retention_enabled: Option<bool>,
-    /// Keep messages that have used their retries as dead letters. Otherwise they are dropped.
+    /// Keep messages that have spent their attempts as dead letters. Otherwise they are dropped.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letters: Option<bool>,
     /// Messages that a consumer group has left waiting for longer are dead-lettered for that group; 0 turns this off.

@@ -12,10 +12,10 @@ pub(crate) type Limit<T> = Option<T>;
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Limits of a message queue, for the whole cluster (`off` removes one)")]
 pub(super) struct Limits {
-    /// Most deliveries in a time, such as 100/s or 5/10m.
+    /// Most attempts in a time, such as 100/s or 5/10m.
     #[arg(long, value_name = "COUNT/DURATION", value_parser = rate_or_off)]
     rate: Option<Limit<Rate>>,
-    /// Most messages that are received and not settled.
+    /// Most messages in flight.
     #[arg(long, value_name = "COUNT", value_parser = count_or_off)]
     max_in_flight: Option<Limit<u32>>,
     /// Like --rate, for each --group of the messages.

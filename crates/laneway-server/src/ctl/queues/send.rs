@@ -35,7 +35,7 @@ pub(crate) struct SendArgs {
     ttl: Option<u32>,
 }
 
-/// When a message becomes visible.
+/// When a message is due.
 #[derive(Debug, Args)]
 #[group(id = "due", multiple = false)]
 pub(crate) struct Due {

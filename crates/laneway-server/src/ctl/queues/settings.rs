@@ -24,13 +24,13 @@ const RECEIVES_MAX_DEFAULT: u32 = 5;
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct Settings {
-    /// How long a received message stays hidden, such as 30s.
+    /// Length of a lease, such as 30s.
     #[arg(long, visible_alias = "lease-time", value_name = "DURATION", value_parser = flags::seconds)]
     visibility_timeout: Option<u32>,
     /// Age at which messages expire, such as 4d.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     retention: Option<u32>,
-    /// Delay before a new message is visible.
+    /// Delay before the first attempt of a new message.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     delay: Option<u32>,
     /// Largest message, such as 256KiB.
@@ -51,31 +51,31 @@ pub(crate) struct Settings {
     /// Name or id of the dead-letter queue.
     #[arg(long, value_name = "QUEUE")]
     dlq: Option<String>,
-    /// Deliveries before a message is dead-lettered; 5 for a new --dlq.
+    /// Attempts before a message is dead-lettered; 5 for a new --dlq.
     #[arg(long, value_name = "COUNT")]
     max_receives: Option<u32>,
     /// Stop dead-lettering.
     #[arg(long, conflicts_with_all = ["dlq", "max_receives"])]
     no_dlq: bool,
-    /// Delay before a failed message is visible again. In a lane queue it doubles with each failure.
+    /// Backoff before the next attempt of a failed message. In a lane queue it doubles with each failure.
     #[arg(long, value_name = "DURATION", value_parser = flags::millis)]
     retry_delay: Option<u32>,
     /// fixed or exponential.
     #[arg(long)]
     backoff: Option<Backoff>,
-    /// Longest retry delay.
+    /// Longest backoff.
     #[arg(long, value_name = "DURATION", value_parser = flags::millis)]
     max_retry_delay: Option<u32>,
     /// Retry failed messages at once.
     #[arg(long, conflicts_with_all = ["retry_delay", "backoff", "max_retry_delay"])]
     no_retry_delay: bool,
-    /// Lane queue: failures allowed before a message is dead-lettered.
+    /// Lane queue: failed attempts allowed before a message is dead-lettered.
     #[arg(long, value_name = "COUNT")]
     retry_limit: Option<u32>,
     /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(LEASE_EXPIRY_LIMIT_MAX)))]
     lease_expiry_limit: Option<u32>,
-    /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its retries.
+    /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its attempts.
     #[arg(long, value_name = "ACTION")]
     pub(super) on_exhausted: Option<OnExhausted>,
     /// Message queue: move expired messages to the --dlq instead of dropping them.

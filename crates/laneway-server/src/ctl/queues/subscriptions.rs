@@ -19,7 +19,7 @@ pub(crate) enum SubscriptionCommand {
         queue: String,
         /// The receiver's http or https URL.
         endpoint: String,
-        /// Concurrent deliveries; 10 by default.
+        /// Most messages in flight; 10 by default.
         #[arg(long, value_name = "COUNT")]
         max_in_flight: Option<u32>,
         /// How long the receiver may take; 30s by default.
