@@ -6,7 +6,7 @@ use crate::command::{Bundle, Command, Push};
 use crate::ids::QueueId;
 use crate::memory::{Gauge, Growth, ROW_BYTES, content_bytes, count, row_bytes};
 use crate::rows::{LaneRow, RowKey};
-use crate::state::{Action, Key, StateCommand, StatePart};
+use crate::state::{Action, Key, Kind, StateCommand, StatePart, StateRow};
 
 /// A lane with its indexes and its entry in the payload store, without its name and groups.
 const LANE_BYTES: u64 = 512;
@@ -47,9 +47,17 @@ impl Tables {
             RowKey::Addressee(lane, offset) => row_bytes(self.addressees.get(&(lane, offset))),
             RowKey::Messages(key) => self.messages.weight(key),
             RowKey::Controls(key) => row_bytes(self.controls.get(key)),
-            RowKey::State(key) => row_bytes(self.state.row(key).as_ref()),
+            RowKey::State(key) => match self.state.row(key) {
+                Some(StateRow::Record(record)) => row_bytes(Some(&record)) + room_to_fire(&record.key),
+                row => row_bytes(row.as_ref()),
+            },
         }
     }
+}
+
+/// A timer holds room for the lane that it may create, so that a full node can still fire it.
+fn room_to_fire(key: &Key) -> u64 {
+    if key.kind() == Kind::Timer { LANE_BYTES } else { 0 }
 }
 
 /// Uses lengths only, because every push, pop and ack changes a lane.
@@ -90,7 +98,7 @@ impl PartitionMachine {
     }
 
     /// What creating this lane adds, or 0 if it exists.
-    pub fn new_lane_bytes(&self, queue: QueueId, lane: &str) -> u64 {
+    fn new_lane_bytes(&self, queue: QueueId, lane: &str) -> u64 {
         if self.lane_id(queue, lane).is_some() {
             return 0;
         }
@@ -117,7 +125,7 @@ impl PartitionMachine {
                     if self.has_record(key) {
                         Growth::Urgent(bytes)
                     } else {
-                        Growth::New(2 * bytes)
+                        Growth::New(2 * bytes + room_to_fire(key))
                     }
                 }
                 Action::Acquire { owner, .. } | Action::AcquireCounted { owner, .. } => {

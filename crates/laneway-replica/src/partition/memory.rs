@@ -16,20 +16,11 @@ impl Running {
     pub(super) fn growth(&self, request: &Request) -> Growth {
         let machine = &self.machine;
         let of_push = |push: &PushAsk| machine.push_growth(push.queue.id, &push.lane, push.items.len());
-        // Timers and schedules were admitted when they were set, so only a new lane needs room.
-        let of_due_push = |push: &PushAsk| match machine.new_lane_bytes(push.queue.id, &push.lane) {
-            0 => Growth::None,
-            bytes => Growth::Urgent(bytes),
-        };
         let state = request.state.as_ref().map(|state| &state.part);
         let of_lanes = match &request.ask {
             Ask::Push(push) => of_push(push),
-            // Only those two drop duplicates.
-            Ask::Bundle(bundle) if state.is_some_and(|part| part.drops_duplicates) => bundle
-                .pushes
-                .iter()
-                .map(of_due_push)
-                .fold(Growth::None, Growth::and),
+            // Only timers and schedules drop duplicates, and they were admitted when they were set.
+            Ask::Bundle(_) if state.is_some_and(|part| part.drops_duplicates) => Growth::None,
             Ask::Bundle(bundle) => bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and),
             Ask::Command(command, _) => machine.growth(command),
             // The catalog has admitted its changes.

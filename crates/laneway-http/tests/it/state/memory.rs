@@ -261,6 +261,22 @@ async fn timers_fire_into_a_new_queue_while_memory_and_quota_are_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timers_fire_into_new_lanes_when_the_reserve_is_used_up() {
+    let (broker, limited) = start(TOTAL).await;
+    broker.push_numbers("q", "first", 0..1).await;
+    let to_own_lane = |key: String| {
+        let mut timer = timer(&key, 2000);
+        timer["partition"] = key.into();
+        timer
+    };
+    broker.call("timers", many(0, to_own_lane)).await;
+    let _taken = limited.account.charge(MemoryKind::Topics, 4 * TOTAL);
+    broker
+        .until("/api/v1/resources/state", |totals| totals["timers"] == 0)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_follower_stops_its_leader() {
     let mut cluster = Cluster::unstarted(3, |options| options.partitions = 1).await;
     for at in 0..3 {

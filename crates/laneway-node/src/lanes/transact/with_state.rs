@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use laneway_core::command::{Block, RequestKey};
-use laneway_core::internal::state::{Kind, Rejection, StatePart, StateReply};
+use laneway_core::internal::state::{Action, Kind, Rejection, StatePart, StateReply};
 use laneway_core::reply::{Refusal, Reply};
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ impl Lanes {
     ) -> Result<PartReply, AttemptError> {
         let (state, request) = (grouped.state, request_for(lanes, grouped, share));
         let is_final = request.lanes.prepare.is_none() && !request.is_read();
-        let (reply, found) = if is_final {
+        let (reply, found) = if is_final && !only_postpones(&request.state) {
             self.send_once(route, request).await?
         } else {
             self.send_to_leader(route, request)
@@ -106,6 +106,12 @@ impl Lanes {
             .at_route_with(self, router.leader_deadline(), route, request)
             .await
     }
+}
+
+/// Postponing a timer twice does no harm. A reply kept for each attempt would take several times the timer's memory.
+fn only_postpones(state: &StatePart) -> bool {
+    let mut actions = state.operations.iter().map(|operation| &operation.action);
+    !state.operations.is_empty() && actions.all(|action| matches!(action, Action::Postpone { .. }))
 }
 
 fn request_for(lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> StateTransact {
