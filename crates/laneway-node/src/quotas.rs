@@ -194,6 +194,9 @@ impl Quotas {
     /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects,
     /// unless the cluster began without quotas.
     fn limits(&self, project: &str) -> Limits {
+        if let Some(owner) = project.strip_prefix(admit::topics::PROJECT_PREFIX) {
+            return self.limits_of_holder(owner);
+        }
         let (mut limits, _) = self.stored(project);
         if project != DEFAULT_PROJECT && has_default_quotas(&self.router.replicas.catalog.machine()) {
             let shared = &self.router.replicas.limits;

@@ -58,7 +58,12 @@ impl Topics {
             }
         };
         if let Some(origin) = confirm_at.filter(|_| subscription.is_pending()) {
-            Box::pin(self.request_confirmation(&subscription, origin)).await?;
+            let asked = Box::pin(self.request_confirmation(&subscription, origin)).await;
+            if asked.is_err() && created {
+                // Nobody could confirm it. If this fails too, it expires.
+                let _ = Box::pin(self.unsubscribe(&topic.project, subscription.id)).await;
+            }
+            asked?;
         }
         Ok((subscription, created))
     }

@@ -205,7 +205,7 @@ async fn copies_obey_the_quota_and_each_arrives_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
-    let (broker, _) = &start(|options, _| options.limits.queues_max = 6).await;
+    let (broker, _) = &start(|options, _| options.limits.queues_max = 4).await;
     create_topic(broker, "t").await;
     subscribe_new_queue(broker, "t", "q").await;
     let (url, mut posts) = super::urls::endpoint(None).await;
@@ -223,7 +223,7 @@ async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
         ));
     }
     publish(broker, "t", &"a".repeat(50_000)).await.expect(201);
-    // The topics of one project may use half of the queues: here the inbox and two backlogs.
+    // Beside `q` there is room for the inbox and two backlogs.
     let mut numbers = Vec::new();
     for _ in 0..2 {
         numbers.push(
@@ -232,10 +232,7 @@ async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
                 .unwrap(),
         );
     }
-    let is_reported = |page: &Value| {
-        page.to_string()
-            .contains("project default is at its queues quota")
-    };
+    let is_reported = |page: &Value| page.to_string().contains("queues_max");
     broker.until("/v1/topics/t/subscriptions", is_reported).await;
     assert_eq!(take(broker, "q").await, "a");
     assert!(used_bytes(broker).await > 50_000);
@@ -245,6 +242,19 @@ async fn copy_without_a_backlog_is_retried_alone_and_its_bytes_are_shown() {
     numbers.sort_unstable();
     assert_eq!(numbers, [0, 1, 2]);
     assert_eq!(take(broker, "q").await, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscription_that_cannot_be_asked_to_confirm_is_not_stored() {
+    let (broker, _) = &start(|options, _| options.limits.queues_max = 1).await;
+    create_topic(broker, "t").await;
+    broker.post("/v1/queues", &json!({"name": "q"})).await.expect(201);
+    let input =
+        json!({"TopicArn": "arn:aws:sns:r:1:t", "Protocol": "http", "Endpoint": "http://127.0.0.1:1/"});
+    let sns = Sns { broker, key: None };
+    sns.send("sns", "Subscribe", &input).await.expect(403);
+    let page = broker.get("/v1/topics/t/subscriptions").await.expect(200).json();
+    assert_eq!(page["subscriptions"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

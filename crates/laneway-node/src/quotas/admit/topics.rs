@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError};
 use super::Admitted;
 use crate::quotas::ledger::Ledger;
 use crate::quotas::{Amounts, Limits, Quota, Quotas, limit_reached, measure};
+use crate::routing::features::inherited::has_default_quotas;
 
 /// Followed by a project's name, it names the project of that one's inboxes and backlogs.
 pub(crate) const PROJECT_PREFIX: &str = "topics:";
@@ -69,6 +70,16 @@ impl Quotas {
                 "the undelivered messages of project {project} are at its storedBytes quota"
             ))
         })
+    }
+
+    /// Inboxes and backlogs may be as many as the project's own queues, and at least half of `queues_max`.
+    pub(in crate::quotas) fn limits_of_holder(&self, project: &str) -> Limits {
+        let (mut limits, own) = (Limits::default(), self.limits(project)[Quota::Queues]);
+        if has_default_quotas(&self.router.replicas.catalog.machine()) {
+            let half = u64::from(self.router.replicas.limits.queues_max.div_ceil(2));
+            limits[Quota::Queues] = own.map(|own| own.max(half));
+        }
+        limits
     }
 
     fn held_limits(&self, project: &str, factor: u64) -> Limits {
