@@ -297,10 +297,20 @@ fn topics(all: &[Topic]) -> String {
     table.to_string()
 }
 
+fn without_password(text: &str) -> String {
+    match url::Url::parse(text) {
+        Ok(mut url) if url.password().is_some() => url
+            .set_password(Some("***"))
+            .map_or_else(|()| "***".to_owned(), |()| url.into()),
+        _ => text.to_owned(),
+    }
+}
+
 fn subscriptions(all: &[TopicSubscription]) -> String {
     let mut table = Table::new(["ID", "ENDPOINT", "RAW", "BACKLOG", "DLQ", "FILTER", "LAST ERROR"]);
     for one in all {
-        let endpoint = one.queue.as_deref().or(one.url.as_deref()).unwrap_or_default();
+        let url = one.url.as_deref().map(without_password);
+        let endpoint = one.queue.clone().or(url).unwrap_or_default();
         let scope = if one.filter_scope == FilterScope::Body {
             "body "
         } else {
@@ -324,4 +334,18 @@ fn subscriptions(all: &[TopicSubscription]) -> String {
         ]);
     }
     table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_url_loses_only_its_password() {
+        assert_eq!(
+            without_password("https://me:secret@a.test/x?y"),
+            "https://me:***@a.test/x?y"
+        );
+        assert_eq!(without_password("https://A.test"), "https://A.test");
+    }
 }
