@@ -75,9 +75,13 @@ impl Fixture<'_> {
         for prefix in PREFIXES {
             let done = self
                 .admin
-                .until(200, "done", &format!("GET /v1/queues/{prefix}-dead/redrives"))
+                .until(
+                    200,
+                    r#""status":"done""#,
+                    &format!("GET /v1/queues/{prefix}-dead/redrives"),
+                )
                 .await;
-            assert_eq!(done["redrives"][0]["moved"], 8);
+            assert_eq!(done["redrives"][0]["moved"], 8, "{done}");
             let mut bodies = column(&self.drain(&format!("{prefix}-jobs"), 8).await.into(), "body");
             bodies.sort();
             assert_eq!(bodies, ["0", "1", "2", "3", "4", "5", "6", "7"]);

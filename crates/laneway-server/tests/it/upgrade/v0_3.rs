@@ -223,7 +223,7 @@ impl Fixture<'_> {
     async fn check_unfinished_work(&self) {
         let id = self.saved_json("task.json")["id"].take();
         let task = format!("GET /v1/dead-letters/tasks/{}", id.as_str().unwrap());
-        assert_eq!(self.admin.until(200, "done", &task).await["processed"], 8);
+        assert_eq!(self.admin.until(200, r#""done""#, &task).await["processed"], 8);
         let mut bodies = self.drain_bodies("slow", 8).await;
         bodies.sort();
         assert_eq!(bodies, ["0", "1", "2", "3", "4", "5", "6", "7"]);
