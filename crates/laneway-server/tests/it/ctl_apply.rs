@@ -94,89 +94,92 @@ fn omitted_settings_stay_and_only_prune_deletes() {
     );
 }
 
+/// A text in `FILE`, what replaces it, and the error that follows.
+const MISTAKES: &[(&str, &str, &str)] = &[
+    ("30 2 *", "61 2 *", "line 4: schedule \"nightly\": cron"),
+    (
+        "* * MON-FRI",
+        "30 2 *",
+        "line 4: schedule \"nightly\": cron never fires",
+    ),
+    ("30 2 *", "*/90 2 *", "line 4: schedule \"nightly\": cron \"*/90"),
+    (
+        "priority = 3",
+        "attributes = { 'a b' = 'c' }",
+        "line 7: schedule \"nightly\": message.attributes has the name",
+    ),
+    (
+        "priority = 3",
+        "groupId = 'g'",
+        "line 7: schedule \"nightly\": message.groupId applies only",
+    ),
+    ("priority = 3", "uniqueKey = ''", "message.uniqueKey must have"),
+    (
+        "lane = \"clock\"",
+        "lane = ''",
+        "line 13: schedule \"tick\": lane",
+    ),
+    ("\"cost center\"", "''", "line 18: topic \"events\": tags"),
+    (
+        "tags = {",
+        "snsAttributes = {",
+        "line 18: topic \"events\": snsAttributes",
+    ),
+    ("raw = true", "pending = true", "pending applies only to a url"),
+    (
+        "name = \"spent\"",
+        "name = \"spent\"\nsqsAttributes = { Policy = 'x' }",
+        "sqsAttributes: Policy",
+    ),
+    ("Berlin", "Bonn", "line 5: schedule \"nightly\": timeZone"),
+    (
+        "queue = \"orders",
+        "queue = \"order",
+        "line 12: schedule \"tick\": queue names",
+    ),
+    (
+        "[\"eu\", null]",
+        "\"eu\"",
+        "line 23: subscription \"jobs\" of topic \"events\": filter",
+    ),
+    (
+        "\"2m\"",
+        "\"2 moons\"",
+        "line 28: queue \"jobs\": visibilityTimeout",
+    ),
+    ("\"2m\"", "2m", "line 28"),
+    (
+        "count = 100",
+        "count = 0",
+        "line 32: queue \"jobs\": limits.rate.count must be between",
+    ),
+    (
+        "perKey",
+        "perkey",
+        "line 32: queue \"jobs\": limits.perkey is an unknown field",
+    ),
+    (
+        "name = \"spent\"",
+        "name = \"jobs\"",
+        "line 35: queue \"jobs\" is defined twice",
+    ),
+    (
+        "name = \"spent\"",
+        "name = \"spent\"\ntype = \"fifo\"",
+        "line 29: queue \"jobs\": redrive",
+    ),
+    ("Queue = \"spent\",", "Queue = \"jobs\",", "cycle"),
+    (
+        "leaseTime",
+        "leastTime",
+        "line 39: lane queue \"orders\": leastTime is an unknown field",
+    ),
+];
+
 #[test]
 fn errors_name_their_line_and_change_nothing() {
     let ctl = Ctl::start();
-    for (from, to, expected) in [
-        ("30 2 *", "61 2 *", "line 4: schedule \"nightly\": cron"),
-        (
-            "* * MON-FRI",
-            "30 2 *",
-            "line 4: schedule \"nightly\": cron never fires",
-        ),
-        ("30 2 *", "*/90 2 *", "line 4: schedule \"nightly\": cron \"*/90"),
-        (
-            "priority = 3",
-            "attributes = { 'a b' = 'c' }",
-            "line 7: schedule \"nightly\": message.attributes has the name",
-        ),
-        (
-            "priority = 3",
-            "groupId = 'g'",
-            "line 7: schedule \"nightly\": message.groupId applies only",
-        ),
-        ("priority = 3", "uniqueKey = ''", "message.uniqueKey must have"),
-        (
-            "lane = \"clock\"",
-            "lane = ''",
-            "line 13: schedule \"tick\": lane",
-        ),
-        ("\"cost center\"", "''", "line 18: topic \"events\": tags"),
-        (
-            "tags = {",
-            "snsAttributes = {",
-            "line 18: topic \"events\": snsAttributes",
-        ),
-        ("raw = true", "pending = true", "pending applies only to a url"),
-        (
-            "name = \"spent\"",
-            "name = \"spent\"\nsqsAttributes = { Policy = 'x' }",
-            "sqsAttributes: Policy",
-        ),
-        ("Berlin", "Bonn", "line 5: schedule \"nightly\": timeZone"),
-        (
-            "queue = \"orders",
-            "queue = \"order",
-            "line 12: schedule \"tick\": queue names",
-        ),
-        (
-            "[\"eu\", null]",
-            "\"eu\"",
-            "line 23: subscription \"jobs\" of topic \"events\": filter",
-        ),
-        (
-            "\"2m\"",
-            "\"2 moons\"",
-            "line 28: queue \"jobs\": visibilityTimeout",
-        ),
-        ("\"2m\"", "2m", "line 28"),
-        (
-            "count = 100",
-            "count = 0",
-            "line 32: queue \"jobs\": limits.rate.count must be between",
-        ),
-        (
-            "perKey",
-            "perkey",
-            "line 32: queue \"jobs\": limits.perkey is an unknown field",
-        ),
-        (
-            "name = \"spent\"",
-            "name = \"jobs\"",
-            "line 35: queue \"jobs\" is defined twice",
-        ),
-        (
-            "name = \"spent\"",
-            "name = \"spent\"\ntype = \"fifo\"",
-            "line 29: queue \"jobs\": redrive",
-        ),
-        ("Queue = \"spent\",", "Queue = \"jobs\",", "cycle"),
-        (
-            "leaseTime",
-            "leastTime",
-            "line 39: lane queue \"orders\": leastTime is an unknown field",
-        ),
-    ] {
+    for &(from, to, expected) in MISTAKES {
         let error = ctl.run(1, "apply -f -", &FILE.replace(from, to));
         assert!(error.contains(expected), "{to}: {error}");
     }
