@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use laneway_storage::wal::{RecoveredPartition, Wal};
 use openraft::ServerState;
 use openraft::errors::RaftError;
@@ -195,67 +196,83 @@ impl Group {
         peers: Option<Peers>,
         snapshots: Option<Arc<dyn SnapshotStore>>,
     ) -> Result<Self, OpenError> {
-        let config = Arc::new(options.config()?);
-        // A group before this one in the same process may have left entries and a vote on their way to the disk: what this one
-        // finds it confirms to the others.
-        log_store::settled(&wal)
-            .await
-            .map_err(|error| OpenError::LogFailed {
-                reason: error.to_string(),
-            })?;
-        let vote = recovered.vote.as_deref().map(format::decode_vote).transpose()?;
-        let committed = recovered
-            .committed
-            .as_deref()
-            .map(format::decode_committed)
-            .transpose()?
-            .filter(|committed| is_held(committed.index, &recovered));
-        let membership = format::decode_stored_membership(&applied.membership)?;
-        let newest = applied.applied.map(|(index, term, leader)| CheckpointName {
-            index,
-            term,
-            leader,
-            membership: applied.membership.clone(),
-        });
-        let purged = recovered.purged.map(|(index, ..)| index);
-        let held = applied.applied.map(|(index, ..)| index);
-        if purged > held {
-            return Err(OpenError::CheckpointBehindLog {
-                purged,
-                applied: held,
+        Self::open_boxed(options, wal, recovered, applied, fsm, peers, snapshots).await
+    }
+
+    /// A plain function, because the body of an `async fn` is compiled in each crate that awaits it, and this
+    /// one holds openraft's core.
+    fn open_boxed(
+        options: GroupOptions,
+        wal: Wal,
+        recovered: RecoveredPartition,
+        applied: AppliedState,
+        fsm: mpsc::UnboundedSender<FsmMsg>,
+        peers: Option<Peers>,
+        snapshots: Option<Arc<dyn SnapshotStore>>,
+    ) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let config = Arc::new(options.config()?);
+            // A group before this one in the same process may have left entries and a vote on their way to the disk: what this one
+            // finds it confirms to the others.
+            log_store::settled(&wal)
+                .await
+                .map_err(|error| OpenError::LogFailed {
+                    reason: error.to_string(),
+                })?;
+            let vote = recovered.vote.as_deref().map(format::decode_vote).transpose()?;
+            let committed = recovered
+                .committed
+                .as_deref()
+                .map(format::decode_committed)
+                .transpose()?
+                .filter(|committed| is_held(committed.index, &recovered));
+            let membership = format::decode_stored_membership(&applied.membership)?;
+            let newest = applied.applied.map(|(index, term, leader)| CheckpointName {
+                index,
+                term,
+                leader,
+                membership: applied.membership.clone(),
             });
-        }
+            let purged = recovered.purged.map(|(index, ..)| index);
+            let held = applied.applied.map(|(index, ..)| index);
+            if purged > held {
+                return Err(OpenError::CheckpointBehindLog {
+                    purged,
+                    applied: held,
+                });
+            }
 
-        let (mut log, purged) = LogStore::new(wal, options.partition, vote, committed);
-        let unsynced = Arc::downgrade(&log.unsynced());
-        let (machine, named) = Machine::new(
-            fsm.clone(),
-            membership,
-            newest,
-            log.unsynced().durable(),
-            snapshots.clone(),
-        );
-        let timers = Timers::new(options, peers.as_ref());
-        log.appended = timers.appended.clone();
-        let network = PeerNetwork::new(
-            options.partition,
-            peers.clone(),
-            snapshots.clone(),
-            Arc::clone(&timers),
-        );
-        let build = Raft::build(options.node_id, config, network, log, machine);
-        let raft = Box::pin(build).await.map_err(|fatal| OpenError::Replay {
-            reason: fatal.to_string(),
-        })?;
+            let (mut log, purged) = LogStore::new(wal, options.partition, vote, committed);
+            let unsynced = Arc::downgrade(&log.unsynced());
+            let (machine, named) = Machine::new(
+                fsm.clone(),
+                membership,
+                newest,
+                log.unsynced().durable(),
+                snapshots.clone(),
+            );
+            let timers = Timers::new(options, peers.as_ref());
+            log.appended = timers.appended.clone();
+            let network = PeerNetwork::new(
+                options.partition,
+                peers.clone(),
+                snapshots.clone(),
+                Arc::clone(&timers),
+            );
+            let build = Raft::build(options.node_id, config, network, log, machine);
+            let raft = Box::pin(build).await.map_err(|fatal| OpenError::Replay {
+                reason: fatal.to_string(),
+            })?;
 
-        let term = vote.map_or(0, |vote| vote.leader_id.term);
-        let views = Views {
-            named,
-            purged,
-            unsynced,
-        };
-        let reached = Reached::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
-        Ok(Self::start(raft, &options, fsm, term, views, reached, timers))
+            let term = vote.map_or(0, |vote| vote.leader_id.term);
+            let views = Views {
+                named,
+                purged,
+                unsynced,
+            };
+            let reached = Reached::open(&raft, options.partition, &fsm, peers, snapshots, &timers);
+            Ok(Self::start(raft, &options, fsm, term, views, reached, timers))
+        })
     }
 
     fn start(
@@ -305,18 +322,24 @@ impl Group {
     /// Durability: after `Ok` the membership is in this node's log and survives power loss. This node must be among `voters`, and
     /// all voters must be given the same set.
     pub async fn initialize(&self, voters: BTreeSet<u64>) -> Result<(), InitializeError> {
-        match Box::pin(self.inner.raft.initialize(voters)).await {
-            Ok(()) => Ok(()),
-            Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(openraft::errors::InitializeError::NotInMembers(error))) => {
-                Err(InitializeError::NotAVoter {
-                    node_id: error.node_id,
-                })
+        self.initialize_boxed(voters).await
+    }
+
+    fn initialize_boxed(&self, voters: BTreeSet<u64>) -> BoxFuture<'_, Result<(), InitializeError>> {
+        Box::pin(async move {
+            match self.inner.raft.initialize(voters).await {
+                Ok(()) => Ok(()),
+                Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
+                Err(RaftError::APIError(openraft::errors::InitializeError::NotInMembers(error))) => {
+                    Err(InitializeError::NotAVoter {
+                        node_id: error.node_id,
+                    })
+                }
+                Err(RaftError::Fatal(fatal)) => Err(InitializeError::Stopped {
+                    reason: fatal.to_string(),
+                }),
             }
-            Err(RaftError::Fatal(fatal)) => Err(InitializeError::Stopped {
-                reason: fatal.to_string(),
-            }),
-        }
+        })
     }
 
     /// Whether this replica is a member of its group, as far as its own log tells; true of a group without a membership.

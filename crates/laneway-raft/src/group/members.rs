@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
@@ -157,15 +158,21 @@ impl Group {
         self.change_with(change, false).await
     }
 
-    async fn change_with(&self, change: ChangeMembers<u64, ()>, demote: bool) -> Result<(), ChangeError> {
-        if let Some(leader) = self.leader_when_removed() {
-            return Err(ChangeError::NotLeader { leader });
-        }
-        self.inner.timers.renew_lease(&self.inner.raft).await;
-        match Box::pin(self.inner.raft.change_membership(change, demote)).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(change_error(error)),
-        }
+    fn change_with(
+        &self,
+        change: ChangeMembers<u64, ()>,
+        demote: bool,
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            if let Some(leader) = self.leader_when_removed() {
+                return Err(ChangeError::NotLeader { leader });
+            }
+            self.inner.timers.renew_lease(&self.inner.raft).await;
+            match self.inner.raft.change_membership(change, demote).await {
+                Ok(_) => Ok(()),
+                Err(error) => Err(change_error(error)),
+            }
+        })
     }
 
     /// Who leads, if this replica has no vote. It may still lead itself for a moment, until it hands over: openraft would take
