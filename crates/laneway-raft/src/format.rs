@@ -247,6 +247,7 @@ mod tests {
     const GOLDEN_VOTE: &str = "0105fd2a0000000000010001";
     const GOLDEN_COMMITTED: &str = "01fb2c01052a";
     const GOLDEN_MEMBERSHIP: &str = "0101070203020301020303020304050102030409";
+    const GOLDEN_MEMBERSHIP_ENTRY: &str = "01020301020303020304050102030409";
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -256,16 +257,21 @@ mod tests {
     fn entries_survive_the_wal_form() {
         let body = Bytes::from_static(b"body");
         let payloads = [
-            Payload::Blank,
-            Payload::Normal(EntryBody(body.clone())),
-            Payload::Membership(joint().membership().clone()),
+            (Payload::Blank, 0, ""),
+            (Payload::Normal(EntryBody(body.clone())), 1, "626f6479"),
+            (
+                Payload::Membership(joint().membership().clone()),
+                2,
+                GOLDEN_MEMBERSHIP_ENTRY,
+            ),
         ];
-        for payload in payloads {
+        for (payload, kind, golden) in payloads {
             let entry_in = Entry {
                 log_id: log_id((3, 2, 1)),
                 payload,
             };
             let stored = wal_entry(entry_in.clone());
+            assert_eq!((stored.kind, hex(&stored.body).as_str()), (kind, golden));
             if stored.kind == KIND_NORMAL {
                 assert_eq!(stored.body.as_ptr(), body.as_ptr(), "the body is shared");
             }

@@ -436,41 +436,122 @@ mod tests {
         assert!(decode_append(longer.into()).is_err());
     }
 
+    /// The bytes are those of releases 0.2 and 0.3: the codec's version 1, then the row's fields as varints.
+    #[track_caller]
+    fn assert_golden<T: PartialEq + std::fmt::Debug>(
+        encode: fn(&T) -> Bytes,
+        decode: fn(&[u8]) -> Result<T, MessageError>,
+        cases: &[(T, &[u8])],
+    ) {
+        for (value, golden) in cases {
+            assert_eq!(&encode(value)[..], *golden, "{value:?}");
+            assert_eq!(&decode(golden).unwrap(), value);
+        }
+    }
+
     #[test]
-    fn answers_survive() {
+    fn append_is_golden() {
+        let golden: [&[u8]; 8] = [
+            &[28, 0, 0, 0, 1],   // length of the head, version
+            &[7, 9, 1],          // vote
+            &[1, 4, 7, 9],       // previous entry
+            &[1, 3, 7, 9],       // commit position
+            &[3, 5, 7, 9, 0, 0], // three entries, each with its id, kind and length
+            &[6, 7, 9, 1, 5],
+            &[7, 7, 9, 1, 6],
+            b"firstsecond",
+        ];
+        assert_eq!(joined(&encode_append(request())), golden.concat());
+    }
+
+    #[test]
+    fn append_responses_are_golden() {
         let vote = Vote::new(8, 1);
-        for appended in [
-            Ok(None),
-            Ok(Some(at(5))),
-            Err(StreamAppendError::Conflict(at(5))),
-            Err(StreamAppendError::HigherVote(vote)),
-        ] {
-            assert_eq!(decode_appended(&encode_appended(&appended)).unwrap(), appended);
-        }
-        for response in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote),
-        ] {
-            assert_eq!(
-                decode_append_response(&encode_append_response(&response)).unwrap(),
-                response
-            );
-        }
+        assert_golden(
+            encode_appended,
+            decode_appended,
+            &[
+                (Ok(None), &[1, 0, 0]),
+                (Ok(Some(at(5))), &[1, 0, 1, 5, 7, 9]),
+                (Err(StreamAppendError::Conflict(at(5))), &[1, 1, 1, 5, 7, 9]),
+                (Err(StreamAppendError::HigherVote(vote)), &[1, 2, 8, 1, 0]),
+            ],
+        );
+        assert_golden(
+            encode_append_response,
+            decode_append_response,
+            &[
+                (AppendEntriesResponse::Success, &[1, 0, 0]),
+                (AppendEntriesResponse::Conflict, &[1, 1, 0]),
+                (AppendEntriesResponse::HigherVote(vote), &[1, 2, 8, 1, 0]),
+            ],
+        );
+    }
+
+    #[test]
+    fn election_messages_are_golden() {
+        let vote = Vote::new(8, 1);
+        let ask = |last_log_id, leadership_transfer| VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer,
+        };
+        assert_golden(
+            encode_vote,
+            decode_vote,
+            &[
+                (ask(Some(at(2)), false), &[1, 8, 1, 0, 1, 2, 7, 9, 0]),
+                (ask(None, true), &[1, 8, 1, 0, 0, 1]),
+            ],
+        );
         let voted = VoteResponse {
             vote,
             vote_granted: true,
-            last_log_id: Some(at(1)),
+            last_log_id: Some(at(2)),
         };
-        assert_eq!(decode_voted(&encode_voted(&voted)).unwrap(), voted);
-        let ask = VoteRequest {
-            vote,
-            last_log_id: None,
-            leadership_transfer: true,
+        assert_golden(
+            encode_voted,
+            decode_voted,
+            &[(voted, &[1, 8, 1, 0, 1, 1, 2, 7, 9])],
+        );
+        let transfer = TransferLeaderRequest::new(Vote::new_committed(7, 9), 3, Some(at(2)));
+        assert_golden(
+            encode_transfer,
+            decode_transfer,
+            &[(transfer, &[1, 7, 9, 1, 3, 1, 2, 7, 9])],
+        );
+    }
+
+    #[test]
+    fn snapshot_messages_are_golden() {
+        let vote = Vote::new_committed(7, 9);
+        assert_golden(
+            |(vote, index, id)| encode_snapshot_question(vote, *index, *id),
+            decode_snapshot_question,
+            &[((vote, 4, 77), &[1, 7, 9, 1, 4, 77])],
+        );
+        let part = SnapshotPart {
+            id: 77,
+            file: 2,
+            at: 1 << 33,
+            bytes: 5,
         };
-        assert_eq!(decode_vote(&encode_vote(&ask)).unwrap(), ask);
-        let transfer = TransferLeaderRequest::new(vote, 3, Some(at(2)));
-        assert_eq!(decode_transfer(&encode_transfer(&transfer)).unwrap(), transfer);
+        assert_golden(
+            |part| encode_snapshot_part(*part),
+            decode_snapshot_part,
+            &[(part, &[1, 77, 2, 253, 0, 0, 0, 0, 2, 0, 0, 0, 5])],
+        );
+        assert_golden(
+            encode_snapshot_answer,
+            decode_snapshot_answer,
+            &[
+                (SnapshotAnswer::Installed(vote), &[1, 0, 7, 9, 1]),
+                (SnapshotAnswer::HigherVote(vote), &[1, 1, 7, 9, 1]),
+                (SnapshotAnswer::Receiving(4), &[1, 2, 4]),
+                (SnapshotAnswer::Failed("why".to_owned()), b"\x01\x03\x03why"),
+                (SnapshotAnswer::Unknown, &[1, 4]),
+            ],
+        );
     }
 
     #[test]
@@ -488,28 +569,10 @@ mod tests {
             files: vec![file("0000000000000001.backlog"), file("manifest")],
         };
         let sent = joined(&encode_snapshot_offer(&vote, &offer));
+        assert_eq!(sent, [&[4, 0, 0, 0, 1, 7, 9, 1], &offer.encode()[..]].concat());
         assert_eq!(decode_snapshot_offer(sent.clone()).unwrap(), (vote, offer));
         for end in 0..sent.len() {
             assert!(decode_snapshot_offer(sent.slice(..end)).is_err(), "cut at {end}");
-        }
-        let question = encode_snapshot_question(&vote, 9, 77);
-        assert_eq!(decode_snapshot_question(&question).unwrap(), (vote, 9, 77));
-        let part = SnapshotPart {
-            id: 77,
-            file: 1,
-            at: 1 << 33,
-            bytes: 5,
-        };
-        assert_eq!(decode_snapshot_part(&encode_snapshot_part(part)).unwrap(), part);
-        for answer in [
-            SnapshotAnswer::Installed(vote),
-            SnapshotAnswer::HigherVote(vote),
-            SnapshotAnswer::Receiving(4),
-            SnapshotAnswer::Failed("why".to_owned()),
-            SnapshotAnswer::Unknown,
-        ] {
-            let sent = encode_snapshot_answer(&answer);
-            assert_eq!(decode_snapshot_answer(&sent).unwrap(), answer);
         }
         assert!(decode_snapshot_answer(b"\xff\xff").is_err());
         assert!(decode_snapshot_part(b"").is_err());
@@ -522,7 +585,7 @@ mod tests {
             Verb::take(&mut Bytes::from_static(&[77])),
             Err(MessageError::Verb(77))
         ));
-        for verb in [
+        for (byte, verb) in (1_u8..).zip([
             Verb::Vote,
             Verb::PreVote,
             Verb::Append,
@@ -532,8 +595,9 @@ mod tests {
             Verb::SnapshotState,
             Verb::SnapshotChunk,
             Verb::Keepalive,
-        ] {
+        ]) {
             let mut body = joined(&verb.body([Bytes::from_static(b"rest")]));
+            assert_eq!(body[0], byte);
             assert_eq!(Verb::take(&mut body).unwrap(), verb);
             assert_eq!(&body[..], b"rest");
         }
