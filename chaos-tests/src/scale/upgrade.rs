@@ -1,4 +1,5 @@
-//! A rolling upgrade from the previous release, a rollback, and the upgrade again with its finalization.
+//! A rolling upgrade from the previous release with membership changes, a rollback, and the upgrade again
+//! with its finalization.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,6 +14,8 @@ use super::operator::{GROW, GROWTH, Operator};
 use crate::cluster::{READY_MAX, replicas};
 use crate::stats::say;
 
+const CLUSTER: &str = "/admin/v1/cluster";
+const CHANGES: &str = "/admin/v1/cluster/changes";
 const FEATURES: &str = "/api/v1/cluster/features";
 const FINALIZE: &str = "/admin/v1/cluster/finalize";
 
@@ -22,7 +25,11 @@ const DWELL: Duration = Duration::from_secs(4);
 impl Operator<'_> {
     pub(super) async fn upgrade(mut self, older: &Path, newer: &Path) -> anyhow::Result<()> {
         let old_level = self.level().await?;
-        self.roll(&[1, 2], newer).await?;
+        // Without node 2, every commit needs both versions: first under a new leader, then under an old one.
+        self.roll(&[1], newer).await?;
+        self.remove_and_add(2, 1).await?;
+        self.roll(&[2], newer).await?;
+        self.remove_and_add(2, 3).await?;
         let early = self.nodes.post(1, FINALIZE, &json!({})).await?;
         ensure!(
             early.status == 409,
@@ -53,7 +60,7 @@ impl Operator<'_> {
         );
         newer.clone_into(&mut self.nodes.options_mut(2)?.binary);
         self.nodes.start(2)?;
-        self.rejoin(2, from).await?;
+        self.rejoin(2, FaultKind::Kill, from).await?;
         say(format_args!(
             "PASS finalized at feature level {}",
             self.level().await?
@@ -69,9 +76,27 @@ impl Operator<'_> {
     async fn roll(&mut self, nodes: &[u16], binary: &Path) -> anyhow::Result<()> {
         for node in nodes {
             let from = self.replace_binary(*node, binary)?;
-            self.rejoin(*node, from).await?;
+            self.rejoin(*node, FaultKind::Kill, from).await?;
             say(format_args!("node {node} runs {}", binary.display()));
         }
+        Ok(())
+    }
+
+    /// Gives all groups to `leader`, which then takes `node` out of them and puts it back.
+    async fn remove_and_add(&mut self, node: u16, leader: u16) -> anyhow::Result<()> {
+        let from = self.recorder.now();
+        self.request(CHANGES, json!({"change": "transfer_leader", "node": leader}))
+            .await?;
+        for (change, votes) in [("remove_node", false), ("add_node", true)] {
+            self.request(CHANGES, json!({"change": change, "node": node}))
+                .await?;
+            self.wait_for(CLUSTER, |view| all_groups_agree(view, node, votes))
+                .await?;
+        }
+        self.rejoin(node, FaultKind::Membership, from).await?;
+        say(format_args!(
+            "PASS node {node} was removed and added under leader {leader}"
+        ));
         Ok(())
     }
 
@@ -84,12 +109,12 @@ impl Operator<'_> {
         Ok(from)
     }
 
-    /// Waits for a node that has been down since `from`, and then compares the replicas under load.
-    async fn rejoin(&mut self, node: u16, from: u64) -> anyhow::Result<()> {
+    /// Waits for a node that has been away since `from`, and then compares the replicas under load.
+    async fn rejoin(&mut self, node: u16, kind: FaultKind, from: u64) -> anyhow::Result<()> {
         self.nodes.ready_all(READY_MAX).await?;
         self.recorder.record(&Record::Fault(Fault {
-            kind: FaultKind::Kill,
-            name: "restart".to_owned(),
+            kind,
+            name: "upgrade".to_owned(),
             nodes: vec![node.into()],
             from,
             until: Some(self.recorder.now()),
@@ -99,4 +124,14 @@ impl Operator<'_> {
         replicas::sample(self.nodes, self.recorder).await;
         Ok(())
     }
+}
+
+/// Whether `node` is a voter of every group, or with `votes` false, of none.
+fn all_groups_agree(view: &Value, node: u16, votes: bool) -> bool {
+    let has_voter = |group: &Value| {
+        let mut members = group["members"].as_array().into_iter().flatten();
+        members.any(|member| member["node"] == node && member["voter"] == true)
+    };
+    let groups = view["groups"].as_array().filter(|groups| !groups.is_empty());
+    groups.is_some_and(|groups| groups.iter().all(|group| has_voter(group) == votes))
 }
