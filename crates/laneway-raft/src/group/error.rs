@@ -118,7 +118,8 @@ pub enum ChangeError {
         /// Raft node id of the leader, if known.
         leader: Option<u64>,
     },
-    /// Another change is not committed yet, or came in between. Definite; retry after a moment.
+    /// Another change or the leader's first entry is not committed yet, or a change came in between. Definite;
+    /// retry after a moment.
     #[error("another change of the members is in progress")]
     InProgress,
     /// A voter that is no member (add it as a learner first), or a voter that would cease to be a member. Definite.

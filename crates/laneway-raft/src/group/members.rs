@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, RaftMetrics};
+use openraft::{ChangeMembers, Precondition, RaftMetrics};
 
 use super::Group;
 use super::error::ChangeError;
-use crate::types::Types;
+use crate::types::{LeaderId, Types};
 
 type Failed = RaftError<Types, ClientWriteError<Types>>;
 
@@ -168,10 +168,31 @@ impl Group {
                 return Err(ChangeError::NotLeader { leader });
             }
             self.inner.timers.renew_lease(&self.inner.raft).await;
-            match self.inner.raft.change_membership(change, demote).await {
+            let barrier = [self.leader_has_committed().await?];
+            match self
+                .inner
+                .raft
+                .change_membership_if(change, demote, barrier)
+                .await
+            {
                 Ok(_) => Ok(()),
                 Err(error) => Err(change_error(error)),
             }
+        })
+    }
+
+    /// The condition that the leader wrote the last committed entry. Without it, two successive leaders could
+    /// leave the joint membership `[A, B]` for `A` and for `B`, and both commit. openraft's alpha omits it.
+    async fn leader_has_committed(&self) -> Result<Precondition<Types>, ChangeError> {
+        let committed = self
+            .inner
+            .raft
+            .with_raft_state(|state| state.local_committed().copied());
+        let committed = committed.await.map_err(|_| ChangeError::Stopped)?;
+        // No leader has term 0.
+        let nobody = LeaderId { term: 0, node_id: 0 };
+        Ok(Precondition::CommittedLeaderId {
+            committed_leader_id: committed.map_or(nobody, |id| id.leader_id),
         })
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_raft::{AppliedState, Peers};
+use laneway_raft::{AppliedState, ChangeError, Peers};
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOptions};
 use tokio::sync::Notify;
@@ -192,4 +192,30 @@ async fn killed_leader_is_replaced_without_a_timeout() {
     cluster.nodes[&1].1.shutdown();
     cluster.successor().await;
     assert!(killed.elapsed() < ms(50), "{:?}", killed.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_leader_changes_no_members_before_it_has_committed() {
+    let cluster = Cluster::start(ms(0)).await;
+    // Node 3 answers heartbeats, but a large entry holds up its log.
+    cluster
+        .links
+        .set_delay(|_, to, bytes| ms(if to == 3 && bytes > 1_500 { 3_000 } else { 0 }));
+    let (old, new) = (cluster.node(1), cluster.node(2));
+    old.group
+        .propose(old.term().await, 9, Bytes::from(vec![0; 4_000]));
+    old.machine.wait(|seen| !seen.bodies().is_empty()).await;
+    cluster.nodes[&1].1.shutdown();
+    while !new.group.leadership().is_self || new.group.metrics().since_quorum.is_none() {
+        sleep(ms(10)).await;
+    }
+
+    let (before, voters) = (new.group.members(), [raft_id(2), raft_id(3)]);
+    assert_eq!(
+        new.group.set_voters(voters.into()).await,
+        Err(ChangeError::InProgress)
+    );
+    assert_eq!(new.group.members(), before);
+    new.term().await;
+    assert_eq!(new.group.set_voters(voters.into()).await, Ok(()));
 }
