@@ -212,11 +212,14 @@ pub(crate) fn decode_append(mut body: Bytes) -> Result<AppendEntriesRequest<Type
     if !body.is_empty() {
         return Err(DecodeError::Trailing { bytes: body.len() }.into());
     }
+    let vote = head.vote.vote();
     Ok(AppendEntriesRequest {
-        vote: head.vote.vote(),
+        vote,
         prev_log_id: id(head.prev),
         entries,
-        leader_commit: id(head.commit),
+        // In openraft's alpha, a stream of an earlier term can pick up the commit position of a later one. The
+        // follower would then apply entries that the later term has replaced.
+        leader_commit: id(head.commit).filter(|commit| commit.leader_id <= vote.leader_id),
     })
 }
 
@@ -424,6 +427,23 @@ mod tests {
             panic!("the second entry has a body");
         };
         assert!(whole.as_ptr_range().contains(&body.as_ptr()));
+    }
+
+    #[test]
+    fn commit_position_of_a_later_term_is_ignored() {
+        for (term, is_kept) in [(6, true), (7, true), (8, false)] {
+            let leader_commit = Some(format::log_id((9, term, 9)));
+            let sent = encode_append(AppendEntriesRequest {
+                leader_commit,
+                ..request()
+            });
+            let received = decode_append(joined(&sent)).unwrap();
+            assert_eq!(
+                received.leader_commit,
+                leader_commit.filter(|_| is_kept),
+                "term {term}"
+            );
+        }
     }
 
     #[test]
