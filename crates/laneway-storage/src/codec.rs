@@ -9,6 +9,10 @@ mod entry;
 mod envelope;
 mod frame;
 
+use bincode::BorrowDecode;
+use bincode::de::read::{Reader, SliceReader};
+use bincode::de::{Decoder, DecoderImpl};
+use bincode::serde::BorrowCompat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -92,7 +96,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-/// Appends the bincode form of `value`, without a version byte.
+/// Appends the bincode form of `value`, without a version byte. Never inlined, like [`decode_from`].
+#[inline(never)]
 fn encode_into<T: Serialize>(out: &mut Vec<u8>, value: &T) {
     bincode::serde::encode_into_std_write(value, out, bincode::config::standard())
         .expect("plain data always encodes into memory");
@@ -100,34 +105,36 @@ fn encode_into<T: Serialize>(out: &mut Vec<u8>, value: &T) {
 
 /// Decodes all of `bytes`.
 ///
-/// Bincode's limit is a constant of the type, and counts integers at full width (at most 16 times their length here), so
-/// the smallest of four limits is taken that the input cannot exceed: what a lying length can make it allocate stays
-/// within a constant factor of the input.
+/// Never inlined, so that a crate reuses the instances that the crates below it have compiled.
+#[inline(never)]
 fn decode_from<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let needed = bytes.len().saturating_mul(16).saturating_add(64);
-    if needed <= 1 << 12 {
-        decode_limited::<T, { 1 << 12 }>(bytes)
-    } else if needed <= 1 << 18 {
-        decode_limited::<T, { 1 << 18 }>(bytes)
-    } else if needed <= 1 << 24 {
-        decode_limited::<T, { 1 << 24 }>(bytes)
-    } else {
-        decode_limited::<T, { 1 << 34 }>(bytes)
-    }
+    // Bincode's limit is a type parameter, and each limit would compile another decoder for `T`. So there is
+    // one limit, and all of it is claimed up front except what this input can need. Bincode counts integers
+    // at full width, which is at most 16 times their encoded length.
+    let config = bincode::config::standard().with_limit::<{ usize::MAX }>();
+    let budget = bytes.len().saturating_mul(16);
+    let mut decoder = DecoderImpl::new(SliceReader::new(bytes), config, ());
+    decoder
+        .claim_bytes_read((usize::MAX - budget).saturating_sub(64))
+        .map_err(malformed)?;
+    let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder).map_err(malformed)?;
+    expect_end(decoder.reader())?;
+    Ok(value)
 }
 
-fn decode_limited<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let config = bincode::config::standard().with_limit::<LIMIT>();
-    let (value, used) = bincode::serde::decode_from_slice(bytes, config).map_err(|error| match error {
+fn malformed(error: bincode::error::DecodeError) -> DecodeError {
+    match error {
         bincode::error::DecodeError::UnexpectedEnd { .. } => DecodeError::Truncated,
         other => DecodeError::Value {
             reason: other.to_string(),
         },
-    })?;
-    if used < bytes.len() {
-        return Err(DecodeError::Trailing {
-            bytes: bytes.len() - used,
-        });
     }
-    Ok(value)
+}
+
+fn expect_end(reader: &mut SliceReader<'_>) -> Result<(), DecodeError> {
+    // The reader does not expose its remaining length.
+    match (1..).take_while(|&n| reader.peek_read(n).is_some()).count() {
+        0 => Ok(()),
+        bytes => Err(DecodeError::Trailing { bytes }),
+    }
 }

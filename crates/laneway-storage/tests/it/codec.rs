@@ -116,6 +116,44 @@ fn values_are_bounded_by_their_bytes() {
     assert_eq!(decode::<u8>(&[1, 0, 0]), Err(DecodeError::Trailing { bytes: 1 }));
 }
 
+/// Bincode checks its limit, then allocates, then reads. So `Truncated` means that it has allocated.
+#[test]
+fn a_lying_length_is_refused_before_it_allocates_more_than_16_times_the_input() {
+    for padding in [0, 300, 20_000, 1_100_000] {
+        let claiming = |length: usize| {
+            let mut bytes = vec![1, 253];
+            bytes.extend((length as u64).to_le_bytes());
+            bytes.resize(bytes.len() + padding, b'x');
+            [
+                decode::<String>(&bytes).map(drop),
+                decode::<Bytes>(&bytes).map(drop),
+            ]
+        };
+        let refused = || {
+            Err(DecodeError::Value {
+                reason: "LimitExceeded".to_owned(),
+            })
+        };
+        assert_eq!(claiming(padding), [Ok(()), Ok(())]);
+        assert_eq!(
+            claiming(padding + 1),
+            [Err(DecodeError::Truncated), Err(DecodeError::Truncated)]
+        );
+        for length in [16 * (9 + padding) + 64, 1 << 33, usize::MAX] {
+            assert_eq!(claiming(length), [refused(), refused()], "{length} in {padding}");
+        }
+    }
+}
+
+#[test]
+fn values_that_expand_the_most_fit_the_limit() {
+    let zeros = vec![0u128; 100_000];
+    assert_eq!(decode::<Vec<u128>>(&encode(&zeros)), Ok(zeros));
+    let empty = vec![String::new(); 100_000];
+    assert_eq!(decode::<Vec<String>>(&encode(&empty)), Ok(empty));
+    assert_eq!(decode::<u8>(&[1; 302]), Err(DecodeError::Trailing { bytes: 300 }));
+}
+
 proptest! {
     #[test]
     fn any_bytes_decode_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
