@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 use ractor::rpc::CallResult;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
@@ -255,12 +256,16 @@ async fn run(
 }
 
 /// Recovers a replica and starts its actor and group. Returns when its log is replayed.
-pub(crate) async fn start(
+///
+/// Boxed, so that the crates above do not compile the actors and openraft's core again.
+pub(crate) fn start(
     supervisor: &ActorRef<SupervisorMsg>,
     replica: AnyReplica,
-) -> Result<(), OpenError> {
-    let recovered = replica.recover(supervisor).await?;
-    run(supervisor, replica, recovered).await
+) -> BoxFuture<'_, Result<(), OpenError>> {
+    Box::pin(async move {
+        let recovered = replica.recover(supervisor).await?;
+        run(supervisor, replica, recovered).await
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::messages::{
     AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
@@ -24,7 +25,7 @@ impl Messages {
 
     /// Finds a queue, with every change that was acknowledged before the call.
     pub async fn queue(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
-        Box::pin(self.router.catalog_up_to_date()).await?;
+        self.router.catalog_up_to_date().await?;
         self.find(queue)
     }
 
@@ -138,19 +139,21 @@ impl Messages {
     }
 
     /// Commits a change to the catalog and waits until every partition has it.
-    pub(super) async fn administer(
+    pub(super) fn administer(
         &self,
         idempotency: Option<Idempotency>,
         action: AdminAction,
-    ) -> Result<AdminReply, Error> {
-        let _reserved = Box::pin(self.quotas.admit_change(&action)).await?;
-        let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));
-        let (reply, version) = Box::pin(self.router.propose_to_catalog(command)).await?.answer;
-        let CatalogReply::Messages(reply) = reply else {
-            return Err(unexpected(&reply).into());
-        };
-        let reply = reply?;
-        self.router.taken_everywhere(version).await?;
-        Ok(reply)
+    ) -> BoxFuture<'_, Result<AdminReply, Error>> {
+        Box::pin(async move {
+            let _reserved = Box::pin(self.quotas.admit_change(&action)).await?;
+            let command = CatalogCommand::Messages(Box::new(AdminCommand { idempotency, action }));
+            let (reply, version) = Box::pin(self.router.propose_to_catalog(command)).await?.answer;
+            let CatalogReply::Messages(reply) = reply else {
+                return Err(unexpected(&reply).into());
+            };
+            let reply = reply?;
+            self.router.taken_everywhere(version).await?;
+            Ok(reply)
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, try_join_all};
+use futures_util::future::{BoxFuture, join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use laneway_core::ids::{PartitionId, Slot};
@@ -30,6 +30,8 @@ use crate::waiting::Interest;
 /// Partitions that a receive tries in turn to fill its batch.
 const SWEEP_PARTITIONS_MAX: usize = 16;
 
+type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<ReceivedMessage>);
+
 impl Messages {
     /// Leases visible messages. The batch may be short, but it is empty only if no partition has a visible message.
     ///
@@ -52,7 +54,8 @@ impl Messages {
         key: Option<&str>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<ReceivedMessage>, Error> {
-        self.receive_with(queue, request, Retry::Key(key), stop).await
+        self.receive_with(queue, request, Retry::Key(key), Box::pin(stop))
+            .await
     }
 
     /// Like [`Self::receive_until`], but repeating `attempt` within five minutes returns the same messages and restarts
@@ -68,7 +71,7 @@ impl Messages {
             queue,
             request,
             attempt.map_or(Retry::Key(None), Retry::Attempt),
-            stop,
+            Box::pin(stop),
         )
         .await
     }
@@ -78,70 +81,74 @@ impl Messages {
     ///
     /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
     #[doc(hidden)]
-    pub async fn ack_and_receive(
-        &self,
-        queue: &QueueRef,
+    pub fn ack_and_receive<'a>(
+        &'a self,
+        queue: &'a QueueRef,
         receipts: Vec<String>,
         mut request: ReceiveRequest,
-        key: Option<&str>,
-    ) -> Result<(Vec<Result<(), SettleError>>, Vec<ReceivedMessage>), Error> {
-        request.wait_seconds = Some(0);
-        validate::receive(&request)?;
-        let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
-        let acked = first.map(|receipt| receipt.position.lane.slot());
-        let acks = SettleRequest {
-            receipts: receipts
-                .into_iter()
-                .map(|text| (text, SettleAction::Ack))
-                .collect(),
-            lenient: false,
-        };
-        let receive = || {
-            Box::pin(self.on_queue(queue, move |queue| {
-                Receiver::start(self, queue, request, Retry::Key(key), acked)
-            }))
-        };
-        let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
-        let results = results?;
-        // At a remote leader the receive can overtake the acks that free its FIFO group or make room under a limit.
-        let needs_acks =
-            |queue: &Queue| queue.is_fifo() || queue.limit().is_set() || queue.key_limit().is_set();
-        if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
-            receiver = receive().await;
-        }
-        Ok((results, receiver.map(Receiver::into_messages).unwrap_or_default()))
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<AckedAndReceived, Error>> {
+        Box::pin(async move {
+            request.wait_seconds = Some(0);
+            validate::receive(&request)?;
+            let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
+            let acked = first.map(|receipt| receipt.position.lane.slot());
+            let acks = SettleRequest {
+                receipts: receipts
+                    .into_iter()
+                    .map(|text| (text, SettleAction::Ack))
+                    .collect(),
+                lenient: false,
+            };
+            let receive = || {
+                Box::pin(self.on_queue(queue, move |queue| {
+                    Receiver::start(self, queue, request, Retry::Key(key), acked)
+                }))
+            };
+            let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
+            let results = results?;
+            // At a remote leader the receive can overtake the acks that free its FIFO group or make room under a limit.
+            let needs_acks =
+                |queue: &Queue| queue.is_fifo() || queue.limit().is_set() || queue.key_limit().is_set();
+            if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
+                receiver = receive().await;
+            }
+            Ok((results, receiver.map(Receiver::into_messages).unwrap_or_default()))
+        })
     }
 
-    async fn receive_with(
-        &self,
-        queue: &QueueRef,
+    fn receive_with<'a>(
+        &'a self,
+        queue: &'a QueueRef,
         request: ReceiveRequest,
-        retry: Retry<'_>,
-        stop: impl Future<Output = ()> + Send,
-    ) -> Result<Vec<ReceivedMessage>, Error> {
-        validate::receive(&request)?;
-        let started = Instant::now();
-        let mut receiver = self
-            .on_queue(queue, |queue| Receiver::start(self, queue, request, retry, None))
-            .await?;
-        let wait_seconds = request
-            .wait_seconds
-            .unwrap_or(receiver.queue.settings.wait_seconds);
-        if !receiver.has_result() && wait_seconds > 0 {
-            let deadline = started + Duration::from_secs(wait_seconds.into());
-            let end = async {
-                tokio::select! {
-                    biased;
-                    () = stop => {}
-                    () = sleep_until(deadline) => {}
-                }
-            };
-            Box::pin(receiver.long_poll(deadline, end)).await?;
-        }
-        if !receiver.has_result() && !receiver.is_throttled() {
-            Box::pin(receiver.confirm_empty()).await?;
-        }
-        Ok(receiver.into_messages())
+        retry: Retry<'a>,
+        stop: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Result<Vec<ReceivedMessage>, Error>> {
+        Box::pin(async move {
+            validate::receive(&request)?;
+            let started = Instant::now();
+            let mut receiver = self
+                .on_queue(queue, |queue| Receiver::start(self, queue, request, retry, None))
+                .await?;
+            let wait_seconds = request
+                .wait_seconds
+                .unwrap_or(receiver.queue.settings.wait_seconds);
+            if !receiver.has_result() && wait_seconds > 0 {
+                let deadline = started + Duration::from_secs(wait_seconds.into());
+                let end = async {
+                    tokio::select! {
+                        biased;
+                        () = stop => {}
+                        () = sleep_until(deadline) => {}
+                    }
+                };
+                Box::pin(receiver.long_poll(deadline, end)).await?;
+            }
+            if !receiver.has_result() && !receiver.is_throttled() {
+                Box::pin(receiver.confirm_empty()).await?;
+            }
+            Ok(receiver.into_messages())
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Dead-lettering by receipt: a nack checks the receipt and records the reason, and then the message is moved.
 
+use futures_util::future::BoxFuture;
 use laneway_raft::FeatureLevel;
 
 use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest};
@@ -13,31 +14,33 @@ impl Messages {
     ///
     /// Without a dead-letter queue, or below feature level 3, this is a nack.
     #[doc(hidden)]
-    pub async fn dead_letter(
-        &self,
-        queue: &QueueRef,
+    pub fn dead_letter<'a>(
+        &'a self,
+        queue: &'a QueueRef,
         receipts: Vec<(String, Option<String>)>,
-        key: Option<&str>,
-    ) -> Result<Vec<Result<(), SettleError>>, Error> {
-        let row = self.resolve(queue).await?;
-        let moves =
-            row.settings.dead_letter.is_some() && self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
-        let delay_seconds = moves.then_some(HIDDEN_SECONDS);
-        let parsed: Vec<_> = receipts.iter().map(|(text, _)| text.parse().ok()).collect();
-        let nacks = receipts
-            .into_iter()
-            .map(|(text, error)| (text, SettleAction::Nack { delay_seconds, error }));
-        let nacks = SettleRequest {
-            receipts: nacks.collect(),
-            lenient: false,
-        };
-        let mut results = self.settle(queue, nacks, key).await?;
-        for (result, receipt) in results.iter_mut().zip(parsed) {
-            if let Some(receipt) = receipt.filter(|_| moves && result.is_ok()) {
-                *result = self.move_nacked(&row, receipt).await.map_err(SettleError::Failed);
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<Result<(), SettleError>>, Error>> {
+        Box::pin(async move {
+            let row = self.resolve(queue).await?;
+            let moves = row.settings.dead_letter.is_some()
+                && self.router.feature_level() >= FeatureLevel::RELEASE_0_3;
+            let delay_seconds = moves.then_some(HIDDEN_SECONDS);
+            let parsed: Vec<_> = receipts.iter().map(|(text, _)| text.parse().ok()).collect();
+            let nacks = receipts
+                .into_iter()
+                .map(|(text, error)| (text, SettleAction::Nack { delay_seconds, error }));
+            let nacks = SettleRequest {
+                receipts: nacks.collect(),
+                lenient: false,
+            };
+            let mut results = self.settle(queue, nacks, key).await?;
+            for (result, receipt) in results.iter_mut().zip(parsed) {
+                if let Some(receipt) = receipt.filter(|_| moves && result.is_ok()) {
+                    *result = self.move_nacked(&row, receipt).await.map_err(SettleError::Failed);
+                }
             }
-        }
-        Ok(results)
+            Ok(results)
+        })
     }
 
     async fn move_nacked(&self, queue: &Queue, receipt: Receipt) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use laneway_core::internal::jobs::{Due, Flag};
 use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent, uuid_v7};
 use laneway_replica::spans::{Span, Stage};
@@ -72,38 +72,42 @@ impl Messages {
         Ok(results)
     }
 
-    async fn send_batch(
-        &self,
-        queue: &QueueRef,
-        batch @ (messages, _): Batch<'_>,
-        key: Option<&str>,
-    ) -> Result<Vec<SendResult>, Error> {
-        validate::batch("messages", messages.len())?;
-        let bytes: usize = messages
-            .iter()
-            .map(|message| validate::message_bytes(&message.body, &message.attributes))
-            .sum();
-        if bytes > BATCH_BYTES_MAX {
-            let text =
-                format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
-            return Err(Error::new(ErrorCode::MessageTooLarge, text));
-        }
-        self.router.check_gateway_disk()?;
-        let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
-        let results = self
-            .on_queue(queue, |queue| self.send_to(queue, batch, key))
-            .await?;
-        if let Some(started) = started
-            && let Ok(queue) = self.find(queue)
-        {
-            let sent = messages.iter().zip(&results).filter_map(|(message, result)| {
-                let sent = result.as_ref().ok().filter(|sent| !sent.duplicate)?;
-                let parent = spans::find(&message.stored_attributes())?;
-                Some(Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()))
-            });
-            spans::record(&self.replicas, sent);
-        }
-        Ok(results)
+    fn send_batch<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        batch @ (messages, _): Batch<'a>,
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<SendResult>, Error>> {
+        Box::pin(async move {
+            validate::batch("messages", messages.len())?;
+            let bytes: usize = messages
+                .iter()
+                .map(|message| validate::message_bytes(&message.body, &message.attributes))
+                .sum();
+            if bytes > BATCH_BYTES_MAX {
+                let text =
+                    format!("the messages have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
+                return Err(Error::new(ErrorCode::MessageTooLarge, text));
+            }
+            self.router.check_gateway_disk()?;
+            let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
+            let results = self
+                .on_queue(queue, |queue| self.send_to(queue, batch, key))
+                .await?;
+            if let Some(started) = started
+                && let Ok(queue) = self.find(queue)
+            {
+                let sent = messages.iter().zip(&results).filter_map(|(message, result)| {
+                    let sent = result.as_ref().ok().filter(|sent| !sent.duplicate)?;
+                    let parent = spans::find(&message.stored_attributes())?;
+                    Some(
+                        Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()),
+                    )
+                });
+                spans::record(&self.replicas, sent);
+            }
+            Ok(results)
+        })
     }
 
     /// Checks the job controls, and returns the queue's row to send by.

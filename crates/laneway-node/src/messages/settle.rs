@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::PartitionId;
 use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
@@ -38,8 +38,19 @@ impl Messages {
                 error.truncate(end.unwrap_or(0));
             }
         }
-        self.on_queue(queue, |queue| self.settle_in(queue, &request, key))
-            .await
+        self.settle_valid(queue, &request, key).await
+    }
+
+    fn settle_valid<'a>(
+        &'a self,
+        queue: &'a QueueRef,
+        request: &'a SettleRequest,
+        key: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
+        Box::pin(async move {
+            self.on_queue(queue, move |queue| self.settle_in(queue, request, key))
+                .await
+        })
     }
 
     /// Releases messages that no client received, wherever a split has moved them. Errors are ignored: the visibility timeout

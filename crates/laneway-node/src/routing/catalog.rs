@@ -1,9 +1,12 @@
 //! The catalog as gateways use it: changes go to its leader, reads to the replica here.
+//!
+//! The larger futures are boxed, so that the crates that await them do not compile them again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::ids::PartitionId;
 use laneway_core::journal::Position;
@@ -34,32 +37,36 @@ impl Router {
     }
 
     /// Like [`Self::propose_to_catalog`], but waits for a leader until `leader_by`.
-    pub(crate) async fn propose_to_catalog_by(
+    pub(crate) fn propose_to_catalog_by(
         &self,
         leader_by: Instant,
         command: CatalogCommand,
-    ) -> Result<At<(CatalogReply, u64)>, RequestError> {
-        let mut retry = None;
-        loop {
-            let change = Catalog(command.clone());
-            let error = match self.at_group_by(leader_by, PartitionId::CATALOG, change).await {
-                Err(error) if error.class == ErrorClass::OutcomeUnknown && command.only_adds() => error,
-                answered => return answered,
-            };
-            let retry = retry.get_or_insert_with(|| RetryDeadline::new(&self.replicas.limits));
-            if !retry.wait().await {
-                return Err(error);
+    ) -> BoxFuture<'_, Result<At<(CatalogReply, u64)>, RequestError>> {
+        Box::pin(async move {
+            let mut retry = None;
+            loop {
+                let change = Catalog(command.clone());
+                let error = match self.at_group_by(leader_by, PartitionId::CATALOG, change).await {
+                    Err(error) if error.class == ErrorClass::OutcomeUnknown && command.only_adds() => error,
+                    answered => return answered,
+                };
+                let retry = retry.get_or_insert_with(|| RetryDeadline::new(&self.replicas.limits));
+                if !retry.wait().await {
+                    return Err(error);
+                }
             }
-        }
+        })
     }
 
     /// Waits until the replica here has every change that was committed before now. A partial read does without.
-    pub(crate) async fn catalog_up_to_date(&self) -> Result<(), RequestError> {
-        let sync = Box::pin(async {
-            let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
-            self.catalog_reaches(version).await
-        });
-        self.unless_down(PartitionId::CATALOG, sync).await.map(drop)
+    pub(crate) fn catalog_up_to_date(&self) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            let sync = Box::pin(async {
+                let version = self.at_group(PartitionId::CATALOG, CatalogVersion).await?;
+                self.catalog_reaches(version).await
+            });
+            self.unless_down(PartitionId::CATALOG, sync).await.map(drop)
+        })
     }
 
     /// Waits until the replica here has the change of that version.
@@ -102,40 +109,44 @@ impl Router {
 
     /// The first partition that has not applied the catalog up to `version` within `outcome_wait_ms`; one without a leader is
     /// waited for no longer than until `leader_by`.
-    pub(crate) async fn lacking(
+    pub(crate) fn lacking(
         &self,
         version: u64,
         leader_by: Option<Instant>,
-    ) -> Option<&Arc<PartitionHandle>> {
-        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
-        // The table must be as new as the change. Partitions that are published later take the change before they serve.
-        drop(self.catalog_reaches(version).await);
-        for partition in self
-            .replicas
-            .catalog
-            .slots()
-            .ids()
-            .filter_map(|id| self.replicas.handle(id))
-        {
-            if partition.known_catalog_version() >= version {
-                continue;
-            }
-            let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
-            let mut taken =
-                tokio::time::timeout_at(first, Box::pin(self.partition_reaches(partition, version)))
-                    .await
-                    .is_ok();
-            if !taken && first < deadline && self.why_unavailable(partition.id).is_none() {
-                taken =
-                    tokio::time::timeout_at(deadline, Box::pin(self.partition_reaches(partition, version)))
+    ) -> BoxFuture<'_, Option<&Arc<PartitionHandle>>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+            // The table must be as new as the change. Partitions that are published later take the change before they serve.
+            drop(self.catalog_reaches(version).await);
+            for partition in self
+                .replicas
+                .catalog
+                .slots()
+                .ids()
+                .filter_map(|id| self.replicas.handle(id))
+            {
+                if partition.known_catalog_version() >= version {
+                    continue;
+                }
+                let first = leader_by.map_or(deadline, |leader_by| leader_by.min(deadline));
+                let mut taken =
+                    tokio::time::timeout_at(first, Box::pin(self.partition_reaches(partition, version)))
                         .await
                         .is_ok();
+                if !taken && first < deadline && self.why_unavailable(partition.id).is_none() {
+                    taken = tokio::time::timeout_at(
+                        deadline,
+                        Box::pin(self.partition_reaches(partition, version)),
+                    )
+                    .await
+                    .is_ok();
+                }
+                if !taken {
+                    return Some(partition);
+                }
             }
-            if !taken {
-                return Some(partition);
-            }
-        }
-        None
+            None
+        })
     }
 }
 

@@ -42,7 +42,7 @@ impl Replicas {
             .host(id)
             .ok_or_else(|| OpenError::Start(id, "its id is out of range".to_owned()))?;
         let replica = AnyReplica::Partition(Arc::clone(handle), context);
-        let started = Box::pin(start(&self.supervisor, replica.clone())).await;
+        let started = start(&self.supervisor, replica.clone()).await;
         if started.is_err() && handle.link.actor().is_none() {
             drop(self.supervisor.cast(SupervisorMsg::Restart(replica, 0)));
         }

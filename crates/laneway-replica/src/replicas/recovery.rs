@@ -113,7 +113,7 @@ impl Replicas {
         let context = replica.context().clone();
         let rewritten = run_blocking(&*self.vfs, move || work(&context)).await;
         drop(lock);
-        let started = Box::pin(start(&self.supervisor, replica.clone())).await;
+        let started = start(&self.supervisor, replica.clone()).await;
         if started.is_err() && replica.handle().link.actor().is_none() {
             drop(self.supervisor.cast(SupervisorMsg::Restart(replica, 0)));
         }
