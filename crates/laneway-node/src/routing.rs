@@ -11,11 +11,12 @@
 //!
 //! A read inside [`partial::with_partial_reads`] leaves out the groups that are down.
 
-mod call;
+pub(crate) mod call;
 pub(crate) mod catalog;
 mod errors;
 pub(crate) mod features;
 pub(crate) mod hints;
+pub(crate) mod join;
 pub(crate) mod layout;
 mod leader;
 pub(crate) mod liveness;

@@ -9,18 +9,26 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use laneway_raft::PeerService;
-use laneway_replica::Replicas;
 use laneway_replica::partition::PushAsk;
 
 use super::Inner;
-use crate::routing::wire::{self, WireError};
-use crate::routing::{AtLeader, GroupVerb, Verb};
+use crate::routing::call::{Handler, PeerCall, serve};
+use crate::routing::wire::WireError;
+use crate::routing::{GroupVerb, Verb};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
     waiting,
 };
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
+
+/// Reserved as the prefix of longer verb numbers, for when one byte runs out. Every release so far refuses it
+/// as an unknown verb, and a row that takes it does not compile.
+const ESCAPE: u8 = 255;
+
+fn refuse(error: WireError) -> Response<'static> {
+    Box::pin(std::future::ready(Err(error.to_string())))
+}
 
 macro_rules! verbs {
     (
@@ -32,11 +40,13 @@ macro_rules! verbs {
 
         #[deny(unreachable_patterns, reason = "two verbs must not share a number")]
         fn dispatch(node: &Inner, from: u16, body: Bytes) -> Response<'_> {
-            match body.first().copied() {
-                $(Some($number) => Box::pin(run::<$request, _>(&node.replicas, &*node.$host, body)),)*
-                $(Some($node_number) => Box::pin(async move { node.$owner.$handler(from, &body[1..]).await }),)*
-                other => Box::pin(async move { Err(other.map_or(WireError::Short, WireError::Verb).to_string()) }),
-            }
+            let call: Box<dyn PeerCall + '_> = match body.first().copied() {
+                $(Some($number) => Box::new(Handler::<_, $request>::new(&*node.$host)),)*
+                $(Some($node_number) => return Box::pin(async move { node.$owner.$handler(from, &body[1..]).await }),)*
+                Some(ESCAPE) => return refuse(WireError::Verb(ESCAPE)),
+                other => return refuse(other.map_or(WireError::Short, WireError::Verb)),
+            };
+            Box::pin(serve(&node.replicas, call, body))
         }
     };
 }
@@ -252,18 +262,4 @@ impl PeerService for NodeService {
             tokio::spawn(Arc::clone(&inner.cluster).condemn_peer(raft_id, reason));
         }
     }
-}
-
-/// Requests are forwarded once at most: a node that does not lead rejects, and the gateway looks for the leader again.
-async fn run<R: AtLeader<H>, H>(replicas: &Replicas, host: &H, body: Bytes) -> Result<Vec<Bytes>, String> {
-    let (_, group, routed_by, body) = wire::open_request(body).map_err(|error| error.to_string())?;
-    let request: R = wire::decode_request(body).map_err(|error| error.to_string())?;
-    if !replicas.leads(group) {
-        return Err(format!("this node does not lead partition {group}"));
-    }
-    Ok(wire::encode_answer::<R, H>(
-        replicas
-            .fenced(group, routed_by, R::WRITES, || request.run(host, group))
-            .await,
-    ))
 }

@@ -265,20 +265,29 @@ impl Router {
         target: Target,
         request: R,
     ) -> Result<R::Answer, RouteError> {
-        let mut call = TypedCall::new(host, &self.replicas, target.version(), request);
-        match self.send(leader_by, target.partition(), &mut call).await {
-            Ok(()) => Ok(call.into_answer()),
-            Err(error) => Err(RouteError::new(target.version(), error)),
-        }
+        let mut call = TypedCall::new(host, request);
+        self.send(leader_by, target, &mut call).await?;
+        Ok(call.take_answer())
     }
 
     /// Attempts `call` until a leader accepts it or `leader_by` has passed.
     pub(super) async fn send(
         &self,
         leader_by: Instant,
-        group: PartitionId,
+        target: Target,
+        call: &mut dyn Call,
+    ) -> Result<(), RouteError> {
+        let outcome = self.attempt_until(leader_by, target, call).await;
+        outcome.map_err(|error| RouteError::new(target.version(), error))
+    }
+
+    async fn attempt_until(
+        &self,
+        leader_by: Instant,
+        target: Target,
         call: &mut dyn Call,
     ) -> Result<(), RequestError> {
+        let group = target.partition();
         let Some(mut view) = self.view(group) else {
             return Err(RequestError::of(
                 ErrorClass::Internal,
@@ -295,8 +304,8 @@ impl Router {
             }
             let outcome = match known.leader {
                 Some(_) if known.is_self && view.quorum_is_lost() => Err(view.whose.not_taken_up()),
-                Some(_) if known.is_self => self.run_locally(group, call, &view).await,
-                Some(leader) => self.forward(node_number(leader), group, call, &mut view).await,
+                Some(_) if known.is_self => self.run_locally(target, call, &view).await,
+                Some(leader) => self.forward(node_number(leader), target, call, &mut view).await,
                 None => Err(view.whose.not_taken_up()),
             };
             match outcome {
@@ -327,12 +336,14 @@ impl Router {
     /// Runs the call on this node's leader, and gives up if that loses its quorum.
     async fn run_locally(
         &self,
-        group: PartitionId,
+        target: Target,
         call: &mut dyn Call,
         view: &GroupView<'_>,
     ) -> Result<(), RequestError> {
         let writes = call.writes();
-        let running = call.run(group);
+        let group = target.partition();
+        let body = call.body(group);
+        let running = self.replicas.fenced(group, target.version(), writes, || body);
         let quorum_is_lost = async {
             loop {
                 tokio::time::sleep(LIVENESS_CHECK_INTERVAL).await;
@@ -354,7 +365,7 @@ impl Router {
     async fn forward(
         &self,
         node: u16,
-        group: PartitionId,
+        target: Target,
         call: &mut dyn Call,
         view: &mut GroupView<'_>,
     ) -> Result<(), RequestError> {
@@ -365,7 +376,8 @@ impl Router {
         let limits = &self.replicas.limits;
         let outcome_wait_ms = if writes { limits.outcome_wait_ms } else { 0 };
         let within = Duration::from_millis(limits.leader_wait_ms + outcome_wait_ms);
-        let mut sent = pin!(peers.call(node, within, call.encode(group)));
+        let request = call.encode(target.partition(), target.version());
+        let mut sent = pin!(peers.call(node, within, request));
         let term = view.current_leadership().term;
         // Nearly all responses come before it is worth watching the leader.
         let response = match tokio::time::timeout(WATCH_AFTER, &mut sent).await {

@@ -3,16 +3,23 @@
 //! A request carries the table version of its [`Route`], and a partition that was split since rejects it. The gateway then
 //! waits for the next table and routes again.
 
-use futures_util::future::{join_all, try_join_all};
+use std::any::Any;
+
+use futures_util::future::{BoxFuture, try_join_all};
 use laneway_core::ids::{PartitionId, SLOTS, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
 use serde::{Deserialize, Serialize};
 
-use super::call::TypedCall;
-use super::route::ANY_VERSION;
+use super::call::{Call, TypedCall};
+use super::join::join_all;
 use super::{AtLeader, Route, RouteError, RouteTable, Router, Target};
 use crate::api::{ErrorClass, RequestError};
+
+/// A verb's response with its type erased.
+type AnyAnswer = Box<dyn Any + Send>;
+
+type Ask<'a> = dyn Fn(Route) -> BoxFuture<'a, Result<AnyAnswer, RouteError>> + Send + Sync + 'a;
 
 impl Router {
     /// The newest slot table that this node has. Work that spans slots must take all its routes from one table.
@@ -28,17 +35,17 @@ impl Router {
         slot: Slot,
         request: R,
     ) -> Result<R::Answer, RequestError> {
+        let mut call = TypedCall::new(&*self.replicas, request);
+        self.send_to_slot(slot, &mut call).await?;
+        Ok(call.take_answer())
+    }
+
+    async fn send_to_slot(&self, slot: Slot, call: &mut dyn Call) -> Result<(), RequestError> {
         // Every push comes through here. `routed` would box the work and clone the request.
-        let mut call = TypedCall::new(&*self.replicas, &self.replicas, ANY_VERSION, request);
         loop {
             let target = Target::Route(self.slots().route(slot));
-            call.routed_by = target.version();
-            let error = match self
-                .send(self.leader_deadline(), target.partition(), &mut call)
-                .await
-            {
-                Ok(()) => return Ok(call.into_answer()),
-                Err(error) => RouteError::new(target.version(), error),
+            let Err(error) = self.send(self.leader_deadline(), target, call).await else {
+                return Ok(());
             };
             if !self.await_new_route(&error).await {
                 return Err(error.into_error());
@@ -50,11 +57,27 @@ impl Router {
     ///
     /// In a [partial read](super::partial), partitions that are down give no response.
     pub(crate) async fn ask_all<R: AtLeader>(&self, request: R) -> Result<Vec<R::Answer>, RequestError> {
-        if !R::WRITES && super::partial::is_allowed() {
-            return Box::pin(self.read_available(|route| self.at_route(route, request.clone()))).await;
-        }
-        self.routed(|table| try_join_all(table.routes().map(|route| self.at_route(route, request.clone()))))
-            .await
+        let ask: Box<Ask<'_>> = Box::new(move |route| {
+            let call = self.at_route(route, request.clone());
+            Box::pin(async move { Ok(Box::new(call.await?) as AnyAnswer) })
+        });
+        let answers = self.ask_each(R::WRITES, ask).await?;
+        let typed = |answer: AnyAnswer| *answer.downcast().expect("a verb has one type of response");
+        Ok(answers.into_iter().map(typed).collect())
+    }
+
+    /// The part of [`Self::ask_all`] that is the same for every verb.
+    fn ask_each<'a>(
+        &'a self,
+        writes: bool,
+        ask: Box<Ask<'a>>,
+    ) -> BoxFuture<'a, Result<Vec<AnyAnswer>, RequestError>> {
+        Box::pin(async move {
+            if !writes && super::partial::is_allowed() {
+                return Box::pin(self.read_available(&ask)).await;
+            }
+            self.routed(|table| try_join_all(table.routes().map(&ask))).await
+        })
     }
 
     /// Runs `work` with the newest table, and again with the next one if a route was outdated.
@@ -78,12 +101,12 @@ impl Router {
 
     /// Runs `work` for all partitions at once, so that it covers each slot exactly once. Where a route is outdated, `work`
     /// runs again for the partitions that have those slots now. The results are in no particular order.
-    pub(crate) async fn on_each_partition<T, F>(
+    pub(crate) async fn on_each_partition<T: Send, F>(
         &self,
         work: impl Fn(Route) -> F,
     ) -> Vec<Result<T, RequestError>>
     where
-        F: Future<Output = Result<T, RouteError>>,
+        F: Future<Output = Result<T, RouteError>> + Send,
     {
         let mut table = self.slots();
         let (mut pending, mut results): (Vec<_>, _) = (table.routes().collect(), Vec::new());

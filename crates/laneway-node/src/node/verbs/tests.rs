@@ -145,7 +145,9 @@ async fn unknown_verbs_are_refused() {
     let (node, _) = crate::Node::start(NodeOptions::new(dir.path().into()))
         .await
         .unwrap();
-    let refused = dispatch(&node.inner, 2, Bytes::from_static(&[255, 0, 0])).await;
-    assert_eq!(refused, Err(WireError::Verb(255).to_string()));
+    for verb in [0, ESCAPE] {
+        let refused = dispatch(&node.inner, 2, Bytes::from(vec![verb, 0, 0])).await;
+        assert_eq!(refused, Err(WireError::Verb(verb).to_string()));
+    }
     node.shutdown().await;
 }
