@@ -9,7 +9,6 @@ mod disk;
 
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, SLOTS};
 use laneway_core::slots::{self, SlotTable};
 use laneway_raft::FeatureLevel;
@@ -19,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::registry::{Registry, Write};
+use crate::routing::join::try_join_all;
 use crate::routing::{Confirm, Router};
 
 pub(crate) use coordinator::{Obstacle, SplitPartition};

@@ -21,7 +21,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::registry::{Entry, Write, WriteError, tables::SCHEDULES};
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
@@ -40,6 +39,7 @@ use crate::lanes::Lanes;
 use crate::lanes::state::StateStore;
 use crate::messages::{Messages, Page, PageRequest};
 use crate::registry::Registry;
+use crate::routing::join::join_all;
 
 // Every node holds all definitions in memory. Concurrent requests can exceed these limits by their own size.
 const PROJECT_SCHEDULES_MAX: usize = 10_000;

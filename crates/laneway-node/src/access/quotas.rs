@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
 use laneway_core::access::{ApiKeyId, AuditAction};
 
 use super::keys::check_project;
 use super::{Access, AccessError, Permission, Principal};
 use crate::quotas::schedule_runs::SCHEDULE_RUNS;
 use crate::quotas::{DEFAULT_PROJECT, ProjectQuotas, Quota, is_project_name};
+use crate::routing::join::join_all;
 
 impl Access {
     /// The names of the projects that `caller` sees, in order. A project is known by its keys, queues or quotas.

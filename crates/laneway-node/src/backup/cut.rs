@@ -7,13 +7,13 @@ use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::interrupted;
 use crate::api::RequestError;
+use crate::routing::join::join_all;
 use crate::routing::{AtLeader, Router};
 
 /// How long each attempt may pause writes. All are below the default `leader_wait_ms`, so that no request fails.

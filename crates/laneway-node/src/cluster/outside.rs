@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
 
 use super::{Cluster, DescribeGroup, restored};
+use crate::routing::join::join_all;
 use crate::routing::membership::{Outside, Part};
 
 /// Between two looks at whether the others count on this node.

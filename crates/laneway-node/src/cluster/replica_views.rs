@@ -1,7 +1,6 @@
 //! Completes the cluster view for groups without a leader, by asking the nodes for their own replicas.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_raft::{FeatureLevel, node_number};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -9,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cluster, LEADER_WORD_WAIT, generation};
 use crate::api::{ClusterGroup, ClusterMember, Placement};
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 
 /// A group as one of its running replicas sees it. A node responds with one for each replica that has a log.
 #[derive(Debug, Serialize, Deserialize)]

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_raft::FeatureLevel;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
@@ -18,6 +17,7 @@ use super::Cluster;
 use super::operation::{Operation, OperationId};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 
 /// Longer than `laneway ctl` pauses between two attempts.
 const REJECT_FOR: Duration = Duration::from_secs(15);

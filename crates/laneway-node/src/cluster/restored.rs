@@ -8,7 +8,6 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::Peers;
 use laneway_replica::IDENTITY_FILE;
@@ -18,6 +17,7 @@ use laneway_storage::wal::Wal;
 
 use super::regrow;
 use crate::identity::write_whole;
+use crate::routing::join::join_all;
 
 /// Exists while the node is undecided. It holds the catalog's last log index, so it is void if an older release has served.
 pub(crate) const FILE: &str = "restored";

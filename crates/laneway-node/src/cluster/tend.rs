@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{ChangeError, Group, node_number, run_blocking};
 use laneway_storage::failpoint;
@@ -17,6 +16,7 @@ use super::change::Change;
 use super::mend::Mender;
 use super::placement::Mover;
 use crate::identity::write_whole;
+use crate::routing::join::join_all;
 use crate::routing::liveness::Fitness;
 
 /// Between two rounds.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_core::partition::Totals;
 use laneway_replica::Replicas;
@@ -13,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::{Cluster, LEADER_WORD_WAIT};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
+use crate::routing::join::join_all;
 
 /// Pushed, delivered, settled, dead-lettered, expired leases.
 type Counters = [u64; 5];

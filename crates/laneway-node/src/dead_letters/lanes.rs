@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{join_all, try_join_all};
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::partition::PartitionMachine;
 use laneway_core::reply::DeadLetter;
@@ -17,6 +16,7 @@ use crate::api::{DeadLetterRef, ErrorClass, RequestError};
 use crate::lanes::Lanes;
 use crate::lanes::dead_letters::{Audience, delete_row, has_replayed, named, prepare_replay};
 use crate::routing::AtLeader;
+use crate::routing::join::{join_all, try_join_all};
 use crate::triage::{Letter, LetterId, preview};
 
 /// Work per turn of the partition's actor. A row costs [`ROW_COST`] plus the length of its error.

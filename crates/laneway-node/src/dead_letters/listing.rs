@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{DeadLetterId, LaneId, PartitionId, QueueId};
 use laneway_core::time::WallTime;
 use laneway_replica::Replicas;
@@ -17,6 +16,7 @@ use crate::lanes::Lanes;
 use crate::lanes::dead_letters::{Named, named, read_message};
 use crate::lanes::page::{Page, Row, candidates_for};
 use crate::routing::AtLeader;
+use crate::routing::join::try_join_all;
 
 /// When a dead letter was filed, and where it is. The newest is the greatest.
 type Key = (WallTime, DeadLetterId, LaneId);

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -19,6 +18,7 @@ use super::{DeadLetters, Holder, Kind, START, lanes};
 use crate::api::RequestError;
 use crate::lanes::dead_letters::Audience;
 use crate::messages::DEFAULT_PROJECT;
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError};
 use crate::triage::{self, LetterId};
 

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_core::slots::SlotTable;
 use laneway_storage::codec;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Growth;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 

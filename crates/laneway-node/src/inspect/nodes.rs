@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Inspector;
 use crate::process;
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{LaneId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{LaneScan, LaneView, Visit};
 use laneway_core::settings::QueueRow;
@@ -20,6 +19,7 @@ use super::Lanes;
 use super::page::{Page, Row, candidates_for};
 use super::read::{LaneProgress, describe};
 use crate::api::{MessageFilter, MessageInfo, MessageStatus, RequestError};
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, unreadable};
 
 /// The most messages per partition that are checked against a status filter.

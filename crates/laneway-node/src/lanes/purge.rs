@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
 use laneway_replica::Replicas;
 use laneway_replica::partition::Running;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Lanes;
 use super::dead_letters::delete_row;
 use crate::api::RequestError;
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError};
 
 /// The most rows that one call to a leader deletes, so that the call does not time out.

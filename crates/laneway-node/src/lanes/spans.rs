@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::ids::{LaneId, MessageId, PartitionId};
 use laneway_core::reply::AckedItem;
 use laneway_replica::Replicas;
@@ -21,6 +20,7 @@ use crate::api::{
     AckItem, AckOutcome, AckReply, AckRequest, RequestError, TransactOutcome, TransactReply, TransactRequest,
 };
 use crate::routing::AtLeader;
+use crate::routing::join::join_all;
 
 /// How many of a queue's newest dead letters are searched for the ones that an ack created.
 const SEARCHED_MAX: usize = 4_096;

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
 use laneway_core::internal::jobs::id_tag;
 use laneway_core::messages::{Age, Position};
@@ -14,6 +13,7 @@ use super::peek_scan::Scan;
 use super::send_order::{DELAY_US_MAX, SKEW_US_MAX};
 use super::{MessageId, Messages, WallTime};
 use crate::api::RequestError;
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, RouteTable};
 
 const PAGE_MESSAGES: usize = 100;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
-use futures_util::future::try_join_all;
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::OnExpired;
 use laneway_core::internal::jobs::{JobOperation, standard_slot};
@@ -24,6 +23,7 @@ use super::payloads::{MOVE_BYTES_MAX, Stored};
 use super::redrive::Task;
 use super::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::api::RequestError;
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
 
 /// A message this close to its expiry is renewed too, because it might expire on the way.

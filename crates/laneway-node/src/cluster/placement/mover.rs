@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Group, Members, node_number};
 use tokio::time::{Instant, timeout};
 
 use super::{Cluster, OpenReplica};
 use crate::api::NodeState;
+use crate::routing::join::join_all;
 use crate::routing::layout::{Assignment, Layout};
 
 /// Keeps a group that lost its quorum from holding up the others.

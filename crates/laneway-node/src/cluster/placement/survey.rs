@@ -5,7 +5,6 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::ids::PartitionId;
 use laneway_raft::{Peers, node_number};
 use laneway_storage::codec;
@@ -14,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{CALL_TIMEOUT, Cluster};
 use crate::api::NodeHealth;
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 use crate::routing::layout::Layout;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

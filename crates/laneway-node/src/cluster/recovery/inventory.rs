@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use laneway_core::catalog::CatalogCommand;
 use laneway_core::ids::{PartitionId, QueueId, SLOTS};
 use laneway_core::partition::PartitionMachine;
@@ -24,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::routing::group_name;
+use crate::routing::join::try_join_all;
 use crate::routing::layout::{self, KnownLayout};
 
 /// Longest wait for a quorum to confirm a leader.

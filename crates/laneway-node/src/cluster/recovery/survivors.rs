@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use laneway_core::ids::{PartitionId, QueueId};
 use laneway_core::slots::SlotTable;
 use laneway_raft::{PeerCallError, node_number};
@@ -18,6 +17,7 @@ use super::{ROUND_PAUSE, conflict, interrupted, wrong_token};
 use crate::api::RequestError;
 use crate::cluster::{Cluster, Pong};
 use crate::routing::Verb;
+use crate::routing::join::join_all;
 use crate::routing::layout::KnownLayout;
 use crate::routing::liveness::SILENT_AFTER;
 

@@ -6,7 +6,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
 use laneway_core::messages::{DeliveryState, Position};
 use laneway_replica::Replicas;
@@ -19,6 +19,7 @@ use crate::inspect::{Inspector, Kind, Scope};
 use crate::lanes::controls::head as lanes;
 use crate::messages::head as messages;
 use crate::routing::AtLeader;
+use crate::routing::join::try_join_all;
 use crate::stuck::{Head, HeadState, StuckFilter};
 
 const READS_AT_ONCE: usize = 16;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use laneway_core::command::Command;
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{LaneId, PartitionId, QueueId};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
 use crate::inspect::{Inspector, Kind, Scope};
+use crate::routing::join::join_all;
 use crate::routing::{AtLeader, refused};
 use crate::stuck::{Stepped, StuckFilter, group_key, in_steps};
 use crate::triage::ErrorGroup;

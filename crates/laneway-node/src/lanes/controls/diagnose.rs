@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use futures_util::future::try_join_all;
 use laneway_core::ids::{LaneId, LeaseId, MessageId, Offset, PartitionId, QueueId};
 use laneway_core::partition::{GroupView, LaneScan, LaneView, Visit};
 use laneway_core::time::WallTime;
@@ -15,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{LaneControls, Response};
 use crate::api::RequestError;
 use crate::lanes::read::as_wall;
+use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, unreadable};
 
 const HEADERS_AT_ONCE: usize = 16;
