@@ -3,7 +3,7 @@ import { defineConfig } from 'eslint/config';
 import typescript from 'typescript-eslint';
 
 export default defineConfig(
-  { ignores: ['dist', 'build'] },
+  { ignores: ['dist', 'build', 'src/wire.ts'] },
   js.configs.recommended,
   // tsc checks the names in JavaScript files too.
   { rules: { 'no-undef': 'off' } },

@@ -44,6 +44,9 @@ pub(crate) struct LibrariesArgs {
     /// Only this half of the task.
     #[arg(long, conflicts_with = "scenario")]
     only: Option<Part>,
+    /// Only writes the Python and TypeScript wire types, from the broker's OpenAPI document.
+    #[arg(long, conflicts_with_all = ["language", "kind", "scenario", "only"])]
+    generate: bool,
     /// This `laneway` instead of a release build made now.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
@@ -81,6 +84,9 @@ pub(crate) fn run_all(args: &LibrariesArgs) -> Result<()> {
             .with_context(|| format!("no binary {}", binary.display()))?,
         None => repo::release_binary()?,
     };
+    if args.generate {
+        return packages::generate(&binary);
+    }
     let languages = or_all(&args.language);
     let agents = packages::install(&languages)?;
     if args.only != Some(Part::Packages) {

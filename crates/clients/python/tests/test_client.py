@@ -16,6 +16,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import laneway
+from laneway import api
 from laneway.testing import dev_broker
 
 TOKEN = "dummy-secret-token"
@@ -214,3 +215,20 @@ def test_hung_node_is_left_within_a_short_delivery_timeout(url, proxy, name, cal
 def test_missing_binary_is_explained(tmp_path):
     with pytest.raises(FileNotFoundError, match="LANEWAY_BINARY"), dev_broker(tmp_path / "absent"):
         pass
+
+
+def test_call_reaches_any_route_and_does_not_repeat_a_write_of_unknown_outcome(proxied, proxy, name):
+    queue = proxied.call(api.post_v1_queues(body={"name": name, "delay": 7}))
+    assert proxied.call(api.get_v1_queues_id(f"name:{name}"))["delay"] == 7
+    with pytest.raises(laneway.InvalidRequestError):
+        proxied.call(api.get_v1_queues(limit=0))
+    assert "# TYPE " in proxied.call(api.get_metrics_prometheus())
+    proxied.lane_queue(name).create()
+    assert proxied.call(api.get_api_v1_pop_queue_queue(name, wait=False)) is None
+    assert proxy.requests[-1].path.endswith("?wait=false")
+    with pytest.raises(ValueError, match="empty"):
+        proxied.call(api.delete_v1_queues_id(""))
+    proxy.fail_once("/purge")
+    with pytest.raises(laneway.OutcomeUnknownError):
+        proxied.call(api.post_v1_queues_id_purge(queue["id"]))
+    assert proxied.call(api.delete_v1_queues_id(queue["id"])) is None

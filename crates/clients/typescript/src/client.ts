@@ -1,4 +1,6 @@
-import { checkInteger, checkOptions } from './errors.js';
+import { checkInteger, checkName, checkOptions } from './errors.js';
+import type { ScheduleInfo, TopicInfo } from './info.js';
+import { toJson } from './json.js';
 import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
 import { Lock } from './lock.js';
@@ -9,8 +11,8 @@ import { SendBuffer } from './send-buffer.js';
 import { Timers } from './timers.js';
 import { Topic } from './topic.js';
 import { Transaction } from './transaction.js';
-import { Transport } from './transport.js';
-import type { ScheduleInfo, TopicInfo } from './wire.js';
+import { type Request, Transport } from './transport.js';
+import type { Routes } from './wire.js';
 
 export interface ClientOptions {
   /** The nodes, as a list or separated by commas. The default is `LANEWAY_URL`, or else `http://127.0.0.1:6632`. */
@@ -30,6 +32,14 @@ export interface ClientOptions {
   /** Gets the warnings of workers. The default is `console`. */
   logger?: { warn(text: string): void };
 }
+
+/** The route's `path` parameters, `query` and `body`, as far as it has them. */
+export type CallOptions<R extends keyof Routes> = Omit<Routes[R], 'query' | 'response'> & {
+  query?: Routes[R] extends { query: infer Query } ? Query : never;
+  headers?: Record<string, string>;
+  /** The time that a node has for one attempt. */
+  timeoutMs?: number;
+};
 
 /** A connection to one cluster. Share one in a process. */
 export class Client {
@@ -118,6 +128,25 @@ export class Client {
 
   transaction(): Transaction {
     return new Transaction(this.#context.transport);
+  }
+
+  /** Calls any route, such as `GET /v1/queues/{id}`. Any method but GET is retried only while nothing was applied. */
+  async call<R extends keyof Routes>(
+    route: R,
+    ...[options]: object extends CallOptions<R> ? [options?: CallOptions<R>] : [options: CallOptions<R>]
+  ): Promise<Routes[R]['response']> {
+    const given = (options ?? {}) as CallOptions<R> & { path?: Record<string, string>; body?: unknown };
+    checkOptions('call', given, ['path', 'query', 'body', 'headers', 'timeoutMs']);
+    const { path, query, body, headers, timeoutMs } = given;
+    const request = {
+      parameter: (route.match(/(?<={)\w+/g) ?? []).map((name) => checkName(`path.${name}`, path?.[name] ?? '')),
+      query,
+      body: body === undefined ? undefined : toJson(body),
+      headers,
+      timeoutMs: timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, 86_400_000),
+      allowsText: true,
+    };
+    return this.#context.transport.call(route, request as Request<R>, route.startsWith('GET '));
   }
 
   /** Stops the client's workers, waits for them and for all sends, and closes the connections. A handler must not await it. */

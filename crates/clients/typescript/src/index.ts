@@ -1,4 +1,8 @@
-export { Client, type ClientOptions } from './client.js';
+import type * as api from './wire.js';
+
+/** The types of all routes and JSON bodies. */
+export type { api };
+export { type CallOptions, Client, type ClientOptions } from './client.js';
 export {
   AuthError,
   ConditionError,
@@ -13,6 +17,7 @@ export {
   TransactionError,
   UnavailableError,
 } from './errors.js';
+export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
 export type { Due, KeyLimits, Limits, Rate } from './jobs.js';
 export { RawJson } from './json.js';
 export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './kv.js';
@@ -24,15 +29,7 @@ export type { Sent } from './producer.js';
 export type { FailedMessage, WorkOptions } from './queue.js';
 export type { Schedule, ScheduleSettings } from './schedule.js';
 export type { ScheduleOptions, Timer, Timers } from './timers.js';
-export type { PublishOptions, Topic } from './topic.js';
+export type { PublishOptions, SubscribeOptions, Topic } from './topic.js';
 export type { Transaction } from './transaction.js';
 export { verifyWebhook } from './webhook.js';
-export type {
-  LaneQueueInfo,
-  MessageQueueInfo,
-  ScheduleInfo,
-  SubscribeOptions,
-  SubscriptionInfo,
-  TopicInfo,
-} from './wire.js';
 export type { Worker } from './worker.js';

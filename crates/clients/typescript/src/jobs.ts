@@ -32,7 +32,7 @@ export interface Limits extends KeyLimits {
 }
 
 /** @internal */
-export function encodeDue({ delayMs, deliverAt }: Due): wire.Due {
+export function encodeDue({ delayMs, deliverAt }: Due): wire.RescheduleRequest {
   if (deliverAt !== undefined && (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())))
     throw invalid('deliverAt must be a valid Date');
   return { delay: toSeconds('delayMs', delayMs), deliverAt: deliverAt?.toISOString() };
@@ -45,7 +45,7 @@ export function encodeRate(rate: Rate): wire.Rate {
 }
 
 /** @internal */
-export function encodeLimits(limits: Limits): wire.Limits {
+export function encodeLimits(limits: Limits): wire.QueueLimits {
   checkOptions('limits', limits, ['rate', 'maxInFlight', 'perKey']);
   const { perKey, ...whole } = limits;
   if (perKey) checkOptions('perKey', perKey, ['rate', 'maxInFlight']);

@@ -4,7 +4,7 @@ import { checkInteger, checkOptions, invalid } from './errors.js';
 import { type RawJson, toJson } from './json.js';
 import { toSeconds } from './queue.js';
 import type { Transport } from './transport.js';
-import type { KvOperation, KvRow, Page } from './wire.js';
+import type { KvOperation, KvRow } from './wire.js';
 
 /** The most keys or timers that the broker lists in one response. */
 const PAGE_MAX = 1_000;
@@ -134,7 +134,10 @@ export function writeJson(
 }
 
 /** @internal */
-export async function listRows<R>(options: ListOptions, read: (page: ListOptions) => Promise<Page<R>>): Promise<R[]> {
+export async function listRows<R>(
+  options: ListOptions,
+  read: (page: ListOptions) => Promise<{ rows: R[]; nextAfter?: string | null }>,
+): Promise<R[]> {
   checkOptions('list', options, ['after', 'limit']);
   const limit = checkInteger('limit', options.limit ?? 100, 1, Number.MAX_SAFE_INTEGER);
   const rows: R[] = [];

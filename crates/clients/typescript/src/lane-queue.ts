@@ -3,6 +3,7 @@
 import { randomUUID } from 'node:crypto';
 
 import { checkName, checkOptions, errorOf, invalid } from './errors.js';
+import type { LaneQueueInfo } from './info.js';
 import { type Rate, encodeRate } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
@@ -10,7 +11,7 @@ import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from '
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { LaneQueueInfo, PushItem } from './wire.js';
+import type { PushItem } from './wire.js';
 import { LaneSource } from './worker/lane-source.js';
 
 const DEFAULT_LANE = 'Default';
@@ -118,7 +119,10 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
 }
 
 /** @internal */
-export function pushItem(queue: string, options: LaneSendOptions): Required<Omit<PushItem, 'payload'>> {
+export function pushItem(
+  queue: string,
+  options: LaneSendOptions,
+): Record<'queue' | 'partition' | 'transactionId', string> {
   checkOptions("a lane queue's send", options, ['lane', 'dedupId']);
   const { lane, dedupId } = options;
   // A lane given as 42 and as '42' must be one lane here too, or two requests could overtake each other.

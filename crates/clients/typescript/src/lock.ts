@@ -7,7 +7,11 @@ import { toSeconds } from './queue.js';
 import type { Transport } from './transport.js';
 import type { KvOperation, LockOperation, LockResult } from './wire.js';
 
-type Acquire = Required<Pick<LockOperation, 'name' | 'owner' | 'ttlSeconds'>>;
+interface Acquire {
+  name: string;
+  owner: string;
+  ttlSeconds: number;
+}
 
 /** A lock, or a semaphore of `limit` permits. */
 export class Lock {

@@ -1,6 +1,7 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
+import type { MessageQueueInfo } from './info.js';
 import { type Due, type Limits, encodeDue, encodeLimits } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
@@ -8,7 +9,7 @@ import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from '
 import { Router } from './routing.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { MessageQueueInfo, QueueSettings, SendMessage } from './wire.js';
+import type { QueueRequest, SendMessage } from './wire.js';
 import { MessageSource } from './worker/message-source.js';
 
 const ATTRIBUTES_MAX = 10;
@@ -138,7 +139,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const type = (fifo ?? existing?.type === 'fifo') ? 'fifo' : 'standard';
     if (existing) checkType(existing, type);
     const delay = toSeconds('retryDelayMs', retryDelayMs);
-    const body: QueueSettings = {
+    const body: QueueRequest = {
       retention: toSeconds('retentionMs', retentionMs),
       contentBasedDeduplication,
       redrive: deadLetterQueue
@@ -182,7 +183,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** Returns false if a queue of this type exists with other settings. */
-  async #createOrMatch(name: string, type: MessageQueueInfo['type'], settings: QueueSettings): Promise<boolean> {
+  async #createOrMatch(name: string, type: MessageQueueInfo['type'], settings: QueueRequest): Promise<boolean> {
     try {
       await this.transport.call('POST /v1/queues', { body: { name, type, ...settings } });
       return true;

@@ -5,9 +5,10 @@ import { types } from 'node:util';
 
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
 import type { Handler } from './message.js';
+import type { QueueKind } from './routing.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
-import type { CursorQuery, Letter, QueueKind } from './wire.js';
+import type { Letter } from './wire.js';
 import { QueueWorker, type Worker } from './worker.js';
 import type { Source } from './worker/source.js';
 
@@ -193,7 +194,7 @@ function toFailedMessage({
 export async function listAll<
   Field extends string,
   Page extends Record<Field, unknown[]> & { nextCursor?: string | null },
->(field: Field, read: (query: CursorQuery) => Promise<Page>): Promise<Page[Field][number][]> {
+>(field: Field, read: (query: { limit: number; cursor?: string }) => Promise<Page>): Promise<Page[Field][number][]> {
   const items: Page[Field][number][] = [];
   let cursor: string | undefined;
   do {

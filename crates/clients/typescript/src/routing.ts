@@ -3,10 +3,12 @@
 import { type IHasher, createXXHash3 } from 'hash-wasm';
 
 import type { Transport } from './transport.js';
-import type { QueueKind, Routing } from './wire.js';
+import type { Routing } from './wire.js';
 
 const REFRESH_MS = 10_000;
 const REFRESH_AFTER_FAILURE_MS = 1_000;
+
+export type QueueKind = 'lane' | 'message';
 
 export class Router {
   readonly #transport: Transport;

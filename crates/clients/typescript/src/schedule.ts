@@ -3,12 +3,13 @@
 import { randomUUID } from 'node:crypto';
 
 import { checkName, checkOptions } from './errors.js';
+import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import type { MessageSendOptions } from './message-queue.js';
 import type { Sent } from './producer.js';
 import { toSeconds } from './queue.js';
 import type { Transport } from './transport.js';
-import type { ScheduleInfo, ScheduleSpec } from './wire.js';
+import type { ScheduleSpec } from './wire.js';
 
 const MESSAGE_OPTIONS = ['attributes', 'group', 'priority', 'ttlMs', 'uniqueKey'] as const;
 

@@ -76,7 +76,7 @@ export function scheduleOperation(queue: string, key: string, data: unknown, opt
   };
 }
 
-function toTimer(row: Partial<TimerRow>): Timer {
-  const { timerKey, partition, deliverAt, messageId } = row as TimerRow;
+function toTimer(row: TimerRow): Timer {
+  const { timerKey, partition, deliverAt, messageId } = row as Required<TimerRow>;
   return { key: timerKey, lane: partition, deliverAt: new Date(deliverAt), messageId };
 }

@@ -1,12 +1,13 @@
 /** Topics, which copy each message to their subscribers. */
 
 import { LanewayError, checkName, checkOptions } from './errors.js';
+import type { SubscriptionInfo, TopicInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import { sendSink, withTraceparent } from './message-queue.js';
 import { Producer, type Sent } from './producer.js';
 import { type Context, listAll } from './queue.js';
 import type { Transport } from './transport.js';
-import type { PublishMessage, SubscribeOptions, SubscriptionInfo, TopicInfo } from './wire.js';
+import type { PublishMessage } from './wire.js';
 
 export interface PublishOptions {
   /** What the subscriptions' filters see. */
@@ -17,6 +18,21 @@ export interface PublishOptions {
   group?: string;
   /** FIFO only, and required without `contentBasedDeduplication`. */
   dedupId?: string;
+}
+
+/** It needs `queue` or `url`. */
+export interface SubscribeOptions {
+  /** The name of a message queue. */
+  queue?: string;
+  url?: string;
+  /** Delivers the message itself instead of a JSON envelope. */
+  raw?: boolean;
+  /** A filter policy, as in Amazon SNS. */
+  filter?: Record<string, unknown>;
+  /** The default is `attributes`. */
+  filterScope?: 'attributes' | 'body';
+  /** The queue that gets undeliverable messages. Without one they are dropped. */
+  deadLetterQueue?: string;
 }
 
 /** Copies each message to the queues and URLs that subscribe. A name that ends in `.fifo` keeps order. */

@@ -9,7 +9,7 @@ import { Delivery, type Message } from './message.js';
 import { type ScheduleOptions, scheduleOperation } from './timers.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { KvOperation, Operation, TimerOperation, TransactionResponse } from './wire.js';
+import type { KvOperation, TimerOperation, TransactionOperation, TransactionResponse } from './wire.js';
 import type { LaneReceipt } from './worker/lane-source.js';
 
 /** How often a commit is sent again because a renewal has overtaken its guard. */
@@ -38,7 +38,11 @@ export class Transaction {
     }
     this.#add(
       this.#operations,
-      JSON.stringify({ type: 'ack', ...(message.receipt as LaneReceipt), status: 'completed' } satisfies Operation),
+      JSON.stringify({
+        type: 'ack',
+        ...(message.receipt as LaneReceipt),
+        status: 'completed',
+      } satisfies TransactionOperation),
     );
     this.#acked.push(message);
     message.commit = 'missing';

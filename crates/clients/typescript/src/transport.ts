@@ -51,6 +51,8 @@ export interface Request<R extends keyof Routes> {
   /** By default, the client's. */
   timeoutMs?: number;
   signal?: AbortSignal;
+  /** Whether the response may be plain text. */
+  allowsText?: boolean;
 }
 
 export interface Retry {
@@ -126,7 +128,7 @@ export class Transport {
 
   /** A `request` within `retry`. It gives up on a hung node while there is still time to try another. */
   attempt<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
-    return this.request(route, { ...request, timeoutMs: this.#attemptMs });
+    return this.request(route, { ...request, timeoutMs: request.timeoutMs ?? this.#attemptMs });
   }
 
   /** Like `request`, and also returns the text of the response. */
@@ -137,8 +139,9 @@ export class Transport {
     this.ensureOpen();
     const node = this.#node(request.node ?? this.pick());
     try {
-      const { status, text } = await this.#fetch(node, route, request);
-      return { body: parseResponse(status, text) as Routes[R]['response'], text };
+      const { status, text, isText } = await this.#fetch(node, route, request);
+      const body = request.allowsText && isText && status === 200 ? text : parseResponse(status, text);
+      return { body: body as Routes[R]['response'], text };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {
         const avoidMs = error.code === 'timeout' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
@@ -198,7 +201,7 @@ export class Transport {
     node: Node,
     route: R,
     request: Request<R>,
-  ): Promise<{ status: number; text: string }> {
+  ): Promise<{ status: number; text: string; isText: boolean }> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
     const parameters = [request.parameter].flat();
     const path = template.replace(/{\w+}/g, () => encodeURIComponent(parameters.shift() ?? ''));
@@ -215,7 +218,8 @@ export class Transport {
         body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
         signal: controller.signal,
       });
-      return { status: response.statusCode, text: await response.body.text() };
+      const isText = String(response.headers['content-type']).startsWith('text/plain');
+      return { status: response.statusCode, text: await response.body.text(), isText };
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
       const [code, what] = classify(system, controller.signal.aborted);

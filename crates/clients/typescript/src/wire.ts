@@ -1,459 +1,4265 @@
-/** The parts of the HTTP API that the library uses. A test checks them against the broker's OpenAPI document. */
+// Generated from the broker's OpenAPI document by `cargo xtask libraries --generate`. Do not edit.
 
-export type QueueKind = 'lane' | 'message';
-
-export interface Routes {
-  'GET /v1/routing': { query: QueueQuery; response: Routing };
-
-  'POST /api/v1/push': { body: { items: PushItem[] }; response: PushResult[] };
-  'GET /api/v1/pop/queue/{queue}': { query: PopQuery; response: { messages: PoppedMessage[] } | undefined };
-  'POST /api/v1/pop/queue/{queue}': {
-    query: PopQuery;
-    body: AckBatch;
-    response: { messages: PoppedMessage[]; acks: AckResult[] };
+export type paths = Record<string, never>;
+export type webhooks = Record<string, never>;
+export interface components {
+  schemas: {
+    AckBatchRequest: {
+      acknowledgments: components['schemas']['AckRequest'][];
+      consumerGroup?: string | null;
+    };
+    AckRequest: {
+      consumerGroup?: string | null;
+      error?: string | null;
+      leaseId?: string | null;
+      partitionId: string;
+      status?: string | null;
+      transactionId: string;
+    };
+    AckResult: {
+      conflated?: number | null;
+      dlq: boolean;
+      error?: string | null;
+      index: number;
+      leaseReleased: boolean;
+      noop: boolean;
+      success: boolean;
+      transactionId: string;
+    };
+    Analytics: {
+      dataPoints: components['schemas']['ThroughputPoint'][];
+      from: string;
+      interval: string;
+      to: string;
+    };
+    ApiKey: {
+      createdAt: string;
+      id: string;
+      name: string;
+      project: string;
+      queues?: string[] | null;
+      roles: string[];
+    };
+    AttentionReason: 'webhookFailing' | 'stuck' | 'deadLetters' | 'oldMessage' | 'paused' | 'unknown';
+    AuditEvent: {
+      action: string;
+      actor: string;
+      at: string;
+      detail: string;
+      project: string;
+      seq: number;
+      target: string;
+    };
+    AuditList: {
+      events: components['schemas']['AuditEvent'][];
+      nextCursor?: string | null;
+    };
+    AuditPage: {
+      events: components['schemas']['EventDetails'][];
+      nextCursor?: string | null;
+    };
+    /** @enum {string} */
+    Backoff: 'fixed' | 'exponential';
+    BulkRequest: {
+      dryRun?: boolean | null;
+      error?: string | null;
+      errorContains?: string | null;
+      expectCount?: number | null;
+      from?: string | null;
+      ids?: string[] | null;
+      maxMessagesPerSecond?: number | null;
+      onlyFailedGroup?: boolean | null;
+      orderingKey?: string | null;
+      origin?: string | null;
+      to?: string | null;
+    };
+    BulkTask: {
+      action: components['schemas']['TaskAction'];
+      dryRun: boolean;
+      failure?: string | null;
+      finishedAt?: string | null;
+      id?: string | null;
+      kind: string;
+      maxMessagesPerSecond: number;
+      newestFailedAt?: string | null;
+      onlyFailedGroup: boolean;
+      processed: number;
+      queue: string;
+      remaining: number;
+      startedAt: string;
+      status: components['schemas']['RedriveStatus'];
+      total: number;
+      waitingFor?: string | null;
+    };
+    BulkTasks: {
+      missingPartitions?: string[];
+      tasks: components['schemas']['BulkTask'][];
+    };
+    BusStatus: {
+      consumedBy: number;
+      totalGroups: number;
+    };
+    BusyLaneRow: {
+      id: string;
+      lagSeconds?: number | null;
+      partition: string;
+      pending: number;
+      processing: number;
+      queue: string;
+    };
+    Caller: {
+      actor: string;
+      authenticated: boolean;
+      permissions: string[];
+      project: string;
+    };
+    CancelRequest: {
+      id: string;
+    };
+    ChangedEntry: {
+      after?: string | null;
+      limit?: number | null;
+      queue: string;
+      since?: string | null;
+    };
+    ChangedLane: {
+      id: string;
+      lastOffset: number;
+      lastWriteAt: string;
+      logStart: number;
+      name: string;
+    };
+    ChangedLanes: {
+      error?: string | null;
+      next?: string | null;
+      partitions: components['schemas']['ChangedLane'][];
+      queue: string;
+    };
+    ChangedRequest: {
+      entries?: components['schemas']['ChangedEntry'][] | null;
+    };
+    ChangedResponse: {
+      entries: components['schemas']['ChangedLanes'][];
+      safeTime: string;
+      safeTimeDegraded: boolean;
+    };
+    ClusterChangeRequest: {
+      change: string;
+      node: number;
+      partition?: string | null;
+    };
+    ClusterChangeResponse: {
+      changed: string[];
+      note?: string | null;
+    };
+    ClusterGroup: {
+      leader?: number | null;
+      members: components['schemas']['ClusterMember'][];
+      partition: string;
+      term: number;
+      trouble?: string | null;
+    };
+    ClusterMember: {
+      generation: string;
+      matched?: number | null;
+      node: number;
+      voter: boolean;
+    };
+    ClusterNode: {
+      address?: string | null;
+      connected: boolean;
+      generation?: string | null;
+      node: number;
+      trouble?: string | null;
+    };
+    ClusterOperation: {
+      id: string;
+      kind: string;
+      node?: number | null;
+      onCancel?: string | null;
+      waitingFor: string;
+    };
+    ClusterOperations: {
+      operations: components['schemas']['ClusterOperation'][];
+    };
+    ClusterOverview: {
+      attention: components['schemas']['QueueSummaries'];
+      backlog: number;
+      busiest: components['schemas']['QueueSummary'][];
+      deadLetters: number;
+      inFlight: number;
+      missingPartitions?: string[];
+      oldestAgeMs: number;
+      oldestUnsettledAgeMs?: number | null;
+      queues: number;
+      stuckLanes?: number | null;
+      timeline: components['schemas']['TimelinePoint'][];
+    };
+    ClusterResponse: {
+      cluster: string;
+      cluster_id: string;
+      groups: components['schemas']['ClusterGroup'][];
+      node: number;
+      nodes: components['schemas']['ClusterNode'][];
+    };
+    ConfigureRequest: {
+      mode?: string | null;
+      namespace?: string | null;
+      /** @default {} */
+      options: components['schemas']['QueueOptionsPatch'];
+      queue: string;
+      task?: string | null;
+    };
+    ConfigureResponse: {
+      configured: boolean;
+      namespace: string;
+      options: components['schemas']['QueueOptions'];
+      partitionId?: string | null;
+      queue: string;
+      queueId: string;
+      storage: string;
+      task: string;
+    };
+    ConsumerGroup: {
+      committed: number;
+      consumed: boolean;
+      leaseExpiresAt?: string | null;
+      name: string;
+    };
+    Controls: {
+      leaseExpiryLimit: number;
+      missingPartitions?: string[];
+      onExhausted?: components['schemas']['OnExhausted'] | null;
+      paused: boolean;
+      queue: string;
+      retryBackoffMaxMs: number;
+      retryBackoffMs: number;
+    };
+    ControlsPatch: {
+      leaseExpiryLimit?: number | null;
+      onExhausted?: components['schemas']['OnExhausted'] | null;
+      paused?: boolean | null;
+      retryBackoffMaxMs?: number | null;
+      retryBackoffMs?: number | null;
+    };
+    CorrectedPayload: {
+      payload: string;
+    };
+    CpuMetrics: {
+      system: number;
+      user: number;
+    };
+    CreateKey: {
+      name: string;
+      project?: string | null;
+      queues?: string[] | null;
+      roles: string[];
+    };
+    CreatedKey: {
+      createdAt: string;
+      id: string;
+      name: string;
+      project: string;
+      queues?: string[] | null;
+      roles: string[];
+      token: string;
+    };
+    DeadLetterFigures: {
+      currentMessages: number;
+      totalMessages: number;
+    };
+    DeadLetterList: {
+      messages: components['schemas']['DeadLetterRow'][];
+      missingPartitions?: string[];
+      pagination: components['schemas']['Pagination'];
+      total: number;
+    };
+    DeadLetterRequest: {
+      receipts: components['schemas']['Rejection'][];
+    };
+    DeadLetterRow: {
+      consumerGroup: string;
+      createdAt: string;
+      data: unknown;
+      errorMessage: string;
+      failedAt: string;
+      id: string;
+      messageId: string;
+      offset: number;
+      partition: string;
+      partitionId: string;
+      payload: unknown;
+      producerSub?: string | null;
+      queue: string;
+      retryCount: number;
+      transactionId: string;
+    };
+    DeadLetterTask: {
+      action: components['schemas']['TaskAction'];
+      dryRun: boolean;
+      failure?: string | null;
+      finishedAt?: string | null;
+      id?: string | null;
+      maxMessagesPerSecond: number;
+      newestFailedAt?: string | null;
+      processed: number;
+      queue: string;
+      remaining: number;
+      startedAt: string;
+      status: components['schemas']['RedriveStatus'];
+      total: number;
+    };
+    DeadLetterTasks: {
+      missingPartitions?: string[];
+      tasks: components['schemas']['DeadLetterTask'][];
+    };
+    /** @enum {string} */
+    DedupScope: 'group' | 'queue';
+    DeleteDeadLettersResponse: {
+      deleted: number;
+      partitionId: string;
+      success: boolean;
+      transactionId: string;
+    };
+    DeleteGroupResponse: {
+      consumerGroup: string;
+      deletedPartitions: number;
+      metadataDeleted: boolean;
+      queueName?: string | null;
+      queues: string[];
+      success: boolean;
+    };
+    DeleteQueueResponse: {
+      deleted: boolean;
+      existed: boolean;
+      message?: string | null;
+      queue: string;
+    };
+    DeletedMessages: {
+      deleted: number;
+      dryRun: boolean;
+      pending: number;
+    };
+    DeliveryMode: {
+      busGroupsCount: number;
+      hasQueueMode: boolean;
+      type: string;
+    };
+    DepthWithLaneCount: {
+      conflation: boolean;
+      effectivePending: number;
+      effectiveReady: number;
+      group: string;
+      partitionCount?: number;
+      partitions: components['schemas']['LaneDepth'][];
+      partitionsPending: number;
+      partitionsReady: number;
+      partitionsTruncated?: boolean;
+      pending: number;
+      processing: number;
+      queue: string;
+      ready: number;
+    };
+    DigestResponse: {
+      groups: components['schemas']['GroupDigest'][];
+    };
+    ErrorBody: {
+      code?: string;
+      error: string;
+      path?: string | null;
+      success?: boolean | null;
+    };
+    ErrorDetail: {
+      code: string;
+      message: string;
+      retryable: boolean;
+    };
+    ErrorFigures: {
+      dlqMessages: number;
+      expiredLeases: number;
+    };
+    ErrorGroup: {
+      count: number;
+      error: string;
+      firstFailedAt: string;
+      id: string;
+      kind: string;
+      lastFailedAt: string;
+      origin: string;
+      queue: string;
+    };
+    ErrorGroups: {
+      deadLetters: number;
+      groups: components['schemas']['ErrorGroup'][];
+      lastFailedAt?: string | null;
+      missingPartitions?: string[];
+      total: number;
+      truncated: boolean;
+      ungrouped: number;
+    };
+    ErrorResponse: {
+      error: components['schemas']['ErrorDetail'];
+    };
+    EventDetails: {
+      action: string;
+      actor: string;
+      at: string;
+      category?: string;
+      detail: string;
+      project: string;
+      seq: number;
+      target: string;
+    };
+    ExtendRequest: {
+      seconds?: number | null;
+    };
+    ExtendResponse: {
+      expiresAt?: string | null;
+      leaseId: string;
+      lease_expires_at?: string | null;
+      newExpiresAt?: string | null;
+      renewed: number;
+      success: boolean;
+    };
+    FeaturesResponse: {
+      level: number;
+      nodes: components['schemas']['NodeFeatures'][];
+    };
+    FetchEntry: {
+      maxBytes?: number | null;
+      offset: number;
+      partition?: string | null;
+      queue: string;
+    };
+    FetchRequest: {
+      entries: components['schemas']['FetchEntry'][];
+      maxWaitMs?: number | null;
+      minBytes?: number | null;
+    };
+    FetchResponse: {
+      entries: components['schemas']['FetchedEntry'][];
+    };
+    FetchedEntry: {
+      error?: string | null;
+      highWatermark: number;
+      logStartOffset: number;
+      partition: string;
+      queue: string;
+      records: components['schemas']['FetchedRecord'][];
+    };
+    FetchedRecord: {
+      offset: number;
+      payload: unknown;
+      transactionId: string;
+      ts: string;
+    };
+    FilterScope: 'attributes' | 'body';
+    FinalizeResponse: {
+      level: number;
+      notes?: string[];
+    };
+    GroupDigest: {
+      applied_index: number;
+      digest: string;
+      partition: string;
+    };
+    GroupLag: {
+      lag: number;
+      lanesBehind: number;
+      leases: number;
+      name: string;
+      oldestAgeMs: number;
+      oldestUnsettledAgeMs?: number | null;
+      rate?: components['schemas']['Rate'] | null;
+      stuckLanes?: number | null;
+      throttled?: boolean;
+    };
+    GroupLags: {
+      groups: components['schemas']['GroupLag'][];
+      missingPartitions?: string[];
+      total: number;
+    };
+    GroupOnLane: {
+      lastConsumedAt?: string | null;
+      leaseActive: boolean;
+      offsetLag: number;
+      partition: string;
+      timeLagSeconds: number;
+      totalConsumed: number;
+      workerId?: string | null;
+    };
+    GroupOnQueue: {
+      conflation: boolean;
+      kind: string;
+      partitions: components['schemas']['GroupOnLane'][];
+      rate?: components['schemas']['Rate'] | null;
+      throttled?: boolean;
+    };
+    GroupRate: {
+      consumerGroup: string;
+      missingPartitions?: string[];
+      queue: string;
+      rate?: components['schemas']['Rate'] | null;
+      throttled: boolean;
+    };
+    GroupRates: {
+      missingPartitions?: string[];
+      rates: components['schemas']['GroupRate'][];
+    };
+    GroupRow: {
+      conflation: boolean;
+      kind: string;
+      maxTimeLag: number;
+      members: number;
+      name: string;
+      partitionCursors: number;
+      partitionsWithLag: number;
+      queueName: string;
+      rate?: components['schemas']['Rate'] | null;
+      state: string;
+      storage: string;
+      subscriptionCreatedAt: string;
+      subscriptionMode: string;
+      subscriptionTimestamp?: string | null;
+      throttled?: boolean;
+      topics: string[];
+      totalLag: number;
+    };
+    GroupStatus: {
+      applied_index: number;
+      checkpoint_index: number;
+      commit_index: number;
+      last_index: number;
+      leader?: number | null;
+      leads: boolean;
+      partition: string;
+      stopped?: string | null;
+      term: number;
+    };
+    GrowRequest: {
+      dryRun?: boolean;
+      partitions: number;
+    };
+    GrowthResponse: {
+      from: number;
+      partitions: number;
+      running: boolean;
+      splits: components['schemas']['PartitionSplit'][];
+      target: number;
+      waitingFor?: string | null;
+    };
+    HeadResult: {
+      done: boolean;
+      dryRun: boolean;
+      head: components['schemas']['StuckLane'];
+    };
+    HealthResponse: {
+      engine: string;
+      status: string;
+      version: string;
+    };
+    HistogramMetrics: {
+      bounds: number[];
+      counts: number[];
+      sum: number;
+    };
+    HistoryPoint: {
+      backlog: number;
+      deadLetters: number;
+      inFlight: number;
+      oldestAgeMs: number;
+      oldestUnsettledAgeMs?: number | null;
+      partial: boolean;
+      stuckLanes?: number | null;
+      timeMs: number;
+    };
+    HttpStatus: {
+      body_bytes: number;
+      connections: number;
+      requests: number;
+    };
+    IssuedKey: {
+      createdAt: string;
+      id: string;
+      name: string;
+      permissions?: string[];
+      project: string;
+      queues?: string[] | null;
+      roles: string[];
+      token: string;
+    };
+    JobCounts: {
+      expired: number;
+      priorities: components['schemas']['PriorityCounts'][];
+      scheduled: number;
+      throttledBy: components['schemas']['WaitingFor'][];
+    };
+    KeyDetails: {
+      createdAt: string;
+      id: string;
+      name: string;
+      permissions?: string[];
+      project: string;
+      queues?: string[] | null;
+      roles: string[];
+    };
+    KeyLimits: {
+      maxInFlight?: number | null;
+      rate?: components['schemas']['Rate'] | null;
+    };
+    KeyList: {
+      keys: components['schemas']['ApiKey'][];
+      nextCursor?: string | null;
+    };
+    KeyPage: {
+      keys: components['schemas']['KeyDetails'][];
+      nextCursor?: string | null;
+    };
+    KvOperation: {
+      after?: string | null;
+      delta?: number | null;
+      expect?: number | null;
+      forever?: boolean | null;
+      key?: string | null;
+      keys?: string[] | null;
+      keysOnly?: boolean | null;
+      limit?: number | null;
+      max?: number | null;
+      min?: number | null;
+      ns?: string | null;
+      op?: string | null;
+      prefix?: string | null;
+      required?: boolean | null;
+      ttlSeconds?: number | null;
+      value?: unknown;
+    };
+    KvOperationList: {
+      operations: components['schemas']['KvOperation'][];
+    };
+    KvResult: {
+      applied?: boolean | null;
+      expiresAt?: string | null;
+      found?: boolean | null;
+      index?: number;
+      key?: string | null;
+      missing?: string[] | null;
+      nextAfter?: string | null;
+      op?: string;
+      reason?: string | null;
+      rows?: components['schemas']['KvRow'][] | null;
+      truncated?: boolean | null;
+      updatedAt?: string | null;
+      value?: unknown;
+      version?: number | null;
+    };
+    KvResultList: {
+      results: components['schemas']['KvResult'][];
+    };
+    KvRow: {
+      expiresAt?: string | null;
+      key: string;
+      updatedAt: string;
+      value?: unknown;
+      version: number;
+    };
+    KvRowPage: {
+      missingPartitions?: string[];
+      nextAfter?: string | null;
+      rows: components['schemas']['KvRow'][];
+      truncated: boolean;
+    };
+    Lag: {
+      offset: components['schemas']['Spread'];
+      time: components['schemas']['Spread'];
+    };
+    LaggingRow: {
+      consumer_group: string;
+      kind: string;
+      lag_hours: number;
+      last_consumed_at?: string | null;
+      offset_lag: number;
+      oldest_unconsumed_at?: string | null;
+      partition_id: string;
+      partition_name: string;
+      queue_name: string;
+      time_lag_seconds: number;
+      worker_id?: string | null;
+    };
+    LaneCursor: {
+      batchesConsumed: number;
+      totalConsumed: number;
+    };
+    LaneDepth: {
+      partition: string;
+      pending: number;
+      processing: number;
+      ready: number;
+    };
+    LaneHead: {
+      head: components['schemas']['StuckLane'];
+      payload?: string | null;
+    };
+    LaneLease: {
+      expiresAt?: string | null;
+      leaseId: string;
+      messages: number;
+    };
+    LaneList: {
+      missingPartitions?: string[];
+      partitions: components['schemas']['BusyLaneRow'][];
+    };
+    LaneMessage: {
+      createdAt: string;
+      offset: number;
+      transactionId: string;
+    };
+    LanePage: {
+      lanes: components['schemas']['LaneReport'][];
+      missingPartitions?: string[];
+      total: number;
+    };
+    LaneReport: {
+      availableAt?: string | null;
+      consumerGroup?: string | null;
+      deliveries: number;
+      failedAt?: string | null;
+      lag: number;
+      lastError?: string | null;
+      lease?: components['schemas']['LaneLease'] | null;
+      leaseExpiries: number;
+      message?: components['schemas']['LaneMessage'] | null;
+      partition: string;
+      partitionId: string;
+      rate?: components['schemas']['Rate'] | null;
+      retryCount: number;
+      retryLimit: number;
+      state: string;
+      stuck: boolean;
+      throttled?: boolean;
+    };
+    LaneRow: {
+      createdAt?: string | null;
+      cursor: components['schemas']['LaneCursor'];
+      id: string;
+      lastActivity?: string | null;
+      messages: number;
+      name: string;
+      newestMessage?: string | null;
+      oldestMessage?: string | null;
+      stats: components['schemas']['LaneStats'];
+    };
+    LaneStats: {
+      completed: number;
+      deadLetter: number;
+      failed?: number | null;
+      pending: number;
+      processing: number;
+      total: number;
+    };
+    LeaseFigures: {
+      active: number;
+      totalBatchSize: number;
+    };
+    Letter: {
+      attempts: number;
+      error: string;
+      failedAt: string;
+      id: string;
+      messageId: string;
+      orderingKey?: string | null;
+      origin: string;
+      payloadBytes: number;
+      preview: string;
+    };
+    LetterReplay: {
+      onlyFailedGroup?: boolean | null;
+      payload?: string | null;
+    };
+    Letters: {
+      messages: components['schemas']['Letter'][];
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+    };
+    LockGuard: {
+      expect: number;
+      key: string;
+      ns: string;
+      op: string;
+      required: boolean;
+    };
+    LockHolder: {
+      expiresAt?: string | null;
+      owner?: string | null;
+      renewedAt?: string | null;
+      since?: string | null;
+      slot?: number;
+      token?: number | null;
+    };
+    LockOperation: {
+      limit?: number | null;
+      name?: string | null;
+      op?: string | null;
+      owner?: string | null;
+      slot?: number | null;
+      token?: number | null;
+      ttlSeconds?: number | null;
+    };
+    LockOperationList: {
+      operations: components['schemas']['LockOperation'][];
+    };
+    LockResult: {
+      acquired?: boolean | null;
+      already?: boolean;
+      guard?: components['schemas']['LockGuard'] | null;
+      held?: boolean | null;
+      holders?: components['schemas']['LockHolder'][] | null;
+      index?: number;
+      name?: string;
+      op?: string;
+      owner?: string | null;
+      reason?: string | null;
+      released?: boolean | null;
+      renewed?: boolean | null;
+      slot?: number | null;
+      token?: number | null;
+    };
+    LockResultList: {
+      results: components['schemas']['LockResult'][];
+    };
+    MaintenanceRequest: {
+      enabled?: boolean | null;
+    };
+    MaintenanceResponse: {
+      bufferHealthy: boolean;
+      bufferedMessages: number;
+      maintenanceMode: boolean;
+      message: string;
+      popMaintenanceMode: boolean;
+    };
+    MemoryMetrics: {
+      rss: number;
+    };
+    Message: {
+      consumerGroup: string;
+      createdAt: string;
+      data: unknown;
+      deliveryAttempt: number;
+      headers?: {
+        [key: string]: string;
+      };
+      id: string;
+      leaseId: string;
+      offset: number;
+      partition: string;
+      partitionId: string;
+      producerSub?: string | null;
+      queue?: string;
+      traceId?: string | null;
+      transactionId: string;
+    };
+    MessageCounts: {
+      completed: number;
+      deadLetter: number;
+      pending: number;
+      processing: number;
+      total: number;
+    };
+    MessageDetail: {
+      consumerGroups: components['schemas']['ConsumerGroup'][];
+      createdAt: string;
+      data: unknown;
+      errorMessage?: string | null;
+      id: string;
+      isEncrypted: boolean;
+      mode: components['schemas']['DeliveryMode'];
+      namespace: string;
+      offset: number;
+      partition: string;
+      partitionId: string;
+      payload: unknown;
+      producerSub?: string | null;
+      queue: string;
+      queueConfig: components['schemas']['QueueOptions'];
+      queuePath: string;
+      retryCount: number;
+      status: string;
+      task: string;
+      traceId?: string | null;
+      transactionId: string;
+    };
+    MessageList: {
+      messages: components['schemas']['MessageRow'][];
+      missingPartitions?: string[];
+      mode: components['schemas']['DeliveryMode'];
+      pagination: components['schemas']['Pagination'];
+      total: number;
+    };
+    MessageMetrics: {
+      dead: number;
+      deadLettered: number;
+      delivered: number;
+      duplicates: number;
+      expiredLeases: number;
+      leased: number;
+      pushed: number;
+      ready: number;
+      settled: number;
+    };
+    MessageRow: {
+      busStatus: components['schemas']['BusStatus'];
+      createdAt: string;
+      data: unknown;
+      id: string;
+      isEncrypted: boolean;
+      leaseExpiresAt?: string | null;
+      namespace: string;
+      offset: number;
+      partition: string;
+      partitionId: string;
+      payload: unknown;
+      payloadAvailable: boolean;
+      producerSub?: string | null;
+      queue: string;
+      queuePath: string;
+      queuePriority: number;
+      queueStatus: string;
+      segment: components['schemas']['SegmentPlace'];
+      status: string;
+      task: string;
+      traceId?: string | null;
+      transactionId: string;
+      txnHash: string;
+    };
+    /** @enum {string} */
+    MessageState: 'visible' | 'inFlight' | 'delayed';
+    MetricsReport: {
+      commitSeconds: components['schemas']['HistogramMetrics'];
+      connections: number;
+      countsKnown: boolean;
+      cpu: components['schemas']['CpuMetrics'];
+      diskFreeBytes: number;
+      memory: components['schemas']['MemoryMetrics'];
+      messages: components['schemas']['MessageMetrics'];
+      parkedPops: number;
+      partitions: components['schemas']['GroupStatus'][];
+      quorum: boolean;
+      requests: components['schemas']['RequestMetrics'];
+      storage: components['schemas']['StorageStatus'];
+      syncSeconds: components['schemas']['HistogramMetrics'];
+      uptime: number;
+    };
+    Missed: 'latest' | 'all' | 'none';
+    Nack: {
+      delay?: number | null;
+      error?: string | null;
+      receipt: string;
+    };
+    NackRequest: {
+      receipts: components['schemas']['Nack'][];
+    };
+    NamespaceList: {
+      missingPartitions?: string[];
+      namespaces: components['schemas']['NamespaceRow'][];
+    };
+    NamespaceRow: {
+      name: string;
+      namespace: string;
+      queues: number;
+    };
+    NewKey: {
+      name: string;
+      permissions?: string[];
+      project?: string | null;
+      queues?: string[] | null;
+      roles?: string[];
+    };
+    NodeFeatures: {
+      error?: string | null;
+      levelMax?: number | null;
+      levelMin?: number | null;
+      node: number;
+      version?: string | null;
+    };
+    NodeUsage: {
+      diskFreeBytes: number;
+      diskLow: boolean;
+      memoryBytes: number;
+      node: number;
+      version: string;
+    };
+    NodeUsages: {
+      nodes: components['schemas']['NodeUsage'][];
+    };
+    /** @enum {string} */
+    OnDuplicate: 'ignore' | 'replace';
+    /** @enum {string} */
+    OnExhausted: 'deadLetter' | 'park';
+    /** @enum {string} */
+    OnExpired: 'drop' | 'skip' | 'renew';
+    Overview: {
+      lag: components['schemas']['Lag'];
+      messages: components['schemas']['MessageCounts'];
+      missingPartitions?: string[];
+      namespaces: number;
+      partitions: number;
+      queues: number;
+      tasks: number;
+    };
+    Pagination: {
+      limit: number;
+      offset: number;
+    };
+    ParkedGroups: {
+      groups: components['schemas']['ErrorGroup'][];
+      lastFailedAt?: string | null;
+      missingPartitions?: string[];
+      parkedLanes: number;
+      total: number;
+      ungrouped: number;
+    };
+    PartitionSplit: {
+      child: number;
+      parent: number;
+      slots: number;
+      state: components['schemas']['SplitState'];
+    };
+    PeekPage: {
+      messages: components['schemas']['PeekedMessage'][];
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+    };
+    PeekedMessage: {
+      attributes: {
+        [key: string]: string;
+      };
+      body: string;
+      deliverAt?: string | null;
+      expiresAt?: string | null;
+      groupId?: string | null;
+      lastError?: string | null;
+      messageId: string;
+      priority?: number;
+      receiveCount: number;
+      sentAt: string;
+      seq: number;
+      state: components['schemas']['MessageState'];
+      uniqueKey?: string | null;
+      waitingFor?: components['schemas']['WaitingFor'] | null;
+    };
+    PlacementMove: {
+      add: number[];
+      bytes: number;
+      copiedBytes: number;
+      partition: string;
+      phase: string;
+      remove: number[];
+    };
+    PlacementNode: {
+      address: string;
+      diskFreeBytes?: number | null;
+      health: string;
+      leaders: number;
+      node: number;
+      replicas: number;
+      state: string;
+      targetReplicas: number;
+      zone?: string | null;
+    };
+    PlacementPartition: {
+      bytes: number;
+      leader?: number | null;
+      learners: number[];
+      partition: string;
+      target: number[];
+      targetLeader?: number | null;
+      voters: number[];
+    };
+    PlacementRequest: {
+      action: string;
+      dryRun?: boolean | null;
+      moveBytesPerSecond?: number | null;
+      node?: number | null;
+      peer?: string | null;
+      rebuildAfterSeconds?: number | null;
+      replicas?: number | null;
+    };
+    PlacementResponse: {
+      moveBytesPerSecond: number;
+      moves: components['schemas']['PlacementMove'][];
+      nodes: components['schemas']['PlacementNode'][];
+      partitions: components['schemas']['PlacementPartition'][];
+      rebuildAfterSeconds: number;
+      replicas?: number | null;
+      settled: boolean;
+      waitingFor?: string | null;
+    };
+    PopResponse: {
+      conflation?: boolean;
+      conflationConflict?: boolean;
+      consumerGroup: string;
+      leaseId: string;
+      messages: components['schemas']['Message'][];
+      partition: string;
+      partitionId: string;
+      partitionsClaimed: number;
+      queue: string;
+      success: boolean;
+    };
+    PopWithAcks: {
+      acks: components['schemas']['AckResult'][];
+      conflation?: boolean;
+      conflationConflict?: boolean;
+      consumerGroup: string;
+      leaseId: string;
+      messages: components['schemas']['Message'][];
+      partition: string;
+      partitionId: string;
+      partitionsClaimed: number;
+      queue: string;
+      success: boolean;
+    };
+    Position: {
+      consumerGroup: string;
+      offset: number;
+      partition?: string | null;
+      queue: string;
+      subscriptionMode?: string | null;
+    };
+    PriorityCounts: {
+      inFlight: number;
+      priority: number;
+      visible: number;
+    };
+    ProjectQuotas: {
+      complete: boolean;
+      lanes: components['schemas']['QuotaUsage'];
+      project: string;
+      queues: components['schemas']['QuotaUsage'];
+      /**
+       * @default {
+       *       "limit": null,
+       *       "used": 0
+       *     }
+       */
+      scheduleRunsPerMinute: components['schemas']['QuotaUsage'];
+      storedBytes: components['schemas']['QuotaUsage'];
+      subscriptions: components['schemas']['QuotaUsage'];
+    };
+    PublishMessage: {
+      attributes?: {
+        [key: string]: string;
+      };
+      body: string;
+      dedupId?: string | null;
+      groupId?: string | null;
+      subject?: string | null;
+    };
+    PublishRequest: {
+      messages: components['schemas']['PublishMessage'][];
+    };
+    PurgeDeadLettersResponse: {
+      consumerGroup?: string | null;
+      deleted: number;
+      queue: string;
+      success: boolean;
+    };
+    PurgeLanesRequest: {
+      dryRun?: boolean | null;
+      partition?: string | null;
+    };
+    PurgeLanesResponse: {
+      dryRun: boolean;
+      messages: number;
+      pending: number;
+    };
+    PurgeResponse: {
+      purged: number;
+    };
+    PushItem: {
+      headers?: {
+        [key: string]: string;
+      };
+      partition?: string | null;
+      payload: unknown;
+      queue: string;
+      transactionId?: string | null;
+    };
+    PushRequest: {
+      items: components['schemas']['PushItem'][];
+    };
+    PushResult: {
+      code?: string | null;
+      error?: string | null;
+      index: number;
+      message_id: string;
+      offset?: number | null;
+      queueName: string;
+      status: components['schemas']['PushStatus'];
+      transaction_id: string;
+    };
+    PushStatus: 'queued' | 'duplicate' | 'error';
+    Queue: {
+      approximate?: components['schemas']['QueueCounts'] | null;
+      contentBasedDeduplication: boolean;
+      createdAt: string;
+      deadLetterOnExpiry?: boolean;
+      dedupScope: components['schemas']['DedupScope'];
+      delay: number;
+      encryptionEnabled?: boolean;
+      id: string;
+      jobs?: components['schemas']['JobCounts'] | null;
+      limits?: components['schemas']['QueueLimits'] | null;
+      maxMessageBytes: number;
+      missingPartitions?: string[];
+      name: string;
+      onExhausted?: components['schemas']['OnExhausted'] | null;
+      paused: boolean;
+      redrive?: components['schemas']['RedrivePolicy'] | null;
+      retention: number;
+      retry?: components['schemas']['RetryPolicy'] | null;
+      sqsAttributes?: {
+        [key: string]: string;
+      };
+      tags?: {
+        [key: string]: string;
+      };
+      type: components['schemas']['QueueType'];
+      updatedAt: string;
+      visibilityTimeout: number;
+    };
+    QueueCounts: {
+      deadLettered: number;
+      delayed: number;
+      inFlight: number;
+      oldestVisibleAgeMs: number;
+      visible: number;
+    };
+    QueueDetailWithLaneCount: {
+      createdAt: string;
+      id: string;
+      missingPartitions?: string[];
+      name: string;
+      namespace: string;
+      options: components['schemas']['QueueOptions'];
+      partitionCount?: number;
+      partitions: components['schemas']['LaneRow'][];
+      partitionsTruncated?: boolean;
+      retainedBytes: number;
+      segments: components['schemas']['SegmentCounts'];
+      task: string;
+      totals: components['schemas']['MessageCounts'];
+    };
+    QueueFigures: {
+      id: string;
+      name: string;
+      namespace: string;
+      partitions: number;
+      task: string;
+    };
+    QueueHead: {
+      config: components['schemas']['QueueOptions'];
+      createdAt: string;
+      id: string;
+      name: string;
+      namespace: string;
+      priority: number;
+      task: string;
+    };
+    QueueHistory: {
+      missingPartitions?: string[];
+      points: components['schemas']['HistoryPoint'][];
+    };
+    QueueLimits: {
+      maxInFlight?: number | null;
+      perKey?: components['schemas']['KeyLimits'] | null;
+      rate?: components['schemas']['Rate'] | null;
+    };
+    QueueList: {
+      kvBytes: number;
+      kvRows: number;
+      missingPartitions?: string[];
+      queues: components['schemas']['QueueRow'][];
+      timerBytes: number;
+      timerRows: number;
+    };
+    QueueOptions: {
+      completedRetentionSeconds: number;
+      deadLetterQueue: boolean;
+      dedupWindowSeconds: number;
+      delayedProcessing: number;
+      dlqAfterMaxRetries: boolean;
+      encryptionEnabled: boolean;
+      leaseTime: number;
+      maxSize: number;
+      maxWaitTimeSeconds: number;
+      minPopWaitTime: number;
+      namespace: string;
+      priority: number;
+      retentionEnabled: boolean;
+      retentionSeconds: number;
+      retentionSinkHold: string;
+      retentionSinkHoldMaxSeconds: number;
+      retryDelay: number;
+      retryLimit: number;
+      task: string;
+      ttl: number;
+      windowBuffer: number;
+    };
+    QueueOptionsPatch: {
+      completedRetentionSeconds?: number | null;
+      deadLetterQueue?: boolean | null;
+      dedupWindowSeconds?: number | null;
+      delayedProcessing?: number | null;
+      dlqAfterMaxRetries?: boolean | null;
+      encryptionEnabled?: boolean | null;
+      leaseTime?: number | null;
+      maxSize?: number | null;
+      maxWaitTimeSeconds?: number | null;
+      minPopWaitTime?: number | null;
+      namespace?: string | null;
+      priority?: number | null;
+      retentionEnabled?: boolean | null;
+      retentionSeconds?: number | null;
+      retentionSinkHold?: string | null;
+      retentionSinkHoldMaxSeconds?: number | null;
+      retryDelay?: number | null;
+      retryLimit?: number | null;
+      task?: string | null;
+      ttl?: number | null;
+      windowBuffer?: number | null;
+    };
+    QueuePage: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      queues: components['schemas']['Queue'][];
+    };
+    QueueRequest: {
+      contentBasedDeduplication?: boolean | null;
+      deadLetterOnExpiry?: boolean | null;
+      dedupScope?: components['schemas']['DedupScope'] | null;
+      delay?: number | null;
+      encryptionEnabled?: boolean | null;
+      limits?: components['schemas']['QueueLimits'] | null;
+      maxMessageBytes?: number | null;
+      name?: string | null;
+      onExhausted?: components['schemas']['OnExhausted'] | null;
+      paused?: boolean | null;
+      redrive?: components['schemas']['RedrivePolicy'] | null;
+      retention?: number | null;
+      retry?: components['schemas']['RetryPolicy'] | null;
+      sqsAttributes?: {
+        [key: string]: string;
+      } | null;
+      tags?: {
+        [key: string]: string;
+      } | null;
+      type?: components['schemas']['QueueType'] | null;
+      visibilityTimeout?: number | null;
+    };
+    QueueRouting: {
+      seed: string;
+      slot?: number | null;
+    };
+    QueueRow: {
+      createdAt: string;
+      id: string;
+      messages: components['schemas']['MessageCounts'];
+      name: string;
+      namespace: string;
+      options: components['schemas']['QueueOptions'];
+      partitions: number;
+      queue: string;
+      retainedBytes: number;
+      segments: components['schemas']['SegmentCounts'];
+      storage: string;
+      task: string;
+    };
+    QueueStatusList: {
+      missingPartitions?: string[];
+      queues: components['schemas']['QueueRow'][];
+    };
+    QueueStatusWithLaneCount: {
+      missingPartitions?: string[];
+      partitionCount?: number;
+      partitions: components['schemas']['LaneRow'][];
+      partitionsTruncated?: boolean;
+      queue: components['schemas']['QueueHead'];
+      totals: components['schemas']['QueueTotals'];
+    };
+    QueueSummaries: {
+      missingPartitions?: string[];
+      queues: components['schemas']['QueueSummary'][];
+      total: number;
+    };
+    QueueSummary: {
+      backlog: number;
+      deadLetterQueue?: string | null;
+      deadLetters: number;
+      failingWebhooks?: number;
+      inFlight: number;
+      isDeadLetterQueue: boolean;
+      kind: string;
+      name: string;
+      oldestAgeMs: number;
+      oldestUnsettledAgeMs?: number | null;
+      paused: boolean;
+      reasons?: components['schemas']['AttentionReason'][];
+      stuckLanes?: number | null;
+    };
+    QueueTotals: {
+      messages: components['schemas']['MessageCounts'];
+    };
+    /** @enum {string} */
+    QueueType: 'standard' | 'fifo';
+    QuotaList: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      projects: components['schemas']['ProjectQuotas'][];
+    };
+    QuotaPatch: {
+      lanes?: number | null;
+      queues?: number | null;
+      scheduleRunsPerMinute?: number | null;
+      storedBytes?: number | null;
+      subscriptions?: number | null;
+    };
+    QuotaUsage: {
+      limit?: number | null;
+      used: number;
+    };
+    Rate: {
+      count: number;
+      per: number;
+    };
+    ReadyResponse: {
+      ready: boolean;
+      reasons: string[];
+    };
+    RealmSubscription: {
+      backlog: number;
+      consumer: string;
+      consumerId: string;
+      event: string;
+      group?: string | null;
+      inFlight: number;
+      maxAttempts?: number | null;
+      oldestUnsettledAgeMs?: number | null;
+      producer: string;
+      stuckLanes?: number | null;
+      topic: boolean;
+    };
+    RealmSubscriptions: {
+      missingPartitions?: string[];
+      subscriptions: components['schemas']['RealmSubscription'][];
+      total: number;
+    };
+    ReceiptsRequest: {
+      receipts: string[];
+    };
+    ReceiveRequest: {
+      ack?: string[];
+      maxMessages?: number | null;
+      visibilityTimeout?: number | null;
+      waitTime?: number | null;
+    };
+    ReceiveResponse: {
+      acks?: components['schemas']['SettleResult'][];
+      messages: components['schemas']['ReceivedMessage'][];
+    };
+    ReceivedMessage: {
+      attributes: {
+        [key: string]: string;
+      };
+      body: string;
+      firstReceivedAt: string;
+      groupId?: string | null;
+      messageId: string;
+      receipt: string;
+      receiveCount: number;
+      sentAt: string;
+      seq: number;
+      visibleAt: string;
+    };
+    RecoverRequest: {
+      acceptDataLoss?: boolean;
+      dryRun?: boolean;
+      lostNodes?: number[];
+    };
+    RecoverResponse: {
+      catalogChangesLost: number;
+      dryRun: boolean;
+      groups: components['schemas']['RecoveredGroup'][];
+      healthyGroups: number;
+      lostQueues: string[];
+    };
+    RecoveredGroup: {
+      lastIndex?: number | null;
+      lastWrite?: string | null;
+      node: number;
+      openTransactions: number;
+      partition: string;
+      source: components['schemas']['RecoverySource'];
+    };
+    RecoverySource: 'replica' | 'parent' | 'empty';
+    Redrive: {
+      destinationQueueId?: string | null;
+      dryRun: boolean;
+      expired: number;
+      failure?: string | null;
+      finishedAt?: string | null;
+      id: string;
+      maxMessagesPerSecond: number;
+      moved: number;
+      queueId: string;
+      remaining: number;
+      skipped: number;
+      startedAt: string;
+      status: components['schemas']['RedriveStatus'];
+      waitingFor?: string | null;
+    };
+    RedrivePage: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      redrives: components['schemas']['Redrive'][];
+    };
+    RedrivePolicy: {
+      deadLetterQueue: string;
+      maxReceiveCount: number;
+    };
+    RedriveRequest: {
+      destinationQueueId?: string | null;
+      dryRun?: boolean | null;
+      maxMessagesPerSecond?: number | null;
+      onExpired?: components['schemas']['OnExpired'] | null;
+    };
+    /** @enum {string} */
+    RedriveStatus: 'running' | 'done' | 'cancelling' | 'cancelled' | 'failed';
+    RefreshResponse: {
+      engine: string;
+      refreshed: boolean;
+      success: boolean;
+    };
+    Rejection: {
+      error?: string | null;
+      receipt: string;
+    };
+    ReplayDestination: {
+      onlyFailedGroup?: boolean | null;
+      partition?: string | null;
+      payload?: unknown;
+      queue?: string | null;
+    };
+    ReplayResponse: {
+      consumerGroup: string;
+      dlqId: string;
+      dlqRowRemoved: boolean;
+      originalTransactionId: string;
+      partition: string;
+      partitionId: string;
+      queue: string;
+      replayed: boolean;
+      replayedAs: components['schemas']['ReplayedAs'];
+      result: string;
+      success: boolean;
+    };
+    ReplayedAs: {
+      index: number;
+      message_id: string;
+      offset: number;
+      queueName: string;
+      status: components['schemas']['PushStatus'];
+      transaction_id: string;
+    };
+    ReplayedLetter: {
+      id: string;
+      kind: string;
+      queue: string;
+    };
+    RequestMetrics: {
+      rate: number;
+      total: number;
+    };
+    RescheduleRequest: {
+      delay?: number | null;
+      deliverAt?: string | null;
+    };
+    Rescheduled: {
+      deliverAt: string;
+      messageId: string;
+    };
+    ResolveRequest: {
+      cursor?: string | null;
+      group?: string | null;
+      ids?: string[] | null;
+      search?: string | null;
+      until?: string | null;
+    };
+    ResolveResponse: {
+      done: number;
+      nextCursor?: string | null;
+      skipped: number;
+    };
+    ResumedLanes: {
+      dryRun: boolean;
+      resumed: number;
+    };
+    RetryPolicy: {
+      backoff?: components['schemas']['Backoff'] | null;
+      delay?: number | null;
+      maxDelay?: number | null;
+    };
+    Routing: {
+      leaders: (number | null)[];
+      node: number;
+      queue?: components['schemas']['QueueRouting'] | null;
+      slots: number[];
+    };
+    Schedule: {
+      createdAt: string;
+      cron?: string | null;
+      every?: number | null;
+      lane?: string | null;
+      lastError?: string | null;
+      lastRunAt?: string | null;
+      message: components['schemas']['ScheduleMessage'];
+      messageHidden?: boolean;
+      missed?: components['schemas']['Missed'] | null;
+      missingPartitions?: string[];
+      name: string;
+      nextRuns?: string[];
+      paused?: boolean | null;
+      queue: string;
+      timeZone?: string | null;
+      updatedAt: string;
+    };
+    ScheduleMessage: {
+      attributes?: {
+        [key: string]: string;
+      };
+      body: string;
+      groupId?: string | null;
+      priority?: number | null;
+      ttl?: number | null;
+      uniqueKey?: string | null;
+    };
+    SchedulePage: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      schedules: components['schemas']['Schedule'][];
+    };
+    ScheduleRun: {
+      duplicate?: boolean;
+      messageId: string;
+    };
+    ScheduleSpec: {
+      cron?: string | null;
+      every?: number | null;
+      lane?: string | null;
+      message: components['schemas']['ScheduleMessage'];
+      missed?: components['schemas']['Missed'] | null;
+      paused?: boolean | null;
+      queue: string;
+      timeZone?: string | null;
+    };
+    SecurityResponse: {
+      warnings: components['schemas']['SecurityWarning'][];
+    };
+    SecurityWarning: {
+      code: string;
+      message: string;
+    };
+    SeekRequest: {
+      timestamp?: string | null;
+      toEnd?: boolean | null;
+    };
+    SeekResponse: {
+      consumerGroup: string;
+      partitionName?: string | null;
+      partitionsUpdated: number;
+      queueName: string;
+      seekToEnd: boolean;
+      success: boolean;
+      targetTimestamp?: string | null;
+      updated: number;
+    };
+    SegmentCounts: {
+      messages: number;
+      segments: number;
+    };
+    SegmentPlace: {
+      frameIdx: number;
+      seq: number;
+    };
+    SendMessage: {
+      attributes?: {
+        [key: string]: string;
+      };
+      body: string;
+      dedupId?: string | null;
+      delay?: number | null;
+      deliverAt?: string | null;
+      groupId?: string | null;
+      onDuplicate?: components['schemas']['OnDuplicate'] | null;
+      priority?: number | null;
+      ttl?: number | null;
+      uniqueKey?: string | null;
+    };
+    SendRequest: {
+      messages: components['schemas']['SendMessage'][];
+    };
+    SendResponse: {
+      messages: components['schemas']['SendResult'][];
+    };
+    SendResult: {
+      duplicate?: boolean | null;
+      error?: components['schemas']['ErrorDetail'] | null;
+      messageId?: string | null;
+      seq?: number | null;
+    };
+    SettleResponse: {
+      results: components['schemas']['SettleResult'][];
+    };
+    SettleResult: {
+      error?: components['schemas']['ErrorDetail'] | null;
+      ok: boolean;
+      receipt: string;
+    };
+    /** @enum {string} */
+    SplitState: 'pending' | 'running' | 'done';
+    Spread: {
+      avg: number;
+      max: number;
+    };
+    StateOperationResult:
+      | {
+          applied?: boolean | null;
+          expiresAt?: string | null;
+          found?: boolean | null;
+          index?: number;
+          key?: string | null;
+          missing?: string[] | null;
+          nextAfter?: string | null;
+          op?: string;
+          opIndex: number;
+          reason?: string | null;
+          rows?: components['schemas']['KvRow'][] | null;
+          truncated?: boolean | null;
+          /** @constant */
+          type: 'kv';
+          updatedAt?: string | null;
+          value?: unknown;
+          version?: number | null;
+        }
+      | {
+          deliverAt?: string | null;
+          index: number;
+          messageId?: string | null;
+          ok?: boolean;
+          opIndex: number;
+          queue?: string;
+          status?: string;
+          timerKey?: string;
+          txn?: string | null;
+          /** @constant */
+          type: 'timer';
+        }
+      | {
+          index: number;
+          opIndex: number;
+          success: boolean;
+          /** @constant */
+          type: 'position';
+        };
+    StateScope: {
+      count: number;
+      name: string;
+    };
+    StateScopePage: {
+      missingPartitions?: string[];
+      nextAfter?: string | null;
+      rows: components['schemas']['StateScope'][];
+      truncated: boolean;
+    };
+    StateTotals: {
+      failingTimers: number;
+      keys: number;
+      memoryBytes: number;
+      missingPartitions?: string[];
+      permits: number;
+      streamRows: number;
+      timerLagMs: number;
+      timers: number;
+    };
+    StatusFigures: {
+      bucketMinutes: number;
+      deadLetterQueue: components['schemas']['DeadLetterFigures'];
+      errors: components['schemas']['ErrorFigures'];
+      leases: components['schemas']['LeaseFigures'];
+      messages: components['schemas']['MessageCounts'];
+      missingPartitions?: string[];
+      pointCount: number;
+      queues: components['schemas']['QueueFigures'][];
+      statsAge: number;
+      throughput: components['schemas']['ThroughputPoint'][];
+      timeRange: components['schemas']['TimeRange'];
+      workers: components['schemas']['WorkerFigures'][];
+    };
+    StatusResponse: {
+      cluster: string;
+      cluster_id: string;
+      data_dir: string;
+      disk_free_bytes: number;
+      disk_low: boolean;
+      groups: components['schemas']['GroupStatus'][];
+      http: components['schemas']['HttpStatus'];
+      node: number;
+      parked_pops: number;
+      ready: boolean;
+      reasons: string[];
+      storage: components['schemas']['StorageStatus'];
+      uptime_seconds: number;
+      version: string;
+    };
+    StorageStatus: {
+      backlog_bytes: number;
+      backlog_live_bytes: number;
+      checkpoint_bytes: number;
+      dedup_bytes: number;
+      wal_bytes: number;
+      wal_syncs: number;
+    };
+    StreamAck: {
+      count?: number | null;
+      leaseId?: string | null;
+      status?: string | null;
+      transactionId?: string | null;
+    };
+    StreamAcked: {
+      count: number;
+      dlq: boolean;
+      lease_released: boolean;
+      success: boolean;
+    };
+    StreamClaim: {
+      consumer_group?: string | null;
+      lease_seconds?: number | null;
+      partition_ids: string[];
+      query_id: string;
+    };
+    StreamClaimed: {
+      lease_id: string;
+      lease_seconds: number;
+      now_ms: number;
+      partitions: components['schemas']['StreamClaimedLane'][];
+      success: boolean;
+    };
+    StreamClaimedLane: {
+      lease_expires_at?: string | null;
+      partition: string;
+      partition_id: string;
+      status: string;
+    };
+    StreamCycle: {
+      ack?: components['schemas']['StreamAck'] | null;
+      consumer_group?: string | null;
+      partition_id: string;
+      push_items?: components['schemas']['TransactionPush'][];
+      query_id: string;
+      release_lease?: boolean | null;
+      state_ops?: components['schemas']['StreamStateOp'][];
+    };
+    StreamCycleResult: {
+      ack_result?: components['schemas']['StreamAcked'] | null;
+      partition_id: string;
+      push_results: components['schemas']['StreamPushed'][];
+      query_id: string;
+      queueName: string;
+      state_ops_applied: number;
+      success: boolean;
+    };
+    StreamDeleted: {
+      deleted: boolean;
+    };
+    StreamLane: {
+      partition: string;
+      partition_id: string;
+      queue: string;
+      updated_at: string;
+    };
+    StreamLanes: {
+      missingPartitions?: string[];
+      next?: string | null;
+      partitions: components['schemas']['StreamLane'][];
+      success: boolean;
+    };
+    StreamLanesRequest: {
+      after?: string | null;
+      limit?: number | null;
+      query_id: string;
+      untouched_for_ms?: number | null;
+    };
+    StreamPushed: {
+      messageId?: string | null;
+      queueName: string;
+      status: string;
+      transactionId: string;
+    };
+    StreamQuery: {
+      configHash: string;
+      name: string;
+      queryId: string;
+      sinkQueue?: string | null;
+      sourceQueue: string;
+    };
+    StreamQueryPage: {
+      missingPartitions?: string[];
+      nextAfter?: string | null;
+      rows: components['schemas']['StreamQuery'][];
+      truncated: boolean;
+    };
+    StreamRegistered: {
+      config_hash: string;
+      fresh: boolean;
+      name: string;
+      query_id: string;
+      reset: boolean;
+      success: boolean;
+    };
+    StreamRegistration: {
+      config_hash?: string;
+      name?: string;
+      reset?: boolean | null;
+      sink_queue?: string | null;
+      source_queue?: string;
+    };
+    StreamState: {
+      rows: components['schemas']['StreamStateRow'][];
+      success: boolean;
+    };
+    StreamStateOp: {
+      key: string;
+      type?: string | null;
+      value?: unknown;
+    };
+    StreamStateRequest: {
+      key_prefix?: string | null;
+      keys?: string[] | null;
+      partition_id: string;
+      query_id: string;
+      ripe_at_or_before?: number | null;
+    };
+    StreamStateRow: {
+      key: string;
+      updated_at: string;
+      value: unknown;
+    };
+    StuckLane: {
+      attempts: number;
+      availableAt?: string | null;
+      backlog: number;
+      consumerGroup?: string | null;
+      corrected: boolean;
+      error?: string | null;
+      failedAt?: string | null;
+      kind: string;
+      lane?: string | null;
+      leaseExpiresAt?: string | null;
+      messageId?: string | null;
+      offset: number;
+      queue: string;
+      sentAt?: string | null;
+      state: string;
+    };
+    StuckLanes: {
+      lanes: components['schemas']['StuckLane'][];
+      missingPartitions?: string[];
+      total: number;
+    };
+    Subscription: {
+      consecutiveFailures?: number;
+      createdAt: string;
+      headerNames?: string[];
+      id: string;
+      lastError?: string | null;
+      lastErrorAt?: string | null;
+      lastStatus?: number | null;
+      lastSuccessAt?: string | null;
+      maxInFlight: number;
+      missingPartitions?: string[];
+      paused: boolean;
+      queueId: string;
+      signed: boolean;
+      state?: components['schemas']['SubscriptionState'];
+      timeout: number;
+      url: string;
+    };
+    SubscriptionPage: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      subscriptions: components['schemas']['Subscription'][];
+    };
+    SubscriptionPatch: {
+      paused?: boolean | null;
+    };
+    SubscriptionRequest: {
+      subscriptionTimestamp?: string | null;
+    };
+    SubscriptionRequest2: {
+      headers?: {
+        [key: string]: string;
+      } | null;
+      maxInFlight?: number | null;
+      secret?: string | null;
+      timeout?: number | null;
+      url: string;
+    };
+    SubscriptionResponse: {
+      consumerGroup: string;
+      newTimestamp: string;
+      rowsUpdated: number;
+      success: boolean;
+    };
+    SubscriptionRetry: {
+      messages: number;
+    };
+    SubscriptionState: 'active' | 'untried' | 'failing' | 'paused' | 'unknown';
+    SystemFigures: {
+      hostname: string;
+      timeSeries: components['schemas']['SystemPoint'][];
+    };
+    SystemMetrics: {
+      bucketMinutes: number;
+      pointCount: number;
+      replicas: components['schemas']['SystemFigures'][];
+      timeRange: components['schemas']['TimeRange'];
+    };
+    SystemPoint: {
+      cpuSysPct: number;
+      cpuUserPct: number;
+      rssBytes: number;
+      timestamp: string;
+    };
+    /** @enum {string} */
+    TaskAction: 'replay' | 'discard';
+    TaskList: {
+      missingPartitions?: string[];
+      tasks: components['schemas']['TaskRow'][];
+    };
+    TaskRequest: {
+      consumerGroup?: string | null;
+      dryRun?: boolean | null;
+      error?: string | null;
+      errorContains?: string | null;
+      expectCount?: number | null;
+      from?: string | null;
+      ids?: string[] | null;
+      maxMessagesPerSecond?: number | null;
+      partition?: string | null;
+      to?: string | null;
+    };
+    TaskRow: {
+      name: string;
+      queues: number;
+      task: string;
+    };
+    ThroughputPoint: {
+      dlqCount: number;
+      ingested: number;
+      ingestedPerSecond: number;
+      popMessages: number;
+      popPerSecond: number;
+      processed: number;
+      processedPerSecond: number;
+      timestamp: string;
+    };
+    TimeRange: {
+      from: string;
+      to: string;
+    };
+    TimelinePoint: {
+      backlog: number;
+      completedPerSecond?: number | null;
+      deadLetters: number;
+      inFlight: number;
+      oldestAgeMs: number;
+      sentPerSecond?: number | null;
+      timeMs: number;
+    };
+    TimerOperation: {
+      delayMs?: number | null;
+      headers?: {
+        [key: string]: string;
+      } | null;
+      op?: string | null;
+      partition?: string | null;
+      payload?: string | null;
+      payloadZstd?: boolean | null;
+      queue?: string | null;
+      timerKey?: string | null;
+      txn?: string | null;
+    };
+    TimerOperationList: {
+      operations: components['schemas']['TimerOperation'][];
+    };
+    TimerPeek: {
+      attempts?: number;
+      claimed?: boolean;
+      createdAt?: string;
+      deliverAt?: string;
+      encrypted?: boolean;
+      found: boolean;
+      headers?: {
+        [key: string]: string;
+      } | null;
+      lastError?: string | null;
+      messageId?: string;
+      partition?: string;
+      payload?: string | null;
+      payloadZstd?: boolean;
+      producerSub?: string | null;
+      queue?: string;
+      timerKey?: string;
+      txn?: string;
+      updatedAt?: string;
+    };
+    TimerResult: {
+      deliverAt?: string | null;
+      messageId?: string | null;
+      ok?: boolean;
+      queue?: string;
+      status?: string;
+      timerKey?: string;
+      txn?: string | null;
+    };
+    TimerResultList: {
+      results: components['schemas']['TimerResult'][];
+    };
+    TimerRow: {
+      attempts?: number;
+      claimed?: boolean;
+      createdAt?: string;
+      deliverAt?: string;
+      encrypted?: boolean;
+      headers?: {
+        [key: string]: string;
+      } | null;
+      lastError?: string | null;
+      messageId?: string;
+      partition?: string;
+      payload?: string | null;
+      payloadZstd?: boolean;
+      producerSub?: string | null;
+      queue?: string;
+      timerKey?: string;
+      txn?: string;
+      updatedAt?: string;
+    };
+    TimerRowPage: {
+      missingPartitions?: string[];
+      nextAfter?: string | null;
+      rows: components['schemas']['TimerRow'][];
+      truncated: boolean;
+    };
+    Topic: {
+      contentBasedDeduplication: boolean;
+      createdAt: string;
+      dedupScope: components['schemas']['TopicDedupScope'];
+      maxMessageBytes: number;
+      name: string;
+      snsAttributes?: {
+        [key: string]: string;
+      };
+      subscriptions: number;
+      tags: {
+        [key: string]: string;
+      };
+      type: components['schemas']['QueueType'];
+    };
+    TopicDedupScope: 'topic' | 'group';
+    TopicPage: {
+      nextCursor?: string | null;
+      topics: components['schemas']['Topic'][];
+    };
+    TopicRequest: {
+      contentBasedDeduplication?: boolean | null;
+      dedupScope?: components['schemas']['TopicDedupScope'] | null;
+      maxMessageBytes?: number | null;
+      name?: string | null;
+      snsAttributes?: {
+        [key: string]: string;
+      } | null;
+      tags?: {
+        [key: string]: string;
+      } | null;
+      type?: components['schemas']['QueueType'] | null;
+    };
+    TopicRetryPolicy: {
+      delay?: number | null;
+      maxDelay?: number | null;
+      retries?: number | null;
+    };
+    TopicSubscription: {
+      backlog?: number | null;
+      createdAt: string;
+      deadLetterQueue?: string | null;
+      filter?: {
+        [key: string]: unknown;
+      } | null;
+      filterScope: components['schemas']['FilterScope'];
+      id: string;
+      lastError?: string | null;
+      lastErrorAt?: string | null;
+      pending: boolean;
+      queue?: string | null;
+      raw: boolean;
+      retry?: components['schemas']['TopicRetryPolicy'] | null;
+      snsAttributes?: {
+        [key: string]: string;
+      };
+      topic: string;
+      url?: string | null;
+    };
+    TopicSubscriptionPage: {
+      nextCursor?: string | null;
+      subscriptions: components['schemas']['TopicSubscription'][];
+    };
+    TopicSubscriptionRequest: {
+      deadLetterQueue?: string | null;
+      filter?: {
+        [key: string]: unknown;
+      } | null;
+      filterScope?: components['schemas']['FilterScope'] | null;
+      pending?: boolean | null;
+      queue?: string | null;
+      raw?: boolean | null;
+      retry?: components['schemas']['TopicRetryPolicy'] | null;
+      snsAttributes?: {
+        [key: string]: string;
+      } | null;
+      url?: string | null;
+    };
+    TraceList: {
+      events: components['schemas']['TraceRow'][];
+      pagination: components['schemas']['Pagination'];
+      total: number;
+      traces: components['schemas']['TraceRow'][];
+    };
+    TraceNameList: {
+      missingPartitions?: string[];
+      pagination: components['schemas']['Pagination'];
+      total: number;
+      trace_names: components['schemas']['TraceNameRow'][];
+    };
+    TraceNameRow: {
+      last_seen: string;
+      message_count: number;
+      trace_count: number;
+      trace_name: string;
+    };
+    TraceRequest: {
+      consumerGroup?: string | null;
+      data?: unknown;
+      eventType?: string | null;
+      partitionId?: string | null;
+      traceNames?: string[] | null;
+      transactionId?: string | null;
+    };
+    TraceResponse: {
+      success: boolean;
+      traceId: string;
+    };
+    TraceRow: {
+      consumerGroup?: string | null;
+      consumer_group?: string | null;
+      createdAt: string;
+      created_at: string;
+      data?: unknown;
+      eventType: string;
+      event_type: string;
+      id: string;
+      partitionId: string;
+      partition_id: string;
+      traceNames: string[];
+      trace_names: string[];
+      transactionId: string;
+      transaction_id: string;
+    };
+    TransactionOperation: {
+      consumerGroup?: string | null;
+      data?: unknown;
+      error?: string | null;
+      headers?: {
+        [key: string]: string;
+      };
+      items?: components['schemas']['TransactionPush'][] | null;
+      leaseId?: string | null;
+      partition?: string | null;
+      partitionId?: string | null;
+      payload?: unknown;
+      queue?: string | null;
+      status?: string | null;
+      traceId?: string | null;
+      transactionId?: string | null;
+      type?: string | null;
+    };
+    TransactionPush: {
+      data?: unknown;
+      headers?: {
+        [key: string]: string;
+      };
+      partition?: string | null;
+      payload?: unknown;
+      queue?: string | null;
+      traceId?: string | null;
+      transactionId?: string | null;
+    };
+    TransactionRequest: {
+      kv?: components['schemas']['KvOperation'][];
+      operations?: components['schemas']['TransactionOperation'][] | null;
+      positions?: components['schemas']['Position'][];
+      requiredLeases?: string[] | null;
+      timers?: components['schemas']['TimerOperation'][];
+    };
+    TransactionResponse: {
+      acked?: number;
+      duplicate?: number;
+      error?: string | null;
+      failedIndex?: number;
+      kvReason?: string;
+      pushed?: number;
+      reason?: string | null;
+      results: (components['schemas']['TransactionResult'] | components['schemas']['StateOperationResult'])[];
+      success: boolean;
+      transactionId: string;
+      value?: unknown;
+      version?: number;
+    };
+    TransactionResult:
+      | {
+          dlq: boolean;
+          error?: string | null;
+          index: number;
+          success: boolean;
+          transactionId: string;
+          /** @constant */
+          type: 'ack';
+        }
+      | {
+          duplicate?: boolean;
+          index: number;
+          messageId?: string | null;
+          queueName: string;
+          success: boolean;
+          transactionId: string;
+          /** @constant */
+          type: 'push';
+        };
+    VisibilityChange: {
+      receipt: string;
+      visibilityTimeout: number;
+    };
+    VisibilityRequest: {
+      receipts: components['schemas']['VisibilityChange'][];
+    };
+    /** @enum {string} */
+    WaitingFor:
+      | 'time'
+      | 'retry'
+      | 'paused'
+      | 'group'
+      | 'uniqueKey'
+      | 'priority'
+      | 'rate'
+      | 'maxInFlight'
+      | 'keyRate'
+      | 'keyMaxInFlight';
+    WorkerFigures: {
+      hostname: string;
+      parkedPops: number;
+      rssBytes: number;
+      workerId: number;
+    };
+    WorkerMetrics: {
+      bucketMinutes: number;
+      missingPartitions?: string[];
+      pointCount: number;
+      queues: components['schemas']['QueueFigures'][];
+      summary: components['schemas']['WorkerSummary'];
+      timeRange: components['schemas']['TimeRange'];
+      timeSeries: components['schemas']['WorkerPoint'][];
+      workers: components['schemas']['WorkerFigures'][];
+    };
+    WorkerPoint: {
+      ackMessages: number;
+      ackPerSecond: number;
+      dlqCount: number;
+      popMessages: number;
+      popPerSecond: number;
+      pushMessages: number;
+      pushPerSecond: number;
+      timestamp: string;
+    };
+    WorkerSummary: {
+      pendingMessages: number;
+      totalAckMessages: number;
+      totalDlq: number;
+      totalPopMessages: number;
+      totalPushMessages: number;
+    };
+    Routes: {
+      /** Get nodes, groups and replicas */
+      'GET /admin/v1/cluster': {
+        response: components['schemas']['ClusterResponse'];
+      };
+      /** Cancel a running cluster change or backup */
+      'POST /admin/v1/cluster/cancel': {
+        body: components['schemas']['CancelRequest'];
+        response: components['schemas']['ClusterOperation'];
+      };
+      /** Add or remove a node, or transfer leadership */
+      'POST /admin/v1/cluster/changes': {
+        body: components['schemas']['ClusterChangeRequest'];
+        response: components['schemas']['ClusterChangeResponse'];
+      };
+      /** Raise the feature level, which ends rollback */
+      'POST /admin/v1/cluster/finalize': {
+        response: components['schemas']['FinalizeResponse'];
+      };
+      /** Grow the partition count */
+      'POST /admin/v1/cluster/growth': {
+        body: components['schemas']['GrowRequest'];
+        response: components['schemas']['GrowthResponse'];
+      };
+      /** Add, replace, remove or drain a node, or configure replication */
+      'POST /admin/v1/cluster/placement': {
+        body: components['schemas']['PlacementRequest'];
+        response: components['schemas']['PlacementResponse'];
+      };
+      /** Recover the groups that lost their quorum, which can lose data */
+      'POST /admin/v1/cluster/recover': {
+        body: components['schemas']['RecoverRequest'];
+        response: components['schemas']['RecoverResponse'];
+      };
+      /** Get state digests */
+      'GET /admin/v1/digest': {
+        response: components['schemas']['DigestResponse'];
+      };
+      /** Get a replica's applied entries as JSON lines */
+      'GET /admin/v1/journal': {
+        query: {
+          partition?: number;
+          from?: number;
+        };
+        response: string;
+      };
+      /** Get the node's Raft and storage status */
+      'GET /admin/v1/status': {
+        response: components['schemas']['StatusResponse'];
+      };
+      /** Complete, fail or dead-letter a message */
+      'POST /api/v1/ack': {
+        body: components['schemas']['AckRequest'];
+        response: components['schemas']['AckResult'][];
+      };
+      /** Complete, fail or dead-letter several messages */
+      'POST /api/v1/ack/batch': {
+        body: components['schemas']['AckBatchRequest'];
+        response: components['schemas']['AckResult'][];
+      };
+      /** Get memory and CPU usage over time */
+      'GET /api/v1/analytics/system-metrics': {
+        query: {
+          from?: string;
+          to?: string;
+        };
+        response: components['schemas']['SystemMetrics'];
+      };
+      /** Get message rates over time */
+      'GET /api/v1/analytics/worker-metrics': {
+        query: {
+          from?: string;
+          to?: string;
+        };
+        response: components['schemas']['WorkerMetrics'];
+      };
+      /** Get the feature level and what each node supports */
+      'GET /api/v1/cluster/features': {
+        response: components['schemas']['FeaturesResponse'];
+      };
+      /** Get the partition count and the progress of its growth */
+      'GET /api/v1/cluster/growth': {
+        response: components['schemas']['GrowthResponse'];
+      };
+      /** List running cluster changes and backups, and what each waits for */
+      'GET /api/v1/cluster/operations': {
+        response: components['schemas']['ClusterOperations'];
+      };
+      /** Get replica placement and the progress of moves */
+      'GET /api/v1/cluster/placement': {
+        response: components['schemas']['PlacementResponse'];
+      };
+      /** Create or update a lane queue */
+      'POST /api/v1/configure': {
+        body: components['schemas']['ConfigureRequest'];
+        response: components['schemas']['ConfigureResponse'];
+      };
+      /** List consumer groups with their lag */
+      'GET /api/v1/consumer-groups': {
+        response: components['schemas']['GroupRow'][];
+      };
+      /** List lanes on which a consumer group lags */
+      'GET /api/v1/consumer-groups/lagging': {
+        query: {
+          minLagSeconds?: number;
+        };
+        response: components['schemas']['LaggingRow'][];
+      };
+      /** Delete a consumer group from all queues */
+      'DELETE /api/v1/consumer-groups/{group}': {
+        path: {
+          group: string;
+        };
+        query: {
+          deleteMetadata?: boolean;
+        };
+        response: components['schemas']['DeleteGroupResponse'];
+      };
+      /** Get a consumer group by queue and lane */
+      'GET /api/v1/consumer-groups/{group}': {
+        path: {
+          group: string;
+        };
+        response: {
+          [key: string]: components['schemas']['GroupOnQueue'];
+        };
+      };
+      /** Delete a consumer group from one queue */
+      'DELETE /api/v1/consumer-groups/{group}/queues/{queue}': {
+        path: {
+          group: string;
+          queue: string;
+        };
+        query: {
+          deleteMetadata?: boolean;
+        };
+        response: components['schemas']['DeleteGroupResponse'];
+      };
+      /** Move a group's cursor in one lane */
+      'POST /api/v1/consumer-groups/{group}/queues/{queue}/partitions/{partition}/seek': {
+        path: {
+          group: string;
+          queue: string;
+          partition: string;
+        };
+        body: components['schemas']['SeekRequest'];
+        response: components['schemas']['SeekResponse'];
+      };
+      /** Remove a consumer group's rate */
+      'DELETE /api/v1/consumer-groups/{group}/queues/{queue}/rate': {
+        path: {
+          group: string;
+          queue: string;
+        };
+        response: components['schemas']['GroupRate'];
+      };
+      /** Get a consumer group's rate */
+      'GET /api/v1/consumer-groups/{group}/queues/{queue}/rate': {
+        path: {
+          group: string;
+          queue: string;
+        };
+        response: components['schemas']['GroupRate'];
+      };
+      /** Set a consumer group's rate, in messages */
+      'PUT /api/v1/consumer-groups/{group}/queues/{queue}/rate': {
+        path: {
+          group: string;
+          queue: string;
+        };
+        body: components['schemas']['Rate'];
+        response: components['schemas']['GroupRate'];
+      };
+      /** Move a group's cursors in all lanes of a queue */
+      'POST /api/v1/consumer-groups/{group}/queues/{queue}/seek': {
+        path: {
+          group: string;
+          queue: string;
+        };
+        body: components['schemas']['SeekRequest'];
+        response: components['schemas']['SeekResponse'];
+      };
+      /** Change the start time of a consumer group */
+      'POST /api/v1/consumer-groups/{group}/subscription': {
+        path: {
+          group: string;
+        };
+        body: components['schemas']['SubscriptionRequest'];
+        response: components['schemas']['SubscriptionResponse'];
+      };
+      /** Delete the dead letters of a queue (required), optionally of one group */
+      'DELETE /api/v1/dlq': {
+        query: {
+          queue?: string;
+          consumerGroup?: string;
+        };
+        response: components['schemas']['PurgeDeadLettersResponse'];
+      };
+      /** List dead letters, newest first */
+      'GET /api/v1/dlq': {
+        query: {
+          queue?: string;
+          consumerGroup?: string;
+          partition?: string;
+          from?: string;
+          to?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['DeadLetterList'];
+      };
+      /** List bulk tasks */
+      'GET /api/v1/dlq/tasks': {
+        query: {
+          queue?: string;
+        };
+        response: components['schemas']['DeadLetterTasks'];
+      };
+      /** Replay a dead letter */
+      'POST /api/v1/dlq/{row}/replay': {
+        path: {
+          row: string;
+        };
+        body: components['schemas']['ReplayDestination'];
+        response: components['schemas']['ReplayResponse'];
+      };
+      /** Read lanes from an offset, without a consumer group */
+      'POST /api/v1/fetch': {
+        body: components['schemas']['FetchRequest'];
+        response: components['schemas']['FetchResponse'];
+      };
+      /** Run KV operations atomically; writes need the permission state.write */
+      'POST /api/v1/kv': {
+        body: components['schemas']['KvOperationList'];
+        response: components['schemas']['KvResultList'];
+      };
+      /** Delete a key */
+      'DELETE /api/v1/kv/{ns}/{name}': {
+        path: {
+          ns: string;
+          name: string;
+        };
+        response: components['schemas']['KvResult'];
+      };
+      /** Get a key */
+      'GET /api/v1/kv/{ns}/{name}': {
+        path: {
+          ns: string;
+          name: string;
+        };
+        response: components['schemas']['KvResult'];
+      };
+      /** Write a key */
+      'PUT /api/v1/kv/{ns}/{name}': {
+        path: {
+          ns: string;
+          name: string;
+        };
+        body: components['schemas']['KvOperation'];
+        response: components['schemas']['KvResult'];
+      };
+      /** Extend a lease */
+      'POST /api/v1/lease/{lease}/extend': {
+        path: {
+          lease: string;
+        };
+        body: components['schemas']['ExtendRequest'];
+        response: components['schemas']['ExtendResponse'];
+      };
+      /** Acquire, renew, release or get locks; all but get need the permission state.write */
+      'POST /api/v1/locks': {
+        body: components['schemas']['LockOperationList'];
+        response: components['schemas']['LockResultList'];
+      };
+      /** List messages, newest first */
+      'GET /api/v1/messages': {
+        query: {
+          queue?: string;
+          partition?: string;
+          namespace?: string;
+          task?: string;
+          status?: string;
+          from?: string;
+          to?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['MessageList'];
+      };
+      /** Delete the dead letters of a message */
+      'DELETE /api/v1/messages/{partition}/{transaction}': {
+        path: {
+          partition: string;
+          transaction: string;
+        };
+        response: components['schemas']['DeleteDeadLettersResponse'];
+      };
+      /** Get a message and its delivery state */
+      'GET /api/v1/messages/{partition}/{transaction}': {
+        path: {
+          partition: string;
+          transaction: string;
+        };
+        response: components['schemas']['MessageDetail'];
+      };
+      /** Replay the newest dead letter of a message */
+      'POST /api/v1/messages/{partition}/{transaction}/retry': {
+        path: {
+          partition: string;
+          transaction: string;
+        };
+        body: components['schemas']['ReplayDestination'];
+        response: components['schemas']['ReplayResponse'];
+      };
+      /** List lanes, optionally only those written since a time */
+      'POST /api/v1/partitions/changed': {
+        body: components['schemas']['ChangedRequest'];
+        response: components['schemas']['ChangedResponse'];
+      };
+      /** Lease messages from the queues of a namespace or task */
+      'GET /api/v1/pop': {
+        query: {
+          namespace?: string;
+          task?: string;
+          batch?: number;
+          partitions?: number;
+          wait?: boolean;
+          timeout?: number;
+          consumerGroup?: string;
+          subscriptionMode?: string;
+          subscriptionFrom?: string;
+          leaseSeconds?: number;
+          autoAck?: boolean;
+          conflation?: boolean;
+          autopilot?: boolean;
+          frames?: boolean;
+        };
+        response: components['schemas']['PopResponse'] | undefined;
+      };
+      /** Lease messages from any lanes of a queue */
+      'GET /api/v1/pop/queue/{queue}': {
+        path: {
+          queue: string;
+        };
+        query: {
+          batch?: number;
+          partitions?: number;
+          wait?: boolean;
+          timeout?: number;
+          consumerGroup?: string;
+          subscriptionMode?: string;
+          subscriptionFrom?: string;
+          leaseSeconds?: number;
+          autoAck?: boolean;
+          conflation?: boolean;
+          autopilot?: boolean;
+          frames?: boolean;
+        };
+        response: components['schemas']['PopResponse'] | undefined;
+      };
+      /** Acknowledge messages, and lease more from any lanes without waiting */
+      'POST /api/v1/pop/queue/{queue}': {
+        path: {
+          queue: string;
+        };
+        query: {
+          batch?: number;
+          partitions?: number;
+          wait?: boolean;
+          timeout?: number;
+          consumerGroup?: string;
+          subscriptionMode?: string;
+          subscriptionFrom?: string;
+          leaseSeconds?: number;
+          autoAck?: boolean;
+          conflation?: boolean;
+          autopilot?: boolean;
+          frames?: boolean;
+        };
+        body: components['schemas']['AckBatchRequest'];
+        response: components['schemas']['PopWithAcks'];
+      };
+      /** Lease messages from one lane */
+      'GET /api/v1/pop/queue/{queue}/partition/{partition}': {
+        path: {
+          queue: string;
+          partition: string;
+        };
+        query: {
+          batch?: number;
+          partitions?: number;
+          wait?: boolean;
+          timeout?: number;
+          consumerGroup?: string;
+          subscriptionMode?: string;
+          subscriptionFrom?: string;
+          leaseSeconds?: number;
+          autoAck?: boolean;
+          conflation?: boolean;
+          autopilot?: boolean;
+          frames?: boolean;
+        };
+        response: components['schemas']['PopResponse'] | undefined;
+      };
+      /** Acknowledge messages, and lease more from one lane without waiting */
+      'POST /api/v1/pop/queue/{queue}/partition/{partition}': {
+        path: {
+          queue: string;
+          partition: string;
+        };
+        query: {
+          batch?: number;
+          partitions?: number;
+          wait?: boolean;
+          timeout?: number;
+          consumerGroup?: string;
+          subscriptionMode?: string;
+          subscriptionFrom?: string;
+          leaseSeconds?: number;
+          autoAck?: boolean;
+          conflation?: boolean;
+          autopilot?: boolean;
+          frames?: boolean;
+        };
+        body: components['schemas']['AckBatchRequest'];
+        response: components['schemas']['PopWithAcks'];
+      };
+      /** Store messages durably */
+      'POST /api/v1/push': {
+        body: components['schemas']['PushRequest'];
+        response: components['schemas']['PushResult'][];
+      };
+      /** Get this node's view of the nodes and Raft groups */
+      'GET /api/v1/raft/status': {
+        response: components['schemas']['ClusterResponse'];
+      };
+      /** List the rates of consumer groups */
+      'GET /api/v1/resources/group-rates': {
+        query: {
+          queue?: string;
+        };
+        response: components['schemas']['GroupRates'];
+      };
+      /** List the keys of a namespace, for display */
+      'GET /api/v1/resources/kv/list': {
+        query: {
+          ns?: string;
+          prefix?: string;
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['KvRowPage'];
+      };
+      /** List the keys of a namespace, like getPrefix but with any prefix */
+      'POST /api/v1/resources/kv/list': {
+        body: components['schemas']['KvOperation'];
+        response: components['schemas']['KvRowPage'];
+      };
+      /** List the KV namespaces */
+      'GET /api/v1/resources/kv/namespaces': {
+        query: {
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['StateScopePage'];
+      };
+      /** List namespaces */
+      'GET /api/v1/resources/namespaces': {
+        response: components['schemas']['NamespaceList'];
+      };
+      /** Get totals over all lane queues */
+      'GET /api/v1/resources/overview': {
+        response: components['schemas']['Overview'];
+      };
+      /** List lanes, largest backlog first */
+      'GET /api/v1/resources/partitions': {
+        query: {
+          queue?: string;
+          limit?: number;
+        };
+        response: components['schemas']['LaneList'];
+      };
+      /** List lane queues with their counters */
+      'GET /api/v1/resources/queues': {
+        response: components['schemas']['QueueList'];
+      };
+      /** Delete a queue and its messages */
+      'DELETE /api/v1/resources/queues/{queue}': {
+        path: {
+          queue: string;
+        };
+        response: components['schemas']['DeleteQueueResponse'];
+      };
+      /** Get a queue and its lanes */
+      'GET /api/v1/resources/queues/{queue}': {
+        path: {
+          queue: string;
+        };
+        query: {
+          limit?: number;
+        };
+        response: components['schemas']['QueueDetailWithLaneCount'];
+      };
+      /** Get a lane queue's controls */
+      'GET /api/v1/resources/queues/{queue}/controls': {
+        path: {
+          queue: string;
+        };
+        response: components['schemas']['Controls'];
+      };
+      /** Change a lane queue's controls */
+      'PATCH /api/v1/resources/queues/{queue}/controls': {
+        path: {
+          queue: string;
+        };
+        body: components['schemas']['ControlsPatch'];
+        response: components['schemas']['Controls'];
+      };
+      /** Get a consumer group's backlog on a queue */
+      'GET /api/v1/resources/queues/{queue}/depth': {
+        path: {
+          queue: string;
+        };
+        query: {
+          group?: string;
+        };
+        response: components['schemas']['DepthWithLaneCount'];
+      };
+      /** Start a bulk discard; a dry run gets 200 */
+      'POST /api/v1/resources/queues/{queue}/dlq/discard': {
+        path: {
+          queue: string;
+        };
+        body: components['schemas']['TaskRequest'];
+        response: components['schemas']['DeadLetterTask'];
+      };
+      /** Start a bulk replay; a dry run gets 200 */
+      'POST /api/v1/resources/queues/{queue}/dlq/replay': {
+        path: {
+          queue: string;
+        };
+        body: components['schemas']['TaskRequest'];
+        response: components['schemas']['DeadLetterTask'];
+      };
+      /** Get a bulk task */
+      'GET /api/v1/resources/queues/{queue}/dlq/tasks/{task}': {
+        path: {
+          queue: string;
+          task: string;
+        };
+        response: components['schemas']['DeadLetterTask'];
+      };
+      /** Cancel a bulk task */
+      'POST /api/v1/resources/queues/{queue}/dlq/tasks/{task}/cancel': {
+        path: {
+          queue: string;
+          task: string;
+        };
+        response: components['schemas']['DeadLetterTask'];
+      };
+      /** List lanes with their leases and last errors */
+      'GET /api/v1/resources/queues/{queue}/lanes': {
+        path: {
+          queue: string;
+        };
+        query: {
+          search?: string;
+          consumerGroup?: string;
+          state?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['LanePage'];
+      };
+      /** Pause deliveries */
+      'POST /api/v1/resources/queues/{queue}/pause': {
+        path: {
+          queue: string;
+        };
+        response: components['schemas']['Controls'];
+      };
+      /** Delete the messages of a queue or lane */
+      'POST /api/v1/resources/queues/{queue}/purge': {
+        path: {
+          queue: string;
+        };
+        body: components['schemas']['PurgeLanesRequest'];
+        response: components['schemas']['PurgeLanesResponse'];
+      };
+      /** Resume deliveries */
+      'POST /api/v1/resources/queues/{queue}/resume': {
+        path: {
+          queue: string;
+        };
+        response: components['schemas']['Controls'];
+      };
+      /** Count the keys, permits, timers and stream rows of the cluster */
+      'GET /api/v1/resources/state': {
+        response: components['schemas']['StateTotals'];
+      };
+      /** List the stream queries */
+      'GET /api/v1/resources/streams': {
+        query: {
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['StreamQueryPage'];
+      };
+      /** Delete a stream query with its state */
+      'DELETE /api/v1/resources/streams/{name}': {
+        path: {
+          name: string;
+        };
+        response: components['schemas']['StreamDeleted'];
+      };
+      /** List tasks */
+      'GET /api/v1/resources/tasks': {
+        response: components['schemas']['TaskList'];
+      };
+      /** List the queues that have pending timers */
+      'GET /api/v1/resources/timers': {
+        query: {
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['StateScopePage'];
+      };
+      /** List this node's ports that are open without authentication */
+      'GET /api/v1/security': {
+        response: components['schemas']['SecurityResponse'];
+      };
+      /** No effect: counters are always current */
+      'POST /api/v1/stats/refresh': {
+        response: components['schemas']['RefreshResponse'];
+      };
+      /** Get dashboard statistics */
+      'GET /api/v1/status': {
+        query: {
+          from?: string;
+          to?: string;
+        };
+        response: components['schemas']['StatusFigures'];
+      };
+      /** Get throughput over time */
+      'GET /api/v1/status/analytics': {
+        query: {
+          from?: string;
+          to?: string;
+        };
+        response: components['schemas']['Analytics'];
+      };
+      /** List the status of queues */
+      'GET /api/v1/status/queues': {
+        query: {
+          limit?: number;
+        };
+        response: components['schemas']['QueueStatusList'];
+      };
+      /** Get the status of a queue */
+      'GET /api/v1/status/queues/{queue}': {
+        path: {
+          queue: string;
+        };
+        response: components['schemas']['QueueStatusWithLaneCount'];
+      };
+      /** Get the maintenance mode, which is always off */
+      'GET /api/v1/system/maintenance': {
+        response: components['schemas']['MaintenanceResponse'];
+      };
+      /** Set the maintenance mode; only false is accepted */
+      'POST /api/v1/system/maintenance': {
+        body: components['schemas']['MaintenanceRequest'];
+        response: components['schemas']['MaintenanceResponse'];
+      };
+      /** Get the pop maintenance mode, which is always off */
+      'GET /api/v1/system/maintenance/pop': {
+        response: components['schemas']['MaintenanceResponse'];
+      };
+      /** Set the pop maintenance mode; only false is accepted */
+      'POST /api/v1/system/maintenance/pop': {
+        body: components['schemas']['MaintenanceRequest'];
+        response: components['schemas']['MaintenanceResponse'];
+      };
+      /** Schedule or cancel timers atomically */
+      'POST /api/v1/timers': {
+        body: components['schemas']['TimerOperationList'];
+        response: components['schemas']['TimerResultList'];
+      };
+      /** List the pending timers of a queue */
+      'GET /api/v1/timers/{queue}': {
+        path: {
+          queue: string;
+        };
+        query: {
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['TimerRowPage'];
+      };
+      /** Cancel a timer */
+      'DELETE /api/v1/timers/{queue}/{name}': {
+        path: {
+          queue: string;
+          name: string;
+        };
+        query: {
+          txn?: string;
+        };
+        response: components['schemas']['TimerResult'];
+      };
+      /** Get a pending timer with its payload */
+      'GET /api/v1/timers/{queue}/{name}': {
+        path: {
+          queue: string;
+          name: string;
+        };
+        response: components['schemas']['TimerPeek'];
+      };
+      /** Record a trace event for a message */
+      'POST /api/v1/traces': {
+        body: components['schemas']['TraceRequest'];
+        response: components['schemas']['TraceResponse'];
+      };
+      /** List trace events by name */
+      'GET /api/v1/traces/by-name/{name}': {
+        path: {
+          name: string;
+        };
+        query: {
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['TraceList'];
+      };
+      /** List trace names */
+      'GET /api/v1/traces/names': {
+        query: {
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['TraceNameList'];
+      };
+      /** List the trace events of a message */
+      'GET /api/v1/traces/{partition}/{transaction}': {
+        path: {
+          partition: string;
+          transaction: string;
+        };
+        query: {
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['TraceList'];
+      };
+      /** Acknowledge and push atomically */
+      'POST /api/v1/transaction': {
+        body: components['schemas']['TransactionRequest'];
+        response: components['schemas']['TransactionResponse'];
+      };
+      /** Health check for clients */
+      'GET /health': {
+        response: components['schemas']['HealthResponse'];
+      };
+      /** Liveness probe */
+      'GET /livez': {
+        response: components['schemas']['HealthResponse'];
+      };
+      /** Get metrics as JSON, or as Prometheus text if Accept prefers it */
+      'GET /metrics': {
+        response: components['schemas']['MetricsReport'];
+      };
+      /** Get metrics per queue and consumer group as Prometheus text */
+      'GET /metrics/detailed': {
+        response: string;
+      };
+      /** Get metrics as Prometheus text */
+      'GET /metrics/prometheus': {
+        response: string;
+      };
+      /** Get this document */
+      'GET /openapi.json': {
+        response: {
+          [key: string]: unknown;
+        };
+      };
+      /** Readiness probe, with the reasons for not being ready */
+      'GET /readyz': {
+        response: components['schemas']['ReadyResponse'];
+      };
+      /** Readiness probe for this node alone, which passes while other partitions are down */
+      'GET /readyz/node': {
+        response: components['schemas']['ReadyResponse'];
+      };
+      /** Lease lanes that have no backlog */
+      'POST /streams/v1/claim': {
+        body: components['schemas']['StreamClaim'];
+        response: components['schemas']['StreamClaimed'];
+      };
+      /** Change state, push and acknowledge atomically */
+      'POST /streams/v1/cycle': {
+        body: components['schemas']['StreamCycle'];
+        response: components['schemas']['StreamCycleResult'];
+      };
+      /** Register a stream query; 409 if its hash differs */
+      'POST /streams/v1/queries': {
+        body: components['schemas']['StreamRegistration'];
+        response: components['schemas']['StreamRegistered'];
+      };
+      /** Read a query's state on one lane */
+      'POST /streams/v1/state/get': {
+        body: components['schemas']['StreamStateRequest'];
+        response: components['schemas']['StreamState'];
+      };
+      /** List the lanes on which a query has state, for display */
+      'GET /streams/v1/state/partitions': {
+        query: {
+          query_id?: string;
+          after?: string;
+          limit?: number;
+        };
+        response: components['schemas']['StreamLanes'];
+      };
+      /** List the lanes on which a query has state */
+      'POST /streams/v1/state/partitions': {
+        body: components['schemas']['StreamLanesRequest'];
+        response: components['schemas']['StreamLanes'];
+      };
+      /** List audit events, newest first */
+      'GET /v1/audit': {
+        query: {
+          limit?: number;
+          cursor?: string;
+          action?: string;
+          category?: string;
+          target?: string;
+          since?: string;
+        };
+        response: components['schemas']['AuditPage'];
+      };
+      /** Group dead letters of every kind by error */
+      'GET /v1/dead-letters': {
+        query: {
+          kind?: string;
+          queue?: string;
+          search?: string;
+          group?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['ErrorGroups'];
+      };
+      /** Delete dead letters of one queue or realm */
+      'POST /v1/dead-letters/discard': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        body: components['schemas']['ResolveRequest'];
+        response: components['schemas']['ResolveResponse'];
+      };
+      /** List the dead letters of one queue or realm */
+      'GET /v1/dead-letters/messages': {
+        query: {
+          kind?: string;
+          queue?: string;
+          search?: string;
+          group?: string;
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['Letters'];
+      };
+      /** Replay one dead letter, perhaps with a new payload */
+      'POST /v1/dead-letters/messages/{letter}/replay': {
+        path: {
+          letter: string;
+        };
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        body: components['schemas']['LetterReplay'];
+        response: components['schemas']['ReplayedLetter'];
+      };
+      /** Return dead letters of one queue or realm to their source */
+      'POST /v1/dead-letters/replay': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        body: components['schemas']['ResolveRequest'];
+        response: components['schemas']['ResolveResponse'];
+      };
+      /** List bulk tasks of every kind, newest first */
+      'GET /v1/dead-letters/tasks': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['BulkTasks'];
+      };
+      /** Start a bulk discard on a queue of any kind; a dry run gets 200 */
+      'POST /v1/dead-letters/tasks/discard': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        body: components['schemas']['BulkRequest'];
+        response: components['schemas']['BulkTask'];
+      };
+      /** Start a bulk replay on a queue of any kind; a dry run gets 200 */
+      'POST /v1/dead-letters/tasks/replay': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        body: components['schemas']['BulkRequest'];
+        response: components['schemas']['BulkTask'];
+      };
+      /** Get a bulk task of any kind */
+      'GET /v1/dead-letters/tasks/{task}': {
+        path: {
+          task: string;
+        };
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['BulkTask'];
+      };
+      /** Cancel a bulk task of any kind */
+      'POST /v1/dead-letters/tasks/{task}/cancel': {
+        path: {
+          task: string;
+        };
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['BulkTask'];
+      };
+      /** List API keys */
+      'GET /v1/keys': {
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['KeyPage'];
+      };
+      /** Create an API key */
+      'POST /v1/keys': {
+        body: components['schemas']['NewKey'];
+        response: components['schemas']['IssuedKey'];
+      };
+      /** Revoke an API key */
+      'DELETE /v1/keys/{key}': {
+        path: {
+          key: string;
+        };
+        response: undefined;
+      };
+      /** Dead-letter a lane's head; 409 if it is not the named message */
+      'POST /v1/lanes/dead-letter': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['HeadResult'];
+      };
+      /** Get the head of a lane with its payload */
+      'GET /v1/lanes/head': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+        };
+        response: components['schemas']['LaneHead'];
+      };
+      /** Group parked lanes by error */
+      'GET /v1/lanes/parked': {
+        query: {
+          kind?: string;
+          queue?: string;
+          search?: string;
+          group?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['ParkedGroups'];
+      };
+      /** Resume all parked lanes that match */
+      'POST /v1/lanes/parked/resume': {
+        query: {
+          kind?: string;
+          queue?: string;
+          search?: string;
+          group?: string;
+          until?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['ResumedLanes'];
+      };
+      /** End the lease on a lane's head without counting a failure */
+      'POST /v1/lanes/release': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['HeadResult'];
+      };
+      /** Resume a parked lane with fresh retries */
+      'POST /v1/lanes/resume': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['HeadResult'];
+      };
+      /** Resume a parked lane with a corrected payload; also needs the send permission */
+      'POST /v1/lanes/resume-corrected': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        body: components['schemas']['CorrectedPayload'];
+        response: components['schemas']['HeadResult'];
+      };
+      /** End the backoff of a lane's head */
+      'POST /v1/lanes/retry': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['HeadResult'];
+      };
+      /** Skip a lane's head; 409 if it is not the named message */
+      'POST /v1/lanes/skip': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          consumerGroup?: string;
+          offset?: number;
+          messageId?: string;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['HeadResult'];
+      };
+      /** List stuck lanes and blocked FIFO groups */
+      'GET /v1/lanes/stuck': {
+        query: {
+          kind?: string;
+          queue?: string;
+          state?: string;
+          search?: string;
+          group?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['StuckLanes'];
+      };
+      /** Get the caller and its permissions */
+      'GET /v1/me': {
+        response: components['schemas']['Caller'];
+      };
+      /** Delete one message of a queue of either kind */
+      'POST /v1/messages/delete': {
+        query: {
+          kind?: string;
+          queue?: string;
+          lane?: string;
+          offset?: number;
+          messageId?: string;
+          withEarlier?: boolean;
+          dryRun?: boolean;
+        };
+        response: components['schemas']['DeletedMessages'];
+      };
+      /** Get totals, recent rates and the queues that need attention */
+      'GET /v1/overview': {
+        response: components['schemas']['ClusterOverview'];
+      };
+      /** List the consumer groups of one lane queue */
+      'GET /v1/overview/groups': {
+        query: {
+          queue?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['GroupLags'];
+      };
+      /** Get the last hour of one queue or realm */
+      'GET /v1/overview/history': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['QueueHistory'];
+      };
+      /** Get the disk and memory usage of every node */
+      'GET /v1/overview/nodes': {
+        response: components['schemas']['NodeUsages'];
+      };
+      /** Search queues of every kind by name */
+      'GET /v1/overview/queues': {
+        query: {
+          kind?: string;
+          queue?: string;
+          search?: string;
+          attention?: boolean;
+          sort?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['QueueSummaries'];
+      };
+      /** List the durable subscriptions of one realm */
+      'GET /v1/overview/subscriptions': {
+        query: {
+          queue?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['RealmSubscriptions'];
+      };
+      /** List message queues */
+      'GET /v1/queues': {
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['QueuePage'];
+      };
+      /** Create a message queue; 200 if it exists with the same settings */
+      'POST /v1/queues': {
+        body: components['schemas']['QueueRequest'];
+        response: components['schemas']['Queue'];
+      };
+      /** Delete a queue and its messages */
+      'DELETE /v1/queues/{id}': {
+        path: {
+          id: string;
+        };
+        response: undefined;
+      };
+      /** Get a queue by id or by name:<name> */
+      'GET /v1/queues/{id}': {
+        path: {
+          id: string;
+        };
+        response: components['schemas']['Queue'];
+      };
+      /** Update the given settings of a queue */
+      'PATCH /v1/queues/{id}': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['QueueRequest'];
+        response: components['schemas']['Queue'];
+      };
+      /** Acknowledge and delete messages */
+      'POST /v1/queues/{id}/ack': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['ReceiptsRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** Move received messages to the dead-letter queue */
+      'POST /v1/queues/{id}/dead-letter': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['DeadLetterRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** List messages without receiving them */
+      'GET /v1/queues/{id}/messages': {
+        path: {
+          id: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+          state?: string;
+        };
+        response: components['schemas']['PeekPage'];
+      };
+      /** Send messages */
+      'POST /v1/queues/{id}/messages': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['SendRequest'];
+        response: components['schemas']['SendResponse'];
+      };
+      /** Delete a message that is not in flight */
+      'DELETE /v1/queues/{id}/messages/{message}': {
+        path: {
+          id: string;
+          message: string;
+        };
+        response: undefined;
+      };
+      /** Move a message that is not in flight to another time */
+      'PATCH /v1/queues/{id}/messages/{message}': {
+        path: {
+          id: string;
+          message: string;
+        };
+        body: components['schemas']['RescheduleRequest'];
+        response: components['schemas']['Rescheduled'];
+      };
+      /** Report failed deliveries */
+      'POST /v1/queues/{id}/nack': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['NackRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** Delete all messages of a queue */
+      'POST /v1/queues/{id}/purge': {
+        path: {
+          id: string;
+        };
+        response: components['schemas']['PurgeResponse'];
+      };
+      /** Receive messages, and optionally acknowledge earlier ones */
+      'POST /v1/queues/{id}/receive': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['ReceiveRequest'];
+        response: components['schemas']['ReceiveResponse'];
+      };
+      /** List redrives, newest first */
+      'GET /v1/queues/{id}/redrives': {
+        path: {
+          id: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['RedrivePage'];
+      };
+      /** Start moving messages out of a dead-letter queue */
+      'POST /v1/queues/{id}/redrives': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['RedriveRequest'];
+        response: components['schemas']['Redrive'];
+      };
+      /** Get the progress of a redrive */
+      'GET /v1/queues/{id}/redrives/{redrive}': {
+        path: {
+          id: string;
+          redrive: string;
+        };
+        response: components['schemas']['Redrive'];
+      };
+      /** Cancel a redrive */
+      'POST /v1/queues/{id}/redrives/{redrive}/cancel': {
+        path: {
+          id: string;
+          redrive: string;
+        };
+        response: components['schemas']['Redrive'];
+      };
+      /** Return messages without counting the receive */
+      'POST /v1/queues/{id}/release': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['ReceiptsRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** List subscriptions */
+      'GET /v1/queues/{id}/subscriptions': {
+        path: {
+          id: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['SubscriptionPage'];
+      };
+      /** Deliver a queue's messages to a URL */
+      'POST /v1/queues/{id}/subscriptions': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['SubscriptionRequest2'];
+        response: components['schemas']['Subscription'];
+      };
+      /** Delete a subscription */
+      'DELETE /v1/queues/{id}/subscriptions/{subscription}': {
+        path: {
+          id: string;
+          subscription: string;
+        };
+        response: undefined;
+      };
+      /** Get a subscription */
+      'GET /v1/queues/{id}/subscriptions/{subscription}': {
+        path: {
+          id: string;
+          subscription: string;
+        };
+        response: components['schemas']['Subscription'];
+      };
+      /** Pause or resume a subscription */
+      'PATCH /v1/queues/{id}/subscriptions/{subscription}': {
+        path: {
+          id: string;
+          subscription: string;
+        };
+        body: components['schemas']['SubscriptionPatch'];
+        response: components['schemas']['Subscription'];
+      };
+      /** End a failing subscription's pause and the backoff of its messages */
+      'POST /v1/queues/{id}/subscriptions/{subscription}/retry': {
+        path: {
+          id: string;
+          subscription: string;
+        };
+        response: components['schemas']['SubscriptionRetry'];
+      };
+      /** Change visibility timeouts */
+      'POST /v1/queues/{id}/visibility': {
+        path: {
+          id: string;
+        };
+        body: components['schemas']['VisibilityRequest'];
+        response: components['schemas']['SettleResponse'];
+      };
+      /** List the limits and usage of projects */
+      'GET /v1/quotas': {
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['QuotaList'];
+      };
+      /** Change the given limits of a project */
+      'PATCH /v1/quotas/{project}': {
+        path: {
+          project: string;
+        };
+        body: components['schemas']['QuotaPatch'];
+        response: components['schemas']['ProjectQuotas'];
+      };
+      /** Get the slot table and the leaders, as this node knows them */
+      'GET /v1/routing': {
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['Routing'];
+      };
+      /** List schedules */
+      'GET /v1/schedules': {
+        query: {
+          limit?: number;
+          cursor?: string;
+          queue?: string;
+        };
+        response: components['schemas']['SchedulePage'];
+      };
+      /** Delete a schedule */
+      'DELETE /v1/schedules/{name}': {
+        path: {
+          name: string;
+        };
+        response: undefined;
+      };
+      /** Get a schedule and its next runs */
+      'GET /v1/schedules/{name}': {
+        path: {
+          name: string;
+        };
+        response: components['schemas']['Schedule'];
+      };
+      /** Create a schedule, or replace it with 200; also needs the send permission */
+      'PUT /v1/schedules/{name}': {
+        path: {
+          name: string;
+        };
+        body: components['schemas']['ScheduleSpec'];
+        response: components['schemas']['Schedule'];
+      };
+      /** Send the schedule's message once more, now; also needs the send permission */
+      'POST /v1/schedules/{name}/run': {
+        path: {
+          name: string;
+        };
+        response: components['schemas']['ScheduleRun'];
+      };
+      /** Get the certificate that an envelope's SigningCertURL names, as PEM */
+      'GET /v1/signing-certificates/{certificate}': {
+        path: {
+          certificate: string;
+        };
+        response: string;
+      };
+      /** List topics */
+      'GET /v1/topics': {
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['TopicPage'];
+      };
+      /** Create a topic; 200 if it exists with the given settings */
+      'POST /v1/topics': {
+        body: components['schemas']['TopicRequest'];
+        response: components['schemas']['Topic'];
+      };
+      /** Delete a topic, its subscriptions and their backlogs */
+      'DELETE /v1/topics/{topic}': {
+        path: {
+          topic: string;
+        };
+        response: undefined;
+      };
+      /** Get a topic */
+      'GET /v1/topics/{topic}': {
+        path: {
+          topic: string;
+        };
+        response: components['schemas']['Topic'];
+      };
+      /** Update the given settings of a topic */
+      'PATCH /v1/topics/{topic}': {
+        path: {
+          topic: string;
+        };
+        body: components['schemas']['TopicRequest'];
+        response: components['schemas']['Topic'];
+      };
+      /** Publish messages */
+      'POST /v1/topics/{topic}/messages': {
+        path: {
+          topic: string;
+        };
+        body: components['schemas']['PublishRequest'];
+        response: components['schemas']['SendResponse'];
+      };
+      /** List a topic's subscriptions */
+      'GET /v1/topics/{topic}/subscriptions': {
+        path: {
+          topic: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+        };
+        response: components['schemas']['TopicSubscriptionPage'];
+      };
+      /** Subscribe a queue or a URL; 200 if it is subscribed with the given settings */
+      'POST /v1/topics/{topic}/subscriptions': {
+        path: {
+          topic: string;
+        };
+        body: components['schemas']['TopicSubscriptionRequest'];
+        response: components['schemas']['TopicSubscription'];
+      };
+      /** Delete a topic's subscription and its backlog */
+      'DELETE /v1/topics/{topic}/subscriptions/{subscription}': {
+        path: {
+          topic: string;
+          subscription: string;
+        };
+        response: undefined;
+      };
+      /** Get a topic's subscription */
+      'GET /v1/topics/{topic}/subscriptions/{subscription}': {
+        path: {
+          topic: string;
+          subscription: string;
+        };
+        response: components['schemas']['TopicSubscription'];
+      };
+      /** Update the given settings of a topic's subscription */
+      'PATCH /v1/topics/{topic}/subscriptions/{subscription}': {
+        path: {
+          topic: string;
+          subscription: string;
+        };
+        body: components['schemas']['TopicSubscriptionRequest'];
+        response: components['schemas']['TopicSubscription'];
+      };
+    };
   };
-  'POST /api/v1/ack/batch': { body: AckBatch; response: AckResult[] };
-  'POST /api/v1/lease/{lease}/extend': { body: { seconds: number }; response: { renewed: number } };
-  'POST /api/v1/transaction': {
-    body: { operations: Operation[]; kv: KvOperation[]; timers: TimerOperation[] };
-    response: TransactionResponse;
-  };
-  'POST /api/v1/configure': { body: { queue: string; mode: 'merge'; options: LaneOptions }; response: unknown };
-  'PATCH /api/v1/resources/queues/{queue}/controls': { body: { retryBackoffMs: number }; response: unknown };
-  'GET /api/v1/resources/queues/{queue}': { response: LaneQueueInfo };
-  'GET /api/v1/consumer-groups/{group}/queues/{queue}/rate': { response: { rate?: Rate | null } };
-  'PUT /api/v1/consumer-groups/{group}/queues/{queue}/rate': { body: Rate; response: unknown };
-  'DELETE /api/v1/consumer-groups/{group}/queues/{queue}/rate': { response: unknown };
-
-  'POST /api/v1/kv': { body: { operations: KvOperation[] }; response: { results: KvResult[] } };
-  'POST /api/v1/resources/kv/list': { body: PageQuery & { ns: string; prefix: string }; response: Page<KvRow> };
-  'POST /api/v1/locks': { body: { operations: LockOperation[] }; response: { results: LockResult[] } };
-  'POST /api/v1/timers': {
-    body: { operations: TimerOperation[] };
-    response: { results: { ok?: boolean; messageId?: string | null }[] };
-  };
-  'GET /api/v1/timers/{queue}': { query: PageQuery; response: Page<Partial<TimerRow>> };
-  'GET /api/v1/timers/{queue}/{name}': { response: Partial<TimerRow> };
-
-  'POST /v1/queues': { body: QueueSettings & { name: string; type: MessageQueueInfo['type'] }; response: unknown };
-  'GET /v1/queues/{id}': { response: MessageQueueInfo };
-  'PATCH /v1/queues/{id}': { body: QueueSettings; response: unknown };
-  'POST /v1/queues/{id}/messages': { body: { messages: SendMessage[] }; response: { messages: SendResult[] } };
-  'DELETE /v1/queues/{id}/messages/{message}': { response: unknown };
-  'PATCH /v1/queues/{id}/messages/{message}': { body: Due; response: { deliverAt: string } };
-  'POST /v1/queues/{id}/receive': {
-    body: ReceiveRequest;
-    response: { messages: ReceivedMessage[]; acks?: SettleResult[] };
-  };
-  'POST /v1/queues/{id}/ack': { body: { receipts: string[] }; response: SettleResponse };
-  'POST /v1/queues/{id}/release': { body: { receipts: string[] }; response: SettleResponse };
-  'POST /v1/queues/{id}/nack': { body: { receipts: Nack[] }; response: SettleResponse };
-  'POST /v1/queues/{id}/dead-letter': { body: { receipts: Omit<Nack, 'delay'>[] }; response: SettleResponse };
-  'POST /v1/queues/{id}/visibility': {
-    body: { receipts: { receipt: string; visibilityTimeout: number }[] };
-    response: SettleResponse;
-  };
-
-  'GET /v1/schedules': { query: CursorQuery; response: { schedules: ScheduleInfo[]; nextCursor?: string | null } };
-  'GET /v1/schedules/{name}': { response: ScheduleInfo };
-  'PUT /v1/schedules/{name}': { body: ScheduleSpec; response: ScheduleInfo };
-  'DELETE /v1/schedules/{name}': { response: unknown };
-  'POST /v1/schedules/{name}/run': { response: { messageId: string; duplicate?: boolean } };
-
-  'POST /v1/topics': { body: { name: string; contentBasedDeduplication?: boolean }; response: unknown };
-  'GET /v1/topics': { query: CursorQuery; response: { topics: TopicInfo[]; nextCursor?: string | null } };
-  'GET /v1/topics/{topic}': { response: TopicInfo };
-  'PATCH /v1/topics/{topic}': { body: { contentBasedDeduplication?: boolean }; response: unknown };
-  'DELETE /v1/topics/{topic}': { response: unknown };
-  'POST /v1/topics/{topic}/messages': { body: { messages: PublishMessage[] }; response: { messages: SendResult[] } };
-  'POST /v1/topics/{topic}/subscriptions': { body: SubscribeOptions; response: { id: string } };
-  'GET /v1/topics/{topic}/subscriptions': {
-    query: CursorQuery;
-    response: { subscriptions: SubscriptionInfo[]; nextCursor?: string | null };
-  };
-  'DELETE /v1/topics/{topic}/subscriptions/{subscription}': { response: unknown };
-
-  'GET /v1/dead-letters/messages': {
-    query: QueueQuery & CursorQuery;
-    response: { messages: Letter[]; nextCursor?: string | null };
-  };
-  'POST /v1/dead-letters/messages/{letter}/replay': {
-    query: QueueQuery;
-    body: { onlyFailedGroup?: boolean };
-    response: unknown;
-  };
-  'POST /v1/dead-letters/tasks/replay': {
-    query: QueueQuery;
-    body: { origin?: string; onlyFailedGroup?: boolean };
-    response: Task;
-  };
-  'GET /v1/dead-letters/tasks/{task}': { response: Task };
+  responses: never;
+  parameters: never;
+  requestBodies: never;
+  headers: never;
+  pathItems: never;
 }
-
-interface QueueQuery {
-  kind: QueueKind;
-  queue: string;
-}
-
-export interface CursorQuery {
-  limit: number;
-  cursor?: string;
-}
-
-export interface Routing {
-  node: number;
-  slots: number[];
-  leaders: (number | null)[];
-  queue?: { seed: string; slot?: number | null } | null;
-}
-
-export interface PushItem {
-  queue: string;
-  partition?: string;
-  payload: unknown;
-  transactionId: string;
-}
-
-export interface PushResult {
-  message_id: string;
-  status: 'queued' | 'duplicate' | 'error';
-  error?: string | null;
-  code?: string | null;
-}
-
-export interface PopQuery {
-  consumerGroup: string;
-  subscriptionMode: 'all' | 'new';
-  partitions: number;
-  leaseSeconds: number;
-  batch?: number;
-  wait?: boolean;
-  timeout?: number;
-}
-
-export interface PoppedMessage {
-  id: string;
-  transactionId: string;
-  data: unknown;
-  partition: string;
-  partitionId: string;
-  leaseId: string;
-  consumerGroup: string;
-  deliveryAttempt: number;
-  /** Only if the node has tracing on. */
-  traceparent?: string | null;
-}
-
-export interface Ack {
-  transactionId: string;
-  partitionId: string;
-  leaseId: string;
-  consumerGroup: string;
-  status: string;
-  error?: string;
-}
-
-interface AckBatch {
-  acknowledgments: Ack[];
-}
-
-export interface AckResult {
-  success: boolean;
-  error?: string | null;
-}
-
-export type Operation = ({ type: 'ack' } & Ack) | ({ type: 'push' } & PushItem);
-
-export interface TransactionResponse {
-  success: boolean;
-  reason?: string | null;
-  error?: string | null;
-  failedIndex?: number;
-  kvReason?: string;
-  value?: unknown;
-  version?: number;
-}
-
-interface PageQuery {
-  after?: string;
-  limit?: number;
-}
-
-export interface Page<Row> {
-  rows: Row[];
-  nextAfter?: string | null;
-}
-
-export interface KvOperation {
-  op: string;
-  ns: string;
-  key?: string;
-  keys?: string[];
-  ttlSeconds?: number;
-  expect?: number;
-  required?: boolean;
-}
-
-export interface KvResult {
-  applied?: boolean | null;
-  reason?: string | null;
-  value?: unknown;
-  version?: number | null;
-  rows?: KvRow[] | null;
-  missing?: string[] | null;
-  truncated?: boolean | null;
-}
-
-export interface KvRow {
-  key: string;
-  value?: unknown;
-  version: number;
-  expiresAt?: string | null;
-}
-
-export interface LockOperation {
-  op: string;
-  name: string;
-  owner?: string;
-  ttlSeconds?: number;
-  limit?: number;
-  slot?: number;
-  token?: number;
-}
-
-export interface LockResult {
-  acquired?: boolean | null;
-  renewed?: boolean | null;
-  released?: boolean | null;
-  slot?: number | null;
-  token?: number | null;
-  guard?: { op: string; ns: string; key: string } | null;
-}
-
-export interface TimerOperation {
-  op: string;
-  queue: string;
-  timerKey: string;
-  partition?: string;
-  delayMs?: number;
-  txn?: string;
-  payload?: string;
-}
-
-export interface TimerRow {
-  timerKey: string;
-  partition: string;
-  deliverAt: string;
-  messageId: string;
-  payload?: string | null;
-}
-
-interface LaneOptions {
-  retryLimit?: number;
-  dedupWindowSeconds?: number;
-  retentionEnabled?: boolean;
-  completedRetentionSeconds?: number;
-}
-
-/** The broker's description of a lane queue. It has further fields, which `/openapi.json` lists. */
-export interface LaneQueueInfo {
-  name: string;
-  options: Required<LaneOptions>;
-  /** The lanes. */
-  partitions: { name: string }[];
-  /** `pending` follows the slowest group. */
-  totals: { total: number; pending: number; processing: number; completed: number; deadLetter: number };
-  retainedBytes: number;
-}
-
-export interface QueueSettings {
-  retention?: number;
-  contentBasedDeduplication?: boolean;
-  redrive?: { deadLetterQueue: string; maxReceiveCount: number };
-  retry?: { delay: number; backoff: 'exponential' };
-  limits?: Limits | null;
-  deadLetterOnExpiry?: boolean;
-  encryptionEnabled?: boolean;
-}
-
-export interface Rate {
-  count: number;
-  /** In seconds. */
-  per: number;
-}
-
-export interface KeyLimits {
-  rate?: Rate | null;
-  maxInFlight?: number | null;
-}
-
-export interface Limits extends KeyLimits {
-  perKey?: KeyLimits | null;
-}
-
-/** The broker's description of a message queue. It has further fields, which `/openapi.json` lists. */
-export interface MessageQueueInfo {
-  name: string;
-  type: 'standard' | 'fifo';
-  paused: boolean;
-  /** In seconds. */
-  retention: number;
-  /** `deadLetterQueue` is an id. */
-  redrive?: { deadLetterQueue: string; maxReceiveCount: number } | null;
-  /** Null while a partition is down. */
-  approximate?: {
-    visible: number;
-    inFlight: number;
-    delayed: number;
-    deadLettered: number;
-    oldestVisibleAgeMs: number;
-  } | null;
-  limits?: Limits | null;
-  /** Null while a partition is down. `throttledBy` names the limits that hold messages back now. */
-  jobs?: {
-    scheduled: number;
-    expired: number;
-    priorities: { priority: number; visible: number; inFlight: number }[];
-    throttledBy: string[];
-  } | null;
-}
-
-export interface Due {
-  delay?: number;
-  deliverAt?: string;
-}
-
-interface JobMessage {
-  body: string;
-  attributes?: Record<string, string>;
-  groupId?: string;
-  priority?: number;
-  uniqueKey?: string;
-  ttl?: number;
-}
-
-export interface SendMessage extends JobMessage, Due {
-  dedupId?: string;
-  onDuplicate?: 'ignore' | 'replace';
-}
-
-export interface ScheduleSpec {
-  queue: string;
-  lane?: string;
-  cron?: string;
-  every?: number;
-  timeZone?: string;
-  missed?: 'latest' | 'all' | 'none';
-  paused?: boolean;
-  message: JobMessage;
-}
-
-/** The broker's description of a schedule, with times in RFC 3339. It has further fields, which `/openapi.json` lists. */
-export interface ScheduleInfo {
-  name: string;
-  queue: string;
-  paused?: boolean | null;
-  nextRuns?: string[];
-  lastRunAt?: string | null;
-  lastError?: string | null;
-}
-
-/** The broker's description of a topic. It has further fields, which `/openapi.json` lists. */
-export interface TopicInfo {
-  name: string;
-  type: 'standard' | 'fifo';
-  subscriptions: number;
-}
-
-export interface PublishMessage {
-  body: string;
-  attributes?: Record<string, string>;
-  subject?: string;
-  groupId?: string;
-  dedupId?: string;
-}
-
-/** It needs `queue` or `url`. */
-export interface SubscribeOptions {
-  /** The name of a message queue. */
-  queue?: string;
-  url?: string;
-  /** Delivers the message itself instead of a JSON envelope. */
-  raw?: boolean;
-  /** A filter policy, as in Amazon SNS. */
-  filter?: Record<string, unknown>;
-  /** The default is `attributes`. */
-  filterScope?: 'attributes' | 'body';
-  /** The queue that gets undeliverable messages. Without one they are dropped. */
-  deadLetterQueue?: string;
-}
-
-/** The broker's description of a topic's subscription. It has further fields, which `/openapi.json` lists. */
-export interface SubscriptionInfo {
-  id: string;
-  queue?: string | null;
-  url?: string | null;
-  backlog?: number | null;
-  lastError?: string | null;
-}
-
-interface ErrorDetail {
-  code: string;
-  message: string;
-  retryable: boolean;
-}
-
-export interface SendResult {
-  messageId?: string | null;
-  duplicate?: boolean | null;
-  error?: ErrorDetail | null;
-}
-
-interface ReceiveRequest {
-  maxMessages: number;
-  waitTime: number;
-  visibilityTimeout: number;
-  ack?: string[];
-}
-
-export interface ReceivedMessage {
-  messageId: string;
-  body: string;
-  attributes: Record<string, string>;
-  receiveCount: number;
-  groupId?: string | null;
-  receipt: string;
-}
-
-export interface Nack {
-  receipt: string;
-  error: string;
-  delay?: number;
-}
-
-export interface SettleResponse {
-  results: SettleResult[];
-}
-
-export interface SettleResult {
-  ok: boolean;
-  error?: ErrorDetail | null;
-}
-
-export interface Letter {
-  id: string;
-  orderingKey?: string | null;
-  origin: string;
-  error: string;
-  attempts: number;
-  failedAt: string;
-  preview: string;
-  payloadBytes: number;
-}
-
-interface Task {
-  id?: string | null;
-  status: string;
-  processed: number;
-  failure?: string | null;
-}
+export type AckBatchRequest = components['schemas']['AckBatchRequest'];
+export type AckRequest = components['schemas']['AckRequest'];
+export type AckResult = components['schemas']['AckResult'];
+export type Analytics = components['schemas']['Analytics'];
+export type ApiKey = components['schemas']['ApiKey'];
+export type AttentionReason = components['schemas']['AttentionReason'];
+export type AuditEvent = components['schemas']['AuditEvent'];
+export type AuditList = components['schemas']['AuditList'];
+export type AuditPage = components['schemas']['AuditPage'];
+export type Backoff = components['schemas']['Backoff'];
+export type BulkRequest = components['schemas']['BulkRequest'];
+export type BulkTask = components['schemas']['BulkTask'];
+export type BulkTasks = components['schemas']['BulkTasks'];
+export type BusStatus = components['schemas']['BusStatus'];
+export type BusyLaneRow = components['schemas']['BusyLaneRow'];
+export type Caller = components['schemas']['Caller'];
+export type CancelRequest = components['schemas']['CancelRequest'];
+export type ChangedEntry = components['schemas']['ChangedEntry'];
+export type ChangedLane = components['schemas']['ChangedLane'];
+export type ChangedLanes = components['schemas']['ChangedLanes'];
+export type ChangedRequest = components['schemas']['ChangedRequest'];
+export type ChangedResponse = components['schemas']['ChangedResponse'];
+export type ClusterChangeRequest = components['schemas']['ClusterChangeRequest'];
+export type ClusterChangeResponse = components['schemas']['ClusterChangeResponse'];
+export type ClusterGroup = components['schemas']['ClusterGroup'];
+export type ClusterMember = components['schemas']['ClusterMember'];
+export type ClusterNode = components['schemas']['ClusterNode'];
+export type ClusterOperation = components['schemas']['ClusterOperation'];
+export type ClusterOperations = components['schemas']['ClusterOperations'];
+export type ClusterOverview = components['schemas']['ClusterOverview'];
+export type ClusterResponse = components['schemas']['ClusterResponse'];
+export type ConfigureRequest = components['schemas']['ConfigureRequest'];
+export type ConfigureResponse = components['schemas']['ConfigureResponse'];
+export type ConsumerGroup = components['schemas']['ConsumerGroup'];
+export type Controls = components['schemas']['Controls'];
+export type ControlsPatch = components['schemas']['ControlsPatch'];
+export type CorrectedPayload = components['schemas']['CorrectedPayload'];
+export type CpuMetrics = components['schemas']['CpuMetrics'];
+export type CreateKey = components['schemas']['CreateKey'];
+export type CreatedKey = components['schemas']['CreatedKey'];
+export type DeadLetterFigures = components['schemas']['DeadLetterFigures'];
+export type DeadLetterList = components['schemas']['DeadLetterList'];
+export type DeadLetterRequest = components['schemas']['DeadLetterRequest'];
+export type DeadLetterRow = components['schemas']['DeadLetterRow'];
+export type DeadLetterTask = components['schemas']['DeadLetterTask'];
+export type DeadLetterTasks = components['schemas']['DeadLetterTasks'];
+export type DedupScope = components['schemas']['DedupScope'];
+export type DeleteDeadLettersResponse = components['schemas']['DeleteDeadLettersResponse'];
+export type DeleteGroupResponse = components['schemas']['DeleteGroupResponse'];
+export type DeleteQueueResponse = components['schemas']['DeleteQueueResponse'];
+export type DeletedMessages = components['schemas']['DeletedMessages'];
+export type DeliveryMode = components['schemas']['DeliveryMode'];
+export type DepthWithLaneCount = components['schemas']['DepthWithLaneCount'];
+export type DigestResponse = components['schemas']['DigestResponse'];
+export type ErrorBody = components['schemas']['ErrorBody'];
+export type ErrorDetail = components['schemas']['ErrorDetail'];
+export type ErrorFigures = components['schemas']['ErrorFigures'];
+export type ErrorGroup = components['schemas']['ErrorGroup'];
+export type ErrorGroups = components['schemas']['ErrorGroups'];
+export type ErrorResponse = components['schemas']['ErrorResponse'];
+export type EventDetails = components['schemas']['EventDetails'];
+export type ExtendRequest = components['schemas']['ExtendRequest'];
+export type ExtendResponse = components['schemas']['ExtendResponse'];
+export type FeaturesResponse = components['schemas']['FeaturesResponse'];
+export type FetchEntry = components['schemas']['FetchEntry'];
+export type FetchRequest = components['schemas']['FetchRequest'];
+export type FetchResponse = components['schemas']['FetchResponse'];
+export type FetchedEntry = components['schemas']['FetchedEntry'];
+export type FetchedRecord = components['schemas']['FetchedRecord'];
+export type FilterScope = components['schemas']['FilterScope'];
+export type FinalizeResponse = components['schemas']['FinalizeResponse'];
+export type GroupDigest = components['schemas']['GroupDigest'];
+export type GroupLag = components['schemas']['GroupLag'];
+export type GroupLags = components['schemas']['GroupLags'];
+export type GroupOnLane = components['schemas']['GroupOnLane'];
+export type GroupOnQueue = components['schemas']['GroupOnQueue'];
+export type GroupRate = components['schemas']['GroupRate'];
+export type GroupRates = components['schemas']['GroupRates'];
+export type GroupRow = components['schemas']['GroupRow'];
+export type GroupStatus = components['schemas']['GroupStatus'];
+export type GrowRequest = components['schemas']['GrowRequest'];
+export type GrowthResponse = components['schemas']['GrowthResponse'];
+export type HeadResult = components['schemas']['HeadResult'];
+export type HealthResponse = components['schemas']['HealthResponse'];
+export type HistogramMetrics = components['schemas']['HistogramMetrics'];
+export type HistoryPoint = components['schemas']['HistoryPoint'];
+export type HttpStatus = components['schemas']['HttpStatus'];
+export type IssuedKey = components['schemas']['IssuedKey'];
+export type JobCounts = components['schemas']['JobCounts'];
+export type KeyDetails = components['schemas']['KeyDetails'];
+export type KeyLimits = components['schemas']['KeyLimits'];
+export type KeyList = components['schemas']['KeyList'];
+export type KeyPage = components['schemas']['KeyPage'];
+export type KvOperation = components['schemas']['KvOperation'];
+export type KvOperationList = components['schemas']['KvOperationList'];
+export type KvResult = components['schemas']['KvResult'];
+export type KvResultList = components['schemas']['KvResultList'];
+export type KvRow = components['schemas']['KvRow'];
+export type KvRowPage = components['schemas']['KvRowPage'];
+export type Lag = components['schemas']['Lag'];
+export type LaggingRow = components['schemas']['LaggingRow'];
+export type LaneCursor = components['schemas']['LaneCursor'];
+export type LaneDepth = components['schemas']['LaneDepth'];
+export type LaneHead = components['schemas']['LaneHead'];
+export type LaneLease = components['schemas']['LaneLease'];
+export type LaneList = components['schemas']['LaneList'];
+export type LaneMessage = components['schemas']['LaneMessage'];
+export type LanePage = components['schemas']['LanePage'];
+export type LaneReport = components['schemas']['LaneReport'];
+export type LaneRow = components['schemas']['LaneRow'];
+export type LaneStats = components['schemas']['LaneStats'];
+export type LeaseFigures = components['schemas']['LeaseFigures'];
+export type Letter = components['schemas']['Letter'];
+export type LetterReplay = components['schemas']['LetterReplay'];
+export type Letters = components['schemas']['Letters'];
+export type LockGuard = components['schemas']['LockGuard'];
+export type LockHolder = components['schemas']['LockHolder'];
+export type LockOperation = components['schemas']['LockOperation'];
+export type LockOperationList = components['schemas']['LockOperationList'];
+export type LockResult = components['schemas']['LockResult'];
+export type LockResultList = components['schemas']['LockResultList'];
+export type MaintenanceRequest = components['schemas']['MaintenanceRequest'];
+export type MaintenanceResponse = components['schemas']['MaintenanceResponse'];
+export type MemoryMetrics = components['schemas']['MemoryMetrics'];
+export type Message = components['schemas']['Message'];
+export type MessageCounts = components['schemas']['MessageCounts'];
+export type MessageDetail = components['schemas']['MessageDetail'];
+export type MessageList = components['schemas']['MessageList'];
+export type MessageMetrics = components['schemas']['MessageMetrics'];
+export type MessageRow = components['schemas']['MessageRow'];
+export type MessageState = components['schemas']['MessageState'];
+export type MetricsReport = components['schemas']['MetricsReport'];
+export type Missed = components['schemas']['Missed'];
+export type Nack = components['schemas']['Nack'];
+export type NackRequest = components['schemas']['NackRequest'];
+export type NamespaceList = components['schemas']['NamespaceList'];
+export type NamespaceRow = components['schemas']['NamespaceRow'];
+export type NewKey = components['schemas']['NewKey'];
+export type NodeFeatures = components['schemas']['NodeFeatures'];
+export type NodeUsage = components['schemas']['NodeUsage'];
+export type NodeUsages = components['schemas']['NodeUsages'];
+export type OnDuplicate = components['schemas']['OnDuplicate'];
+export type OnExhausted = components['schemas']['OnExhausted'];
+export type OnExpired = components['schemas']['OnExpired'];
+export type Overview = components['schemas']['Overview'];
+export type Pagination = components['schemas']['Pagination'];
+export type ParkedGroups = components['schemas']['ParkedGroups'];
+export type PartitionSplit = components['schemas']['PartitionSplit'];
+export type PeekPage = components['schemas']['PeekPage'];
+export type PeekedMessage = components['schemas']['PeekedMessage'];
+export type PlacementMove = components['schemas']['PlacementMove'];
+export type PlacementNode = components['schemas']['PlacementNode'];
+export type PlacementPartition = components['schemas']['PlacementPartition'];
+export type PlacementRequest = components['schemas']['PlacementRequest'];
+export type PlacementResponse = components['schemas']['PlacementResponse'];
+export type PopResponse = components['schemas']['PopResponse'];
+export type PopWithAcks = components['schemas']['PopWithAcks'];
+export type Position = components['schemas']['Position'];
+export type PriorityCounts = components['schemas']['PriorityCounts'];
+export type ProjectQuotas = components['schemas']['ProjectQuotas'];
+export type PublishMessage = components['schemas']['PublishMessage'];
+export type PublishRequest = components['schemas']['PublishRequest'];
+export type PurgeDeadLettersResponse = components['schemas']['PurgeDeadLettersResponse'];
+export type PurgeLanesRequest = components['schemas']['PurgeLanesRequest'];
+export type PurgeLanesResponse = components['schemas']['PurgeLanesResponse'];
+export type PurgeResponse = components['schemas']['PurgeResponse'];
+export type PushItem = components['schemas']['PushItem'];
+export type PushRequest = components['schemas']['PushRequest'];
+export type PushResult = components['schemas']['PushResult'];
+export type PushStatus = components['schemas']['PushStatus'];
+export type Queue = components['schemas']['Queue'];
+export type QueueCounts = components['schemas']['QueueCounts'];
+export type QueueDetailWithLaneCount = components['schemas']['QueueDetailWithLaneCount'];
+export type QueueFigures = components['schemas']['QueueFigures'];
+export type QueueHead = components['schemas']['QueueHead'];
+export type QueueHistory = components['schemas']['QueueHistory'];
+export type QueueLimits = components['schemas']['QueueLimits'];
+export type QueueList = components['schemas']['QueueList'];
+export type QueueOptions = components['schemas']['QueueOptions'];
+export type QueueOptionsPatch = components['schemas']['QueueOptionsPatch'];
+export type QueuePage = components['schemas']['QueuePage'];
+export type QueueRequest = components['schemas']['QueueRequest'];
+export type QueueRouting = components['schemas']['QueueRouting'];
+export type QueueRow = components['schemas']['QueueRow'];
+export type QueueStatusList = components['schemas']['QueueStatusList'];
+export type QueueStatusWithLaneCount = components['schemas']['QueueStatusWithLaneCount'];
+export type QueueSummaries = components['schemas']['QueueSummaries'];
+export type QueueSummary = components['schemas']['QueueSummary'];
+export type QueueTotals = components['schemas']['QueueTotals'];
+export type QueueType = components['schemas']['QueueType'];
+export type QuotaList = components['schemas']['QuotaList'];
+export type QuotaPatch = components['schemas']['QuotaPatch'];
+export type QuotaUsage = components['schemas']['QuotaUsage'];
+export type Rate = components['schemas']['Rate'];
+export type ReadyResponse = components['schemas']['ReadyResponse'];
+export type RealmSubscription = components['schemas']['RealmSubscription'];
+export type RealmSubscriptions = components['schemas']['RealmSubscriptions'];
+export type ReceiptsRequest = components['schemas']['ReceiptsRequest'];
+export type ReceiveRequest = components['schemas']['ReceiveRequest'];
+export type ReceiveResponse = components['schemas']['ReceiveResponse'];
+export type ReceivedMessage = components['schemas']['ReceivedMessage'];
+export type RecoverRequest = components['schemas']['RecoverRequest'];
+export type RecoverResponse = components['schemas']['RecoverResponse'];
+export type RecoveredGroup = components['schemas']['RecoveredGroup'];
+export type RecoverySource = components['schemas']['RecoverySource'];
+export type Redrive = components['schemas']['Redrive'];
+export type RedrivePage = components['schemas']['RedrivePage'];
+export type RedrivePolicy = components['schemas']['RedrivePolicy'];
+export type RedriveRequest = components['schemas']['RedriveRequest'];
+export type RedriveStatus = components['schemas']['RedriveStatus'];
+export type RefreshResponse = components['schemas']['RefreshResponse'];
+export type Rejection = components['schemas']['Rejection'];
+export type ReplayDestination = components['schemas']['ReplayDestination'];
+export type ReplayResponse = components['schemas']['ReplayResponse'];
+export type ReplayedAs = components['schemas']['ReplayedAs'];
+export type ReplayedLetter = components['schemas']['ReplayedLetter'];
+export type RequestMetrics = components['schemas']['RequestMetrics'];
+export type RescheduleRequest = components['schemas']['RescheduleRequest'];
+export type Rescheduled = components['schemas']['Rescheduled'];
+export type ResolveRequest = components['schemas']['ResolveRequest'];
+export type ResolveResponse = components['schemas']['ResolveResponse'];
+export type ResumedLanes = components['schemas']['ResumedLanes'];
+export type RetryPolicy = components['schemas']['RetryPolicy'];
+export type Routing = components['schemas']['Routing'];
+export type Schedule = components['schemas']['Schedule'];
+export type ScheduleMessage = components['schemas']['ScheduleMessage'];
+export type SchedulePage = components['schemas']['SchedulePage'];
+export type ScheduleRun = components['schemas']['ScheduleRun'];
+export type ScheduleSpec = components['schemas']['ScheduleSpec'];
+export type SecurityResponse = components['schemas']['SecurityResponse'];
+export type SecurityWarning = components['schemas']['SecurityWarning'];
+export type SeekRequest = components['schemas']['SeekRequest'];
+export type SeekResponse = components['schemas']['SeekResponse'];
+export type SegmentCounts = components['schemas']['SegmentCounts'];
+export type SegmentPlace = components['schemas']['SegmentPlace'];
+export type SendMessage = components['schemas']['SendMessage'];
+export type SendRequest = components['schemas']['SendRequest'];
+export type SendResponse = components['schemas']['SendResponse'];
+export type SendResult = components['schemas']['SendResult'];
+export type SettleResponse = components['schemas']['SettleResponse'];
+export type SettleResult = components['schemas']['SettleResult'];
+export type SplitState = components['schemas']['SplitState'];
+export type Spread = components['schemas']['Spread'];
+export type StateOperationResult = components['schemas']['StateOperationResult'];
+export type StateScope = components['schemas']['StateScope'];
+export type StateScopePage = components['schemas']['StateScopePage'];
+export type StateTotals = components['schemas']['StateTotals'];
+export type StatusFigures = components['schemas']['StatusFigures'];
+export type StatusResponse = components['schemas']['StatusResponse'];
+export type StorageStatus = components['schemas']['StorageStatus'];
+export type StreamAck = components['schemas']['StreamAck'];
+export type StreamAcked = components['schemas']['StreamAcked'];
+export type StreamClaim = components['schemas']['StreamClaim'];
+export type StreamClaimed = components['schemas']['StreamClaimed'];
+export type StreamClaimedLane = components['schemas']['StreamClaimedLane'];
+export type StreamCycle = components['schemas']['StreamCycle'];
+export type StreamCycleResult = components['schemas']['StreamCycleResult'];
+export type StreamDeleted = components['schemas']['StreamDeleted'];
+export type StreamLane = components['schemas']['StreamLane'];
+export type StreamLanes = components['schemas']['StreamLanes'];
+export type StreamLanesRequest = components['schemas']['StreamLanesRequest'];
+export type StreamPushed = components['schemas']['StreamPushed'];
+export type StreamQuery = components['schemas']['StreamQuery'];
+export type StreamQueryPage = components['schemas']['StreamQueryPage'];
+export type StreamRegistered = components['schemas']['StreamRegistered'];
+export type StreamRegistration = components['schemas']['StreamRegistration'];
+export type StreamState = components['schemas']['StreamState'];
+export type StreamStateOp = components['schemas']['StreamStateOp'];
+export type StreamStateRequest = components['schemas']['StreamStateRequest'];
+export type StreamStateRow = components['schemas']['StreamStateRow'];
+export type StuckLane = components['schemas']['StuckLane'];
+export type StuckLanes = components['schemas']['StuckLanes'];
+export type Subscription = components['schemas']['Subscription'];
+export type SubscriptionPage = components['schemas']['SubscriptionPage'];
+export type SubscriptionPatch = components['schemas']['SubscriptionPatch'];
+export type SubscriptionRequest = components['schemas']['SubscriptionRequest'];
+export type SubscriptionRequest2 = components['schemas']['SubscriptionRequest2'];
+export type SubscriptionResponse = components['schemas']['SubscriptionResponse'];
+export type SubscriptionRetry = components['schemas']['SubscriptionRetry'];
+export type SubscriptionState = components['schemas']['SubscriptionState'];
+export type SystemFigures = components['schemas']['SystemFigures'];
+export type SystemMetrics = components['schemas']['SystemMetrics'];
+export type SystemPoint = components['schemas']['SystemPoint'];
+export type TaskAction = components['schemas']['TaskAction'];
+export type TaskList = components['schemas']['TaskList'];
+export type TaskRequest = components['schemas']['TaskRequest'];
+export type TaskRow = components['schemas']['TaskRow'];
+export type ThroughputPoint = components['schemas']['ThroughputPoint'];
+export type TimeRange = components['schemas']['TimeRange'];
+export type TimelinePoint = components['schemas']['TimelinePoint'];
+export type TimerOperation = components['schemas']['TimerOperation'];
+export type TimerOperationList = components['schemas']['TimerOperationList'];
+export type TimerPeek = components['schemas']['TimerPeek'];
+export type TimerResult = components['schemas']['TimerResult'];
+export type TimerResultList = components['schemas']['TimerResultList'];
+export type TimerRow = components['schemas']['TimerRow'];
+export type TimerRowPage = components['schemas']['TimerRowPage'];
+export type Topic = components['schemas']['Topic'];
+export type TopicDedupScope = components['schemas']['TopicDedupScope'];
+export type TopicPage = components['schemas']['TopicPage'];
+export type TopicRequest = components['schemas']['TopicRequest'];
+export type TopicRetryPolicy = components['schemas']['TopicRetryPolicy'];
+export type TopicSubscription = components['schemas']['TopicSubscription'];
+export type TopicSubscriptionPage = components['schemas']['TopicSubscriptionPage'];
+export type TopicSubscriptionRequest = components['schemas']['TopicSubscriptionRequest'];
+export type TraceList = components['schemas']['TraceList'];
+export type TraceNameList = components['schemas']['TraceNameList'];
+export type TraceNameRow = components['schemas']['TraceNameRow'];
+export type TraceRequest = components['schemas']['TraceRequest'];
+export type TraceResponse = components['schemas']['TraceResponse'];
+export type TraceRow = components['schemas']['TraceRow'];
+export type TransactionOperation = components['schemas']['TransactionOperation'];
+export type TransactionPush = components['schemas']['TransactionPush'];
+export type TransactionRequest = components['schemas']['TransactionRequest'];
+export type TransactionResponse = components['schemas']['TransactionResponse'];
+export type TransactionResult = components['schemas']['TransactionResult'];
+export type VisibilityChange = components['schemas']['VisibilityChange'];
+export type VisibilityRequest = components['schemas']['VisibilityRequest'];
+export type WaitingFor = components['schemas']['WaitingFor'];
+export type WorkerFigures = components['schemas']['WorkerFigures'];
+export type WorkerMetrics = components['schemas']['WorkerMetrics'];
+export type WorkerPoint = components['schemas']['WorkerPoint'];
+export type WorkerSummary = components['schemas']['WorkerSummary'];
+export type Routes = components['schemas']['Routes'];
+export type $defs = Record<string, never>;
+export type operations = Record<string, never>;

@@ -220,3 +220,15 @@ test('startBroker stops its broker, and explains a missing binary', async () => 
   await assert.rejects(fetch(`${broker.url}/readyz`));
   await assert.rejects(startBroker({ binary: join(tmpdir(), 'no-such-laneway') }), /LANEWAY_BINARY/);
 });
+
+test('call reaches any route, and does not repeat a write whose outcome is unknown', async (t) => {
+  const proxy = await startProxy(t, ({ path }) => (path.endsWith('/purge') ? 'lose' : undefined));
+  const client = connect(t, { urls: proxy.url });
+  const { id } = await client.call('POST /v1/queues', { body: { name: 'called', delay: 7 } });
+  assert.equal((await client.call('GET /v1/queues/{id}', { path: { id: 'name:called' } })).delay, 7);
+  await assert.rejects(client.call('GET /v1/queues', { query: { limit: 0 } }), { status: 400 });
+  assert.match(await client.call('GET /metrics/prometheus'), /^# TYPE /m);
+  await assert.rejects(client.call('DELETE /v1/queues/{id}', { path: { id: '' } }), { code: 'invalid_argument' });
+  await assert.rejects(client.call('POST /v1/queues/{id}/purge', { path: { id } }), { code: 'outcome_unknown' });
+  assert.equal(await client.call('DELETE /v1/queues/{id}', { path: { id } }), undefined);
+});

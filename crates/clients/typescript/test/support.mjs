@@ -96,7 +96,10 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
       { method: incoming.method, headers: incoming.headers, agent: false },
       (response) => {
         if (action === 'lose') outgoing.destroy();
-        else response.pipe(outgoing.writeHead(response.statusCode));
+        else
+          response.pipe(
+            outgoing.writeHead(response.statusCode, { 'content-type': response.headers['content-type'] ?? '' }),
+          );
       },
     );
     upstream.on('error', () => outgoing.destroy()).end(request.body);

@@ -59,6 +59,26 @@ pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
     Ok(())
 }
 
+pub(super) fn generate(binary: &Path) -> Result<()> {
+    fs::create_dir_all(folder())?;
+    install_python()?;
+    run(npm(&repo::root().join(TYPESCRIPT)).args(["ci", "--ignore-scripts"]))?;
+    run_generator(python_module("scripts.generate"), binary, &[])?;
+    run_generator(typescript_generator(), binary, &[])
+}
+
+/// With the option `--check`, a generator fails if its files are stale.
+fn run_generator(mut generator: Command, binary: &Path, options: &[&str]) -> Result<()> {
+    let broker = Broker::start("wire-types", binary)?;
+    run(generator.arg(&broker.url).args(options))
+}
+
+fn typescript_generator() -> Command {
+    let mut command = repo::command("node");
+    command.arg(repo::root().join(TYPESCRIPT).join("scripts/generate.mjs"));
+    command
+}
+
 fn build_rust_agent() -> Result<PathBuf> {
     run(repo::cargo().args([
         "build",
@@ -85,6 +105,7 @@ fn install_python() -> Result<()> {
 }
 
 fn check_python(binary: &Path) -> Result<()> {
+    run_generator(python_module("scripts.generate"), binary, &["--check"])?;
     let agent = repo::root().join(AGENTS).join("agent.py");
     let options = ["--no-cache", "--config", "pyproject.toml", "."];
     run(python_module("ruff").arg("check").args(options).arg(&agent))?;
@@ -95,7 +116,7 @@ fn check_python(binary: &Path) -> Result<()> {
     run(python_module("mypy")
         .args(["--strict", "--cache-dir"])
         .args([folder().join("mypy"), agent])
-        .args(["src", "examples"]))?;
+        .args(["src", "examples", "scripts"]))?;
     run(python_module("pytest")
         .args(["--quiet", "-p", "no:cacheprovider"])
         .env("LANEWAY_BINARY", binary))?;
@@ -147,6 +168,7 @@ fn install_typescript() -> Result<PathBuf> {
 }
 
 fn check_typescript(binary: &Path) -> Result<()> {
+    run_generator(typescript_generator(), binary, &["--check"])?;
     let package = repo::root().join(TYPESCRIPT);
     run(npm(&package).args(["run", "lint"]))?;
     run(npm(&package).arg("test").env("LANEWAY_BINARY", binary))?;

@@ -8,10 +8,9 @@ import os
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, cast
 
 from . import _dead_letters, _jobs, _json, _tracing
-from . import _wire as wire
 from ._dispatcher import StartHandler
 from ._errors import LanewayError, NotFoundError
 from ._jobs import Limits, Rate
@@ -19,6 +18,7 @@ from ._kv import AsyncKv
 from ._locks import AsyncLock
 from ._message import FailedMessage, Sent
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
+from ._request import Request
 from ._schedules import AsyncSchedule
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
@@ -30,6 +30,10 @@ from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+    from . import _wire as wire
+
+T = TypeVar("T")
 
 Start = Literal["oldest", "new"]
 
@@ -156,6 +160,28 @@ class AsyncClient:
 
     def transaction(self) -> AsyncTransaction:
         return AsyncTransaction(self._transport)
+
+    async def call(
+        self,
+        request: Request[T],
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """Calls any route, such as `api.get_v1_queues(limit=10)`. `timeout` is the seconds for one attempt.
+
+        Any method but GET is retried only while nothing was applied.
+        """
+        response = await self._transport.call(
+            request.method,
+            request._target(),
+            request.body,
+            is_idempotent=request.method == "GET",
+            headers=headers,
+            seconds=timeout,
+            is_text=request.is_text,
+        )
+        return cast(T, response)
 
     async def close(self) -> None:
         """Stops the workers, waits for every send's result, and closes the connections."""

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
-from . import _wire as wire
 from ._errors import LanewayError
 from ._message import FailedMessage
 from ._transport import Transport, escape
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 _PAGE_MAX = 100
 _TASK_POLL_SECONDS = 0.1

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from . import _wire as wire
+if TYPE_CHECKING:
+    from . import _wire as wire
+
 
 RETRY_DELAY_MAX = 12 * 3600
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from datetime import datetime, timezone
+from typing import TYPE_CHECKING
 
-from . import _wire as wire
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 
 @dataclass(frozen=True, slots=True)

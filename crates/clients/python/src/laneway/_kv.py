@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypedDict
 
-from . import _wire as wire
 from ._transport import PAGE_MAX, Transport
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+    from . import _wire as wire
 
 
 class Expiry(TypedDict, total=False):

@@ -6,9 +6,11 @@ import json
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from . import _wire as wire
+if TYPE_CHECKING:
+    from . import _wire as wire
+
 
 UNPARSED: Any = object()
 

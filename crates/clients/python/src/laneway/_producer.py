@@ -13,13 +13,16 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from . import _errors
-from . import _wire as wire
 from ._errors import InvalidRequestError, LanewayError
 from ._message import Sent
 from ._routing import Router
 from ._transport import Node, Transport, backoff, closed, escape, new_id
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 BUFFER_MESSAGES_MAX = 10_000
 BUFFER_BYTES_MAX = 32 << 20

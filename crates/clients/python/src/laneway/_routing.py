@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from . import _wire as wire
 from ._errors import LanewayError
 from ._transport import Node, Transport, escape
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 _log = logging.getLogger("laneway")
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, cast
+from typing import TYPE_CHECKING, Any, Literal, Protocol, cast
 
 from . import _errors, _json
-from . import _wire as wire
 from ._errors import LanewayError
 from ._message import UNPARSED, Message
 from ._transport import Transport, escape, new_id
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 Verb = Literal["ack", "release", "nack", "dead-letter"]
 # For each item of a request, why it was rejected.

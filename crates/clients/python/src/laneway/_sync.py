@@ -9,7 +9,7 @@ import logging
 import multiprocessing
 import os
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import datetime
 from types import TracebackType
@@ -26,6 +26,7 @@ from ._async import (
 from ._errors import LanewayError
 from ._jobs import Rate
 from ._message import FailedMessage, Sent
+from ._request import Request
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
@@ -98,6 +99,15 @@ class Client:
 
     def transaction(self) -> Transaction:
         return Transaction(self)
+
+    def call(
+        self, request: Request[T], *, headers: Mapping[str, str] | None = None, timeout: float | None = None
+    ) -> T:
+        """Calls any route, such as `api.get_v1_queues(limit=10)`. `timeout` is the seconds for one attempt.
+
+        Any method but GET is retried only while nothing was applied.
+        """
+        return self._run(lambda client: client.call(request, headers=headers, timeout=timeout))
 
     def close(self) -> None:
         """Stops the workers, waits for every send's result, and closes the connections. Also runs at exit."""

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import _json
-from . import _wire as wire
 from ._transport import PAGE_MAX, Transport, escape, new_id
+
+if TYPE_CHECKING:
+    from . import _wire as wire
 
 
 @dataclass(frozen=True, slots=True)

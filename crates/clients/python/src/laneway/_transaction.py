@@ -8,7 +8,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from . import _errors, _json, _kv, _timers, _tracing
-from . import _wire as wire
 from ._errors import ConditionError, LanewayError, TransactionError
 from ._kv import Expiry, IncrOptions, PutOptions
 from ._locks import BasePermit
@@ -18,6 +17,8 @@ from ._transport import Transport, backoff, new_id
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+    from . import _wire as wire
 
 LANE_DEFAULT = "Default"
 # How often a commit is sent again because a renewal has overtaken its guard.

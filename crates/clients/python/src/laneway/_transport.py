@@ -133,6 +133,7 @@ class Transport:
         node: Node | None = None,
         headers: Mapping[str, str] | None = None,
         seconds: float | None = None,
+        is_text: bool = False,
     ) -> Any:
         """Makes one attempt of at most `seconds`, and returns the JSON body or `None`."""
         session, node = self._open(), node or self.pick()
@@ -149,7 +150,7 @@ class Transport:
             ) as response:
                 status, content = response.status, await response.read()
             if 200 <= status < 300:
-                return None if status == 204 else _json.decode(content)
+                return None if status == 204 else content.decode() if is_text else _json.decode(content)
             error = _errors.of_response(status, _error_body(content))
         except aiohttp.ClientConnectorCertificateError as cause:
             error = LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
@@ -176,15 +177,18 @@ class Transport:
         *,
         is_idempotent: bool = True,
         headers: Mapping[str, str] | None = None,
+        seconds: float | None = None,
+        is_text: bool = False,
     ) -> Any:
         """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied."""
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
-        failures = 0
+        failures, seconds = 0, seconds or self.settings.attempt_timeout
         while True:
             try:
-                seconds = self.settings.attempt_timeout
-                return await self.request(method, path, content, headers=headers, seconds=seconds)
+                return await self.request(
+                    method, path, content, headers=headers, seconds=seconds, is_text=is_text
+                )
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
                     raise _errors.outcome_unknown("the request may have been applied", error) from None

@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { payloadTexts } from '../json.js';
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
-import type { Ack, AckResult, PopQuery, PoppedMessage } from '../wire.js';
+import type { AckRequest, AckResult, Message, Routes } from '../wire.js';
 import {
   type Batch,
   type Receive,
@@ -22,7 +22,9 @@ const STATUS = { release: 'retry', fail: 'failed', deadLetter: 'dlq' } as const;
 const REJECTED =
   /^(invalid or expired lease|transaction is unresolvable|partition not found|partitionId is not|dlq rejected)/;
 
-export type LaneReceipt = Required<Pick<Ack, 'transactionId' | 'partitionId' | 'leaseId' | 'consumerGroup'>>;
+export type LaneReceipt = Pick<Message, 'transactionId' | 'partitionId' | 'leaseId' | 'consumerGroup'>;
+/** A node adds this field only with tracing on, and the OpenAPI document leaves it out. */
+type PoppedMessage = Message & { traceparent?: string | null };
 
 export class LaneSource implements Source<LaneReceipt> {
   readonly queue: string;
@@ -30,7 +32,7 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly receiveMax = 500;
   readonly delaysRetries = false;
   readonly #transport: Transport;
-  readonly #query: PopQuery;
+  readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
 
   constructor(transport: Transport, queue: string, leaseSeconds: number, group: string, start: 'oldest' | 'new') {
     this.queue = queue;
@@ -115,10 +117,10 @@ export class LaneSource implements Source<LaneReceipt> {
 }
 
 function encode(settlements: readonly Settlement<LaneReceipt>[]): {
-  acknowledgments: Ack[];
+  acknowledgments: AckRequest[];
   judge: (results: AckResult[]) => Verdict[];
 } {
-  const acknowledgments: Ack[] = [];
+  const acknowledgments: AckRequest[] = [];
   const owners: number[] = [];
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
     const add = (index: number, status: string, error?: string): void => {

@@ -25,7 +25,10 @@ class Items<T> {
     this.#owners.push(owner);
   }
 
-  judge(verdicts: Verdict[], results: readonly (SettleResult | undefined)[] | null | undefined): Verdict[] {
+  judge(
+    verdicts: Verdict[],
+    results: readonly (Omit<SettleResult, 'receipt'> | undefined)[] | null | undefined,
+  ): Verdict[] {
     return mergeVerdicts(verdicts, this.#owners, (index) => {
       const result = results?.[index];
       if (result?.ok) return 'ok';
