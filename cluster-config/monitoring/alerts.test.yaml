@@ -143,6 +143,27 @@ tests:
         exp_samples:
           - { labels: '{instance="failing"}', value: 1 }
 
+  - name: a background task that keeps failing fires, but one that has recovered does not
+    interval: 1m
+    input_series:
+      - series: laneway_task_failures_total{instance="a", task="timers"}
+        values: 0+12x20
+      - series: laneway_task_failures_total{instance="a", task="splits"}
+        values: 0+60x4 240x15
+      - series: laneway_task_failures_total{instance="b", task="timers"}
+        values: 7x9 8x10
+    alert_rule_test:
+      - alertname: LanewayTaskFailing
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: LanewayTaskFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, task: timers }
+            exp_annotations:
+              summary: "The background task timers keeps failing on a."
+              runbook_url: docs/operations.md#lanewaytaskfailing
+
   - name: overdue messages fire, but a small lag does not
     interval: 1m
     input_series:

@@ -45,6 +45,13 @@ groups:
         annotations:
           summary: "Partition {{ $labels.partition }} has stopped on {{ $labels.instance }}."
           runbook_url: docs/operations.md#lanewaypartitionstopped
+      - alert: LanewayTaskFailing
+        expr: increase(laneway_task_failures_total[3m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The background task {{ $labels.task }} keeps failing on {{ $labels.instance }}."
+          runbook_url: docs/operations.md#lanewaytaskfailing
       - alert: LanewayFrequentElections
         expr: max by (job, partition) (changes(laneway_partition_term[15m])) > 10
         for: 5m

@@ -22,6 +22,7 @@ pub use permission::Permission;
 pub use principal::{Denied, Principal};
 
 use crate::api::RequestError;
+use crate::background::Runner;
 use crate::quotas::Quotas;
 use crate::routing::Router;
 
@@ -29,6 +30,7 @@ use crate::routing::Router;
 #[derive(Clone, Debug)]
 pub struct Access {
     router: Arc<Router>,
+    background: Runner,
     master_key: Option<MasterKey>,
     cache: Arc<keys::KeyCache>,
     watched: Arc<revocation::Watched>,
@@ -54,9 +56,15 @@ pub enum AccessError {
 }
 
 impl Access {
-    pub(crate) fn new(router: Arc<Router>, master_key: Option<MasterKey>, quotas: Arc<Quotas>) -> Self {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        master_key: Option<MasterKey>,
+        quotas: Arc<Quotas>,
+        background: Runner,
+    ) -> Self {
         Self {
             router,
+            background,
             master_key,
             cache: Arc::default(),
             watched: Arc::default(),

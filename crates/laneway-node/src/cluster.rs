@@ -29,13 +29,13 @@ use laneway_core::ids::PartitionId;
 use laneway_raft::{GENERATION_MAX, node_number};
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::api::{
     ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus, ErrorClass,
     ErrorCode, RequestError,
 };
+use crate::background::{Runner, Task};
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::pace::DiskPace;
@@ -107,27 +107,36 @@ impl Cluster {
     }
 
     /// Starts the background tasks.
-    pub(crate) fn spawn_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        let clock = tokio::spawn(Arc::clone(&self.clock_guard).run());
+    pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
+        runner.spawn(Task::ClockGuard, &self.clock_guard, ClockGuard::run);
         let Some(peers) = &self.router.peers else {
-            return vec![clock];
+            return;
         };
-        let cluster = Arc::clone(self);
-        vec![
-            clock,
-            tokio::spawn(regrow::add_pending_nodes(Arc::clone(self))),
-            tokio::spawn(founding::found_or_join(Arc::clone(self), peers.clone())),
-            tokio::spawn(tend::tend(
-                Arc::clone(self),
-                self.takeover,
-                Arc::clone(&self.replicas.vfs),
-            )),
-            tokio::spawn(async move { cluster.disk_pace.watch(&cluster.replicas.wal).await }),
-            tokio::spawn(pulse::feel_pulses(Arc::clone(self), peers.clone())),
-            tokio::spawn(Arc::clone(self).run_placement(peers.clone())),
-            tokio::spawn(recovery::fence::watch(Arc::clone(self), peers.clone())),
-            tokio::spawn(condemned::judge_gaps(Arc::clone(self))),
-        ]
+        let with_peers = (Arc::clone(self), peers.clone());
+        runner.spawn(Task::PendingNodes, self, regrow::add_pending_nodes);
+        runner.spawn(Task::Bootstrap, &with_peers, |(cluster, peers)| {
+            founding::found_or_join(cluster, peers)
+        });
+        runner.spawn(Task::Membership, self, |cluster| {
+            let (takeover, vfs) = (cluster.takeover, Arc::clone(&cluster.replicas.vfs));
+            tend::tend(cluster, takeover, vfs)
+        });
+        runner.spawn(Task::DiskLatency, self, |cluster| async move {
+            cluster.disk_pace.watch(&cluster.replicas.wal).await
+        });
+        runner.spawn_per_peer(Task::Pings, peers, self, pulse::ask);
+        runner.spawn(Task::MemberCheck, &with_peers, |(cluster, peers)| async move {
+            outside::watch(&cluster, &peers).await
+        });
+        runner.spawn(Task::CatchUp, self, |cluster| async move {
+            catch_up::watch(&cluster).await
+        });
+        self.spawn_placement_tasks(runner, peers);
+        let records = runner.clone();
+        runner.spawn(Task::Fencing, &with_peers, move |(cluster, peers)| {
+            recovery::fence::watch(cluster, peers, records.clone())
+        });
+        runner.spawn(Task::MissingMessages, self, condemned::judge_gaps);
     }
 
     /// The cluster as this node and the leaders that it reaches see it. Answers without a quorum, too.

@@ -43,14 +43,13 @@ pub use claim_guard::PopReply;
 
 use std::sync::Arc;
 
-use futures_util::future::{FutureExt, join3};
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::settings::{GroupStart, QueueRow};
 use laneway_replica::Replicas;
 use laneway_replica::caller::WhoseOutcome;
-use tokio::task::JoinHandle;
 
 use crate::api::RequestError;
+use crate::background::{Runner, Task};
 use crate::encryption::Keyring;
 use crate::quotas::Quotas;
 use crate::routing::{Router, unexpected};
@@ -92,13 +91,15 @@ impl Lanes {
     }
 
     /// Starts the background tasks that finish abandoned transactions, fire timers and track leadership for rates.
-    pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
-        let lanes = self.clone();
-        vec![self.replicas.spawn_per_partition(move |partition| {
-            let overdue = overdue::finish_overdue_transactions(lanes.clone(), Arc::clone(&partition));
-            let terms = lanes.clone().track_terms(Arc::clone(&partition));
-            join3(overdue, state::fire_timers(lanes.clone(), partition), terms).map(drop)
-        })]
+    pub(crate) fn spawn_tasks(&self, runner: &Runner) {
+        let replicas = &self.replicas;
+        runner.on_partition_leaders(Task::Transactions, replicas, self, |lanes, partition| {
+            Box::pin(overdue::finish_overdue_transactions(lanes, partition))
+        });
+        runner.on_partition_leaders(Task::Timers, replicas, self, |lanes, partition| {
+            Box::pin(state::fire_timers(lanes, partition))
+        });
+        runner.spawn_per_partition(Task::Rates, replicas, self, Self::track_terms);
     }
 
     /// The queue's row in the local catalog replica, which may lag. `None` also for an unlisted queue, which only a pop has

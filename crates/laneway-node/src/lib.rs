@@ -12,6 +12,7 @@
 //! - `cluster`: bootstrap, membership and leadership balance.
 //! - `waiting`: long polls.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
+//! - `background`: runs and supervises every background task.
 //! - `memory`: the node's memory account.
 //! - `laneway_replica`: the actors that own the state machines.
 //!
@@ -22,6 +23,8 @@
 
 pub mod access;
 mod api;
+#[doc(hidden)]
+pub mod background;
 pub mod backup;
 pub mod budget;
 mod cluster;

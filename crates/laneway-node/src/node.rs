@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::access::Access;
 use crate::api::RequestError;
+use crate::background::{Runner, Task};
 use crate::backup::Backup;
 use crate::cluster::Cluster;
 use crate::dead_letters::DeadLetters;
@@ -70,7 +71,7 @@ pub(crate) struct Inner {
     started: Instant,
     history: History,
     inspector: Inspector,
-    tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
+    background: Runner,
     /// Held until the node has stopped.
     lock: Mutex<Option<Box<dyn VfsLock>>>,
 }
@@ -181,31 +182,50 @@ impl Node {
         &self.inner.relay
     }
 
+    /// Supervises the node's background tasks, and those of the protocol adapters.
+    #[doc(hidden)]
+    pub fn background(&self) -> &Runner {
+        &self.inner.background
+    }
+
     fn run_tasks(&self) {
         let inner = &self.inner;
-        let mut tasks = inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        tasks.extend(inner.lanes.spawn_tasks());
-        tasks.extend(self.lane_controls().spawn_tasks());
-        tasks.extend(inner.messages.spawn_tasks());
-        tasks.push(tokio::spawn(inner.schedules.clone().run()));
-        tasks.push(tokio::spawn(Arc::clone(&inner.dead_letters).coordinate()));
-        tasks.push(tokio::spawn(Arc::clone(&inner.growth).coordinate()));
-        tasks.extend(inner.cluster.spawn_tasks());
-        tasks.extend(inner.waiters.spawn_tasks());
-        tasks.extend(inner.keyring.spawn_tasks(inner.router.peers.as_ref()));
-        tasks.push(tokio::spawn(Arc::clone(&inner.router).follow_level()));
-        tasks.push(tokio::spawn(Arc::clone(&inner.router).report_full_memory()));
-        tasks.push(tokio::spawn(keep_history(self.clone())));
-        tasks.push(tokio::spawn(self.clone().keep_queue_history()));
+        let runner = &inner.background;
+        inner.lanes.spawn_tasks(runner);
+        self.lane_controls().spawn_tasks(runner);
+        for task in inner.messages.spawn_tasks() {
+            runner.keep(task);
+        }
+        runner.spawn(Task::Schedules, self, |node| {
+            node.schedules().clone().run(node.background().clone())
+        });
+        runner.spawn(
+            Task::DeadLetterTasks,
+            &inner.dead_letters,
+            DeadLetters::coordinate,
+        );
+        runner.on_catalog_leader(
+            Task::Splits,
+            &inner.replicas,
+            &inner.growth,
+            |growth, obstacle| Box::pin(growth.coordinate(obstacle)),
+        );
+        inner.cluster.spawn_tasks(runner);
+        inner.waiters.spawn_tasks(runner);
+        if let Some(peers) = &inner.router.peers {
+            runner.spawn_per_peer(Task::KeyExchange, peers, &inner.keyring, Keyring::exchange_with);
+        }
+        runner.spawn(Task::FeatureLevel, &inner.router, Router::follow_level);
+        runner.spawn(Task::MemoryReports, &inner.router, Router::report_full_memory);
+        runner.spawn(Task::NodeHistory, self, keep_history);
+        runner.spawn(Task::QueueHistory, self, Self::keep_queue_history);
     }
 
     /// Stops: no request is taken any more, what is in the log is on disk. Idempotent.
     pub async fn shutdown(&self) {
         let replicas = &self.inner.replicas;
         replicas.begin_shutdown().await;
-        for task in std::mem::take(&mut *self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner)) {
-            task.abort();
-        }
+        self.inner.background.stop();
         self.hand_over().await;
         replicas.stop_groups().await;
         self.sever();

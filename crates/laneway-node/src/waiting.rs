@@ -20,9 +20,9 @@ use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
 use laneway_replica::Replicas;
 use laneway_replica::ready::{Consumer, ReadyKey, ReadySink};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinHandle;
 
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::background::{Runner, Task};
 use crate::routing::Router;
 
 pub(crate) use board::Board;
@@ -103,14 +103,12 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn spawn_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        let waiters = Arc::clone(self);
-        vec![
-            self.replicas
-                .spawn_per_partition(move |partition| Arc::clone(&waiters).probe_leader(partition)),
-            tokio::spawn(Arc::clone(self).watch_catalog()),
-            tokio::spawn(Arc::clone(self).feed_peers()),
-        ]
+    pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
+        runner.spawn_per_partition(Task::LongPollProbes, &self.replicas, self, Self::probe_leader);
+        runner.spawn(Task::LongPollCatalog, self, Self::watch_catalog);
+        if let Some(peers) = &self.router.peers {
+            runner.spawn_per_peer(Task::LongPollFeed, peers, &self.feed, Feed::send_to);
+        }
     }
 
     /// Registers a request. It is told of later catalog changes only, so read the catalog again before sleeping.
@@ -158,14 +156,6 @@ impl Waiters {
     /// How many requests sleep until there is work.
     pub(crate) fn parked(&self) -> u64 {
         self.board.lock().sleeping() as u64
-    }
-
-    async fn feed_peers(self: Arc<Self>) {
-        if let Some(peers) = &self.router.peers {
-            peers
-                .for_each_node(|node| Arc::clone(&self.feed).send_to(peers.clone(), node))
-                .await;
-        }
     }
 
     async fn watch_catalog(self: Arc<Self>) {

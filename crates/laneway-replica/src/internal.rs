@@ -6,6 +6,23 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 
+/// The background tasks of [`crate::Replicas`].
+#[derive(Clone, Copy, Debug)]
+pub enum ReplicaTask {
+    CatalogPropagation,
+    NewPartitions,
+    Tombstones,
+    CatalogExpiry,
+}
+
+/// Makes a task's future. It is called again after a panic.
+pub type StartTask<'a> = Box<dyn FnMut() -> BoxFuture<'a, ()> + Send + 'a>;
+
+/// Lets the node's runner supervise the tasks of this crate.
+pub trait Supervise: Send + Sync {
+    fn run(&self, task: ReplicaTask, start: StartTask<'static>) -> BoxFuture<'static, ()>;
+}
+
 /// Lets a simulation or a test provoke what is rare in a real pipeline.
 pub trait PipelineFaults: fmt::Debug + Send + Sync {
     /// Whether partitions fill their pipelines whatever the commit time.

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use laneway_client::Downloader;
 use laneway_node::Node;
+use laneway_node::background::Task;
 use tokio::task::JoinSet;
 use tracing::{error, info};
 
@@ -21,7 +22,8 @@ pub(crate) struct Reloader {
 impl Reloader {
     pub(crate) fn start(initial: Setup, node: Node) -> Self {
         if let Some(certificates) = initial.http.certificates.clone() {
-            tokio::spawn(certificates.watch());
+            let watch = move || certificates.clone().watch();
+            tokio::spawn(node.background().supervise(Task::Certificates, watch));
         }
         let endpoint = initial.jwks.clone();
         let mut reloader = Self {
@@ -80,8 +82,14 @@ impl Reloader {
 
     fn follow_jwks(&mut self, endpoint: Option<Downloader>) {
         if let (Some(auth), Some(endpoint)) = (&self.initial.config.http.auth, endpoint) {
-            self.jwks_task
-                .spawn(keep_fresh(auth.clone(), auth.key_waiters(), endpoint));
+            // Requests must be able to wait for the first fetch before the task has been polled.
+            let (auth, mut first) = (auth.clone(), Some(auth.key_waiters()));
+            let start = move || {
+                let waiters = first.take().unwrap_or_else(|| auth.key_waiters());
+                keep_fresh(auth.clone(), waiters, endpoint.clone())
+            };
+            let runner = self.node.background();
+            self.jwks_task.spawn(runner.supervise(Task::Jwks, start));
         }
     }
 }

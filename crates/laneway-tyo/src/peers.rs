@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use laneway_node::background::Task;
 use laneway_node::relay::RelayHandler;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -153,10 +154,12 @@ impl Broker {
     }
 
     pub(crate) async fn stream_to_peers(self: Arc<Self>) {
-        self.node
-            .relay()
-            .for_each_peer(|peer| Arc::clone(&self).stream_to(peer))
-            .await;
+        let runner = self.node.background();
+        let start = |peer| {
+            let broker = Arc::clone(&self);
+            runner.supervise(Task::TyoPeers, move || Arc::clone(&broker).stream_to(peer))
+        };
+        self.node.relay().for_each_peer(start).await;
     }
 
     async fn stream_to(self: Arc<Self>, peer: u16) {

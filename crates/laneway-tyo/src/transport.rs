@@ -16,6 +16,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use laneway_node::Node;
+use laneway_node::background::Task;
 use socketioxide::adapter::LocalAdapter;
 use socketioxide::extract::{AckSender, SocketRef};
 use socketioxide::handler::{ConnectHandler, FromMessageParts, MessageHandler, Value};
@@ -71,7 +72,9 @@ async fn accept_until(listener: TcpListener, broker: Arc<Broker>, mut shutdown: 
     broker.node.relay().set_handler(Arc::<Broker>::downgrade(&broker));
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&broker).stream_to_peers());
-    tasks.spawn(Arc::clone(&broker).watch_sockets());
+    let watched = Arc::clone(&broker);
+    let watch = move || Arc::clone(&watched).watch_sockets();
+    tasks.spawn(broker.node.background().supervise(Task::TyoSockets, watch));
     let (sockets, io) = SocketIo::builder()
         .ping_interval(Duration::from_secs(5))
         .ping_timeout(PING_TIMEOUT)

@@ -83,6 +83,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::http(&mut page, &gateway);
     super::topics::totals(&mut page, &gateway);
     super::webhooks::totals(&mut page, gateway.node.message_queues());
+    series::tasks(&mut page, &gateway.node);
     series::timer_totals(&mut page, &gateway.node);
     series::schedule_totals(&mut page, &gateway.node);
     super::jobs::throttled(&mut page, gateway.node.message_queues());

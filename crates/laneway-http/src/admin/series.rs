@@ -240,6 +240,21 @@ pub(super) fn state(page: &mut Page, partitions: &[StateSummary]) {
 }
 
 #[rustfmt::skip]
+pub(super) fn tasks(page: &mut Page, node: &Node) {
+    for (task, stats) in node.background().stats() {
+        let labels = [("task", task.name())];
+        page.add_all(&labels, &[
+            ("task_failures_total", stats.failures, "Rounds of a background task that failed, and its panics."),
+            ("task_panics_total", stats.panics, "Panics of a background task. It is restarted after each."),
+        ]);
+        if let Some(at) = stats.last_success {
+            let help = "When a round of a background task last succeeded. An idle task runs no rounds.";
+            page.add("task_last_success_timestamp_seconds", help, &labels, Value::Int(at.0 / 1_000_000));
+        }
+    }
+}
+
+#[rustfmt::skip]
 pub(super) fn timer_totals(page: &mut Page, node: &Node) {
     let (fired, postponed) = node.state().timer_totals();
     page.add_all(&[], &[

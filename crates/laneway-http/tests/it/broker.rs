@@ -33,7 +33,7 @@ fn start_topics(node: &Node, settings: &mut HttpSettings, address: SocketAddr) -
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) address: SocketAddr,
-    node: Node,
+    pub(crate) node: Node,
     dir: TempDir,
     stop: oneshot::Sender<()>,
     served: JoinHandle<std::io::Result<()>>,

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::keys::CACHE_TTL;
 use super::{Access, Principal};
 use crate::api::RequestError;
+use crate::background::Task;
 
 /// The keys with waiting polls. Removing a sender wakes them.
 #[derive(Debug, Default)]
@@ -41,7 +42,9 @@ impl Access {
         let mut ended = {
             let mut watched = self.watched.lock();
             let start = || {
-                tokio::spawn(self.clone().watch_key(id));
+                let access = self.clone();
+                let watch = move || access.clone().watch_key(id);
+                tokio::spawn(self.background.supervise(Task::KeyRevocation, watch));
                 watch::Sender::default()
             };
             watched.entry(id).or_insert_with(start).subscribe()

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use crate::api::NodeState;
+use crate::background::{Runner, Task};
 use crate::routing::Verb;
 use crate::routing::layout::{KnownLayout, Layout};
 
@@ -61,15 +62,21 @@ impl State {
 }
 
 impl Cluster {
-    /// Runs until aborted.
-    pub(super) async fn run_placement(self: Arc<Self>, peers: Peers) {
-        futures_util::future::join4(
-            self.follow_layout(&peers),
-            Box::pin(self.coordinate()),
-            Box::pin(self.drop_moved_replicas()),
-            Box::pin(self.open_missing_voters()),
-        )
-        .await;
+    pub(super) fn spawn_placement_tasks(self: &Arc<Self>, runner: &Runner, peers: &Peers) {
+        runner.spawn(
+            Task::PeerAddresses,
+            &(Arc::clone(self), peers.clone()),
+            |(cluster, peers)| async move { cluster.follow_layout(&peers).await },
+        );
+        runner.on_catalog_leader(Task::Placement, &self.replicas, self, |cluster, was_idle| {
+            Box::pin(cluster.coordinate(was_idle))
+        });
+        runner.spawn(Task::MovedReplicas, self, |cluster| async move {
+            cluster.drop_moved_replicas().await
+        });
+        runner.spawn(Task::MissingVoters, self, |cluster| async move {
+            cluster.open_missing_voters().await
+        });
     }
 
     async fn follow_layout(&self, peers: &Peers) {

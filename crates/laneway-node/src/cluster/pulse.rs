@@ -8,7 +8,7 @@ use laneway_raft::{PeerCallError, Peers};
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 
-use super::{Cluster, catch_up, outside};
+use super::Cluster;
 use crate::routing::Verb;
 use crate::routing::hints::Led;
 use crate::routing::liveness::{Fitness, SILENT_AFTER};
@@ -26,18 +26,8 @@ const TRIGGERED_EVERY: Duration = Duration::from_millis(20);
 /// connections, while its host name may lead to a replacement.
 const UNANSWERED_MAX: u32 = 7;
 
-/// Asks every peer again and again, also whether they count on this node and what it lacks. Runs until the task is aborted.
-pub(crate) async fn feel_pulses(cluster: Arc<Cluster>, peers: Peers) {
-    let asking = peers.for_each_node(|peer| ask(Arc::clone(&cluster), peers.clone(), peer));
-    futures_util::future::join3(
-        asking,
-        outside::watch(&cluster, &peers),
-        catch_up::watch(&cluster),
-    )
-    .await;
-}
-
-async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
+/// Pings a peer until the task is aborted.
+pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     let (trigger, mut led) = (cluster.router.pulses.ping_trigger(peer), Led::new());
     cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;

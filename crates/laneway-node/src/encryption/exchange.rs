@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_raft::Peers;
 use laneway_storage::codec;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{KeyIds, Keyring};
@@ -17,23 +16,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Keyring {
-    pub(crate) fn spawn_tasks(self: &Arc<Self>, peers: Option<&Peers>) -> Vec<JoinHandle<()>> {
-        let Some(peers) = peers else { return Vec::new() };
-        let (keyring, peers) = (Arc::clone(self), peers.clone());
-        vec![tokio::spawn(async move {
-            peers
-                .for_each_node(|peer| Arc::clone(&keyring).exchange_with(peers.clone(), peer))
-                .await
-        })]
-    }
-
     /// Takes a peer's key ids and responds with this node's.
     pub(crate) async fn exchange(&self, peer: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         self.record_peer(peer, codec::decode(body).map_err(|error| error.to_string())?);
         Ok(vec![codec::encode(&self.read().inventory.own).into()])
     }
 
-    async fn exchange_with(self: Arc<Self>, peers: Peers, peer: u16) {
+    pub(crate) async fn exchange_with(self: Arc<Self>, peers: Peers, peer: u16) {
         let _forget = ForgetPeer(&self, peer);
         let Some(mut connection) = peers.view(peer) else {
             return;
@@ -72,6 +61,9 @@ struct ForgetPeer<'a>(&'a Keyring, u16);
 
 impl Drop for ForgetPeer<'_> {
     fn drop(&mut self) {
-        self.0.update(|state| drop(state.inventory.peers.remove(&self.1)));
+        // After a panic the peer is still a member, and must go on blocking a key that it lacks.
+        if !std::thread::panicking() {
+            self.0.update(|state| drop(state.inventory.peers.remove(&self.1)));
+        }
     }
 }

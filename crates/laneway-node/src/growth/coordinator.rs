@@ -1,6 +1,5 @@
 //! Carries out a growth, on the catalog's leader.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use laneway_core::ids::PartitionId;
@@ -12,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{DiskCheck, Growth, conflict};
 use crate::api::RequestError;
+use crate::background::Next;
 use crate::routing::{AtLeader, Confirm, unexpected};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -22,27 +22,24 @@ const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(20);
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Growth {
-    /// Runs until aborted.
-    pub(crate) async fn coordinate(self: Arc<Self>) {
-        loop {
-            sleep(POLL).await;
-            let (revision, growth) = self.read();
-            let mut obstacle = None;
-            if growth.is_running() && self.router.replicas.leads(PartitionId::CATALOG) {
-                obstacle = self
-                    .split_next(revision, growth)
-                    .await
-                    .err()
-                    .map(|error| error.message);
-            }
-            let is_new = self.obstacle.send_replace(obstacle.clone()) != obstacle;
-            if let Some(reason) = obstacle {
-                if is_new {
-                    tracing::info!(child = growth.count, reason, "a split has to wait");
-                }
-                sleep(RETRY_PAUSE).await;
-            }
+    /// Attempts the next split. `obstacle` is why the previous attempt of this leader failed.
+    pub(crate) async fn coordinate(&self, obstacle: &mut Option<String>) -> Result<Next, RequestError> {
+        // Replaces what an earlier term has left.
+        self.obstacle.send_replace(obstacle.clone());
+        let (revision, growth) = self.read();
+        let mut error = None;
+        if growth.is_running() {
+            error = self.split_next(revision, growth).await.err();
         }
+        *obstacle = error.as_ref().map(|error| error.message.clone());
+        let is_new = self.obstacle.send_replace(obstacle.clone()) != *obstacle;
+        let Some(reason) = obstacle.as_deref() else {
+            return Ok(Next::after(POLL));
+        };
+        if is_new {
+            tracing::info!(child = growth.count, reason, "a split has to wait");
+        }
+        Ok(Next::after(POLL + RETRY_PAUSE).despite(error))
     }
 
     async fn split_next(&self, mut revision: u64, growth: slots::Growth) -> Result<(), RequestError> {

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::queues::{Figures, partition_readings};
 use super::timeline::{Counter, Point, Timeline};
 use super::{Inspector, Kind, Member, Scope};
+use crate::background::{Runner, Task};
 use crate::messages::{DEFAULT_PROJECT, Error, ErrorCode};
 use crate::routing::Verb;
 use crate::routing::partial::{counts_are_partial, with_partial_reads};
@@ -196,7 +197,7 @@ impl Inspector {
     }
 
     /// Takes or copies samples until the task is aborted.
-    pub(crate) async fn keep_history(&self) {
+    pub(crate) async fn keep_history(&self, runner: &Runner) {
         // Turns the counters of this node's own samples into rates.
         let mut rates = Timeline::default();
         loop {
@@ -210,10 +211,9 @@ impl Inspector {
             }
             let is_lowest = lowest_peer.is_none_or(|peer| self.router.standing.identity().node < peer);
             if self.is_sample_due(if is_lowest { 1 } else { TAKEOVER_PERIODS }) {
-                match with_partial_reads(Box::pin(self.sample(&mut rates))).await.0 {
-                    Ok(sample) => self.history().push(Arc::new(sample)),
-                    Err(error) => tracing::debug!(%error, "cannot sample the queues"),
-                }
+                let (sample, _) = with_partial_reads(Box::pin(self.sample(&mut rates))).await;
+                let pushed = sample.map(|sample| self.history().push(Arc::new(sample)));
+                runner.record(Task::QueueHistory, pushed);
             }
         }
     }

@@ -8,22 +8,17 @@ pub(crate) mod head;
 mod max_wait;
 pub(crate) mod purge;
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use laneway_core::catalog::CatalogCommand;
 pub use laneway_core::controls::{Controls, ControlsPatch};
 use laneway_core::ids::QueueId;
 use laneway_raft::FeatureLevel;
-use tokio::task::JoinHandle;
 
 use super::Lanes;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::background::{Runner, Task};
 pub use diagnose::{Header, LaneLease, LanePage, LaneQuery, LaneReport, LaneState};
 pub use purge::Purged;
-
-/// How often the background tasks check for work, and how long they wait after an error.
-const POLL: Duration = Duration::from_millis(250);
 
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
@@ -81,11 +76,14 @@ impl LaneControls {
             .is_some_and(|row| self.local(row.id).paused)
     }
 
-    pub(crate) fn spawn_tasks(&self) -> [JoinHandle<()>; 2] {
-        [
-            tokio::spawn(expired::dead_letter_exhausted(self.lanes.clone())),
-            tokio::spawn(max_wait::enforce(self.lanes.clone())),
-        ]
+    /// Each polls all partitions that this node leads, so that an idle node wakes once and not once for each.
+    pub(crate) fn spawn_tasks(&self, runner: &Runner) {
+        runner.on_every_node::<_, ()>(Task::LeaseExpiries, &self.lanes, |lanes, _| {
+            Box::pin(expired::dead_letter_exhausted(lanes))
+        });
+        runner.on_every_node(Task::MaxWait, &self.lanes, |lanes, limited| {
+            Box::pin(max_wait::enforce(lanes, limited))
+        });
     }
 
     fn local(&self, queue: QueueId) -> Controls {

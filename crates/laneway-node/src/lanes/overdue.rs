@@ -1,6 +1,5 @@
 //! Finishes transactions that their gateway abandoned. Each partition's leader does this for its own parts.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use laneway_replica::partition::{PartitionHandle, Running};
 use super::Lanes;
 use super::plain::PlainCommand;
 use crate::api::RequestError;
+use crate::background::Next;
 
 /// The age, in lease time, at which a prepared or committed part counts as abandoned.
 const OVERDUE_US: u64 = 1_000_000;
@@ -32,24 +32,23 @@ enum Overdue {
     },
 }
 
-/// Finishes a partition's overdue transactions whenever this node leads it. Runs until the task is aborted.
-pub(crate) async fn finish_overdue_transactions(gateway: Lanes, partition: Arc<PartitionHandle>) {
-    let mut open = partition.open_bundles.subscribe();
-    while open.wait_for(|open| *open > 0).await.is_ok() {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        if !partition.serving.load(Ordering::Acquire) {
-            continue;
-        }
-        let Ok(overdue) = partition.look(find_overdue).await else {
-            continue;
-        };
-        let ends = overdue
-            .into_iter()
-            .map(|(id, state)| gateway.finish_overdue(id, partition.id, state));
-        for error in join_all(ends).await.into_iter().filter_map(Result::err) {
-            tracing::debug!(partition = %partition.id, %error, "an overdue transaction must wait");
-        }
+pub(super) async fn finish_overdue_transactions(
+    gateway: &Lanes,
+    partition: &PartitionHandle,
+) -> Result<Next, RequestError> {
+    let open = partition.open_bundles.subscribe();
+    if *open.borrow() == 0 {
+        return Ok(Next::on_change(open));
     }
+    if !partition.serving.load(Ordering::Acquire) {
+        return Ok(Next::after(POLL_INTERVAL));
+    }
+    let overdue = partition.look(find_overdue).await?;
+    let ends = overdue
+        .into_iter()
+        .map(|(id, state)| gateway.finish_overdue(id, partition.id, state));
+    let error = join_all(ends).await.into_iter().find_map(Result::err);
+    Ok(Next::after(POLL_INTERVAL).despite(error))
 }
 
 fn find_overdue(running: &Running) -> Vec<(BundleId, Overdue)> {

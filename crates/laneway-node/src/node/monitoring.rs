@@ -40,6 +40,6 @@ impl Node {
     }
 
     pub(super) async fn keep_queue_history(self) {
-        self.inner.inspector.keep_history().await;
+        self.inner.inspector.keep_history(self.background()).await;
     }
 }

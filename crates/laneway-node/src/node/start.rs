@@ -26,6 +26,7 @@ use super::history::History;
 use super::verbs::NodeService;
 use super::{Inner, Node, close_wal};
 use crate::access::Access;
+use crate::background::Runner;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::recovery::fence;
 use crate::cluster::{Cluster, condemned, restored};
@@ -260,6 +261,7 @@ impl Foundation {
         settings: NodeSettings,
         peers: Option<&Peers>,
         feed: Arc<Feed>,
+        background: &Runner,
     ) -> Result<Arc<Replicas>, StartError> {
         let setup = Setup {
             raft_id: self.identity.raft_id(),
@@ -275,7 +277,9 @@ impl Foundation {
             storage: self.options.storage.clone(),
             raft: self.options.raft.clone(),
         };
-        let started = Replicas::start(setup).await.map_err(replica_error);
+        let started = Replicas::start_supervised(setup, Arc::new(background.clone()))
+            .await
+            .map_err(replica_error);
         if started.is_err() {
             if let Some(peers) = peers {
                 peers.shutdown();
@@ -300,8 +304,9 @@ impl Foundation {
         }
         service.is_undecided.store(false, Ordering::SeqCst);
         let feed = Arc::new(Feed::default());
+        let background = Runner::new(Arc::clone(&self.seams.clock));
         let replicas = self
-            .start_replicas(settings, peers.as_ref(), Arc::clone(&feed))
+            .start_replicas(settings, peers.as_ref(), Arc::clone(&feed), &background)
             .await?;
         let recovered = self.recovered(started);
         let quorum_lost_after = self.options.raft.quorum_lost_after();
@@ -329,7 +334,7 @@ impl Foundation {
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
         let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
         let inner = Inner {
-            access: Access::new(Arc::clone(&router), master_key, quotas),
+            access: Access::new(Arc::clone(&router), master_key, quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
             relay: Relay::new(Arc::clone(&router)),
             keyring,
@@ -345,7 +350,7 @@ impl Foundation {
             journals: (self.options.storage.debug_journal_bytes_max > 0).then_some(self.seams.journals),
             started,
             history: History::default(),
-            tasks: Mutex::default(),
+            background,
             lock: Mutex::new(Some(self.lock)),
         };
         let node = Node {

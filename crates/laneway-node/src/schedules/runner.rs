@@ -17,6 +17,7 @@ use super::delivery::Target;
 use super::progress::Progress;
 use super::{Missed, Schedules, Stored, Timing, wall_time};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::background::{Runner, Task};
 use crate::pacing::POLL;
 
 /// A longer delay is an outage, after which `missed` applies. A shorter one, such as a failover, skips no run.
@@ -41,7 +42,7 @@ const ERROR_BYTES_MAX: usize = 300;
 
 impl Schedules {
     /// Runs until the task is aborted.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, runner: Runner) {
         // The start of a node without peers ends an outage, however short that was.
         let serving_since = match self.lanes.router.peers {
             Some(_) => 0,
@@ -86,7 +87,9 @@ impl Schedules {
                 } else if wakers.get(&key).is_none_or(|waker| waker.send(()).is_err()) {
                     let (waker, woken) = watch::channel(());
                     wakers.insert(key, waker);
-                    tasks.spawn(Driver::new(self.clone(), key, leadership).run(woken));
+                    let schedules = self.clone();
+                    let start = move || Driver::new(schedules.clone(), key, leadership).run(woken.clone());
+                    tasks.spawn(runner.supervise(Task::Schedules, start));
                 }
             }
         }

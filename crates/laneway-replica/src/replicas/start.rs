@@ -13,6 +13,7 @@ use ractor::{Actor, ActorRef};
 use super::{Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
+use crate::internal::{ReplicaTask, StartTask, Supervise};
 use crate::maintenance::{Disk, Maintenance, Work};
 use crate::memory::MemoryAccount;
 use crate::options::{NodeLimits, NodeSettings, RaftOptions, StorageOptions};
@@ -87,7 +88,20 @@ impl Setup {
 impl Replicas {
     /// Returns when every replica has replayed its log; elections may still be running.
     pub fn start(setup: Setup) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
-        Box::pin(Self::open(setup))
+        Self::start_supervised(setup, Arc::new(Unsupervised))
+    }
+
+    /// Like [`Replicas::start`], with the background tasks under `runner`.
+    #[doc(hidden)]
+    pub fn start_supervised(
+        setup: Setup,
+        runner: Arc<dyn Supervise>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
+        Box::pin(async move {
+            let replicas = Self::open(setup).await?;
+            replicas.tasks.get_or_init(|| background(&replicas, runner));
+            Ok(replicas)
+        })
     }
 
     async fn open(setup: Setup) -> Result<Arc<Self>, StartError> {
@@ -120,7 +134,7 @@ impl Replicas {
             checkpoint_bytes: Arc::clone(&checkpoint_bytes),
         })
         .map_err(|source| StartError::Io("starting a thread", source))?;
-        let replicas = Arc::new(Self {
+        Ok(Arc::new(Self {
             tasks: std::sync::OnceLock::new(),
             context: context.clone(),
             hosting: false.into(),
@@ -138,9 +152,7 @@ impl Replicas {
             checkpoint_bytes,
             supervisor,
             maintenance,
-        });
-        replicas.tasks.get_or_init(|| background(&replicas));
-        Ok(replicas)
+        }))
     }
 }
 
@@ -199,18 +211,44 @@ async fn abandon(supervisor: &ActorRef<SupervisorMsg>, replicas: &[AnyReplica]) 
     supervisor.stop(None);
 }
 
-fn background(replicas: &Arc<Replicas>) -> Vec<tokio::task::JoinHandle<()>> {
+fn background(replicas: &Arc<Replicas>, runner: Arc<dyn Supervise>) -> Vec<tokio::task::JoinHandle<()>> {
+    let spawn = |task, run: fn(Arc<Replicas>) -> BoxFuture<'static, ()>| {
+        let replicas = Arc::clone(replicas);
+        tokio::spawn(runner.run(task, Box::new(move || run(Arc::clone(&replicas)))))
+    };
+    let mut tasks = vec![
+        spawn(ReplicaTask::NewPartitions, |replicas| {
+            Box::pin(replicas.open_forks())
+        }),
+        spawn(ReplicaTask::Tombstones, |replicas| {
+            let (catalog, table) = (Arc::clone(&replicas.catalog), Arc::clone(&replicas.table));
+            Box::pin(propagator::forget_tombstones(catalog, table))
+        }),
+        spawn(ReplicaTask::CatalogExpiry, |replicas| {
+            Box::pin(expiry::run(
+                Arc::clone(&replicas.catalog),
+                Arc::clone(&replicas.clock),
+            ))
+        }),
+    ];
     let catalog = Arc::clone(&replicas.catalog);
-    vec![
-        replicas.spawn_per_partition(move |partition| propagator::propagate(Arc::clone(&catalog), partition)),
-        tokio::spawn(Arc::clone(replicas).open_forks()),
-        tokio::spawn(propagator::forget_tombstones(
-            Arc::clone(&replicas.catalog),
-            Arc::clone(&replicas.table),
-        )),
-        tokio::spawn(expiry::run(
-            Arc::clone(&replicas.catalog),
-            Arc::clone(&replicas.clock),
-        )),
-    ]
+    tasks.push(replicas.spawn_per_partition(move |partition| {
+        let catalog = Arc::clone(&catalog);
+        let start: StartTask<'static> = Box::new(move || {
+            Box::pin(propagator::propagate(
+                Arc::clone(&catalog),
+                Arc::clone(&partition),
+            ))
+        });
+        runner.run(ReplicaTask::CatalogPropagation, start)
+    }));
+    tasks
+}
+
+struct Unsupervised;
+
+impl Supervise for Unsupervised {
+    fn run(&self, _: ReplicaTask, mut start: StartTask<'static>) -> BoxFuture<'static, ()> {
+        start()
+    }
 }

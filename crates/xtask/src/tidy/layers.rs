@@ -30,6 +30,7 @@ const CRATES: &[(&str, Layers)] = &[
         "crates/laneway-node/src",
         &[
             &["api"],
+            &["background"],
             &["routing"],
             &["waiting"],
             &["cluster", "lanes", "messages"],

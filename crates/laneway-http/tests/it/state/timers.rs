@@ -1,9 +1,11 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::EncryptionKey;
+use laneway_node::background::Task;
 use serde_json::{Value, json};
 
 use super::{column, with};
 use crate::broker::{Broker, messages};
+use crate::metrics::page_with;
 
 fn schedule(key: &str, delay_ms: i64) -> Value {
     let payload = BASE64_STANDARD.encode(json!(key).to_string());
@@ -42,6 +44,34 @@ async fn timers_fire_once_with_their_ids_and_in_the_order_of_stream_runners() {
     assert!(
         messages(&popped).is_sorted_by_key(|message| (message["createdAt"].as_str(), message["id"].as_str()))
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timers_fire_again_after_their_task_panics() {
+    let broker = Broker::start().await;
+    let runner = broker.node.background();
+    // The first timer wakes its partition's task, which panics twice before it can fire anything.
+    runner.inject_panic(Task::Timers);
+    runner.inject_panic(Task::Timers);
+    broker.call("timers", json!([schedule("a", 0)])).await;
+    until_all_fired(&broker).await;
+    assert_eq!(
+        column(&broker.pop("q", "").await["messages"], "data"),
+        json!(["a"])
+    );
+    let panics = r#"laneway_task_panics_total{task="timers"} 2"#;
+    let page = page_with(
+        &broker,
+        &[panics, r#"laneway_task_panics_total{task="splits"} 0"#],
+    )
+    .await;
+    let value = |name: &str| -> u64 {
+        let prefix = format!(r#"laneway_task_{name}{{task="timers"}} "#);
+        let text = page.lines().find_map(|line| line.strip_prefix(&prefix));
+        text.unwrap().parse().unwrap()
+    };
+    assert!(value("failures_total") >= 2);
+    assert!(value("last_success_timestamp_seconds") > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,6 +17,7 @@ use super::survey::{GroupReport, NodeReport, Survey};
 use crate::api::{
     ClusterChange, ClusterChanged, ErrorClass, ErrorCode, NodeState, Placement, PlacementChange, RequestError,
 };
+use crate::background::Next;
 use crate::routing::layout::{KnownLayout, Layout};
 use crate::routing::{AtLeader, unexpected};
 
@@ -162,31 +163,26 @@ impl Cluster {
         }
     }
 
-    /// Runs until aborted.
-    pub(super) async fn coordinate(&self) {
-        let mut was_idle = Vec::new();
-        loop {
-            sleep(ROUND).await;
-            let is_wanted = self.router.layout().is_some() || self.replicas.settings.replicas.is_some();
-            if !is_wanted
-                || !self.router.serves(PartitionId::CATALOG)
-                || self.router.feature_level() < FeatureLevel::SCALE_OUT
-            {
-                was_idle.clear();
-                continue;
-            }
-            let (known, layout, survey) = self.observe().await;
-            let mut next = plan(&layout, &survey);
-            self.forget_finished(&known, &next, &survey).await;
-            let idle = self.idle_leavers(&next, &survey);
-            // The second round gives the last membership changes time to commit.
-            next.nodes
-                .retain(|node, _| !(idle.contains(node) && was_idle.contains(node)));
-            was_idle = idle;
-            if let Err(error) = self.commit(&known, next, &survey).await {
-                tracing::debug!(%error, "cannot update the cluster layout yet");
-            }
+    /// Plans and commits the layout. `was_idle` has the idle leaving nodes of the previous round.
+    pub(super) async fn coordinate(&self, was_idle: &mut Vec<u16>) -> Result<Next, RequestError> {
+        let is_wanted = self.router.layout().is_some() || self.replicas.settings.replicas.is_some();
+        if !is_wanted
+            || !self.router.serves(PartitionId::CATALOG)
+            || self.router.feature_level() < FeatureLevel::SCALE_OUT
+        {
+            was_idle.clear();
+            return Ok(Next::after(ROUND));
         }
+        let (known, layout, survey) = self.observe().await;
+        let mut next = plan(&layout, &survey);
+        self.forget_finished(&known, &next, &survey).await;
+        let idle = self.idle_leavers(&next, &survey);
+        // The second round gives the last membership changes time to commit.
+        next.nodes
+            .retain(|node, _| !(idle.contains(node) && was_idle.contains(node)));
+        *was_idle = idle;
+        let error = self.commit(&known, next, &survey).await.err();
+        Ok(Next::after(ROUND).despite(error))
     }
 
     /// The leaving nodes that no group counts on any more.

@@ -18,6 +18,7 @@ use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::background::{Runner, Task};
 use crate::cluster::Cluster;
 use crate::routing::membership::lost_reason;
 
@@ -55,13 +56,14 @@ pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> io::Result<BTreeSet<u64>> {
 }
 
 /// Condemns this node's data once a peer rejects it as lost. Runs until then, or until aborted.
-pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>, peers: Peers) {
+pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>, peers: Peers, runner: Runner) {
     while cluster.condemned.get().is_none() {
         tokio::time::sleep(ROUND).await;
         if let Some(by) = peers.fenced_by() {
             cluster.condemn(lost_reason(by)).await;
-        } else if let Err(error) = Box::pin(cluster.share_fence(&peers)).await {
-            tracing::debug!(%error, "cannot share the list of lost nodes yet");
+        } else {
+            let shared = Box::pin(cluster.share_fence(&peers)).await;
+            runner.record(Task::Fencing, shared);
         }
     }
 }

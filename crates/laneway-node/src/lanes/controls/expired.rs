@@ -1,5 +1,7 @@
 //! Dead-letters messages that exceeded their queue's limit on lease expiries.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use laneway_core::command::Command;
@@ -8,30 +10,27 @@ use laneway_core::ids::{Offset, PartitionId};
 use laneway_replica::Replicas;
 use laneway_replica::partition::{Ask, Running};
 
+use super::Lanes;
 use super::diagnose::read_header;
-use super::{Lanes, POLL};
 use crate::api::RequestError;
+use crate::background::Next;
+
+const POLL: Duration = Duration::from_millis(250);
 
 const LANES_PER_POLL: usize = 256;
 
-/// Serves the partitions that this node leads, until the task is aborted.
-pub(super) async fn dead_letter_exhausted(lanes: Lanes) {
+pub(super) async fn dead_letter_exhausted(lanes: &Lanes) -> Result<Next, RequestError> {
     let replicas = &lanes.replicas;
-    loop {
-        tokio::time::sleep(POLL).await;
-        if !replicas.catalog.machine().has_controls() {
-            continue;
-        }
-        let led: Vec<_> = lanes
-            .router
-            .partition_ids()
-            .filter(|id| replicas.leads(*id))
-            .collect();
-        let results = join_all(led.into_iter().map(|id| in_partition(replicas, id))).await;
-        for error in results.into_iter().filter_map(Result::err) {
-            tracing::debug!(%error, "dead-lettering after lease expiries failed");
-        }
+    if !replicas.catalog.machine().has_controls() {
+        return Ok(Next::after(POLL));
     }
+    let led: Vec<_> = lanes
+        .router
+        .partition_ids()
+        .filter(|id| replicas.leads(*id))
+        .collect();
+    let results = join_all(led.into_iter().map(|id| in_partition(replicas, id))).await;
+    Ok(Next::after(POLL).despite(results.into_iter().find_map(Result::err)))
 }
 
 async fn in_partition(replicas: &Replicas, id: PartitionId) -> Result<(), RequestError> {

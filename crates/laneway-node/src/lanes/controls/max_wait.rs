@@ -17,6 +17,7 @@ use laneway_replica::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 use super::Lanes;
 use super::diagnose::read_headers;
 use crate::api::{QUEUE_MODE_GROUP, RequestError};
+use crate::background::Next;
 use crate::routing::features::inherited::is_max_wait_inert;
 
 const POLL: Duration = Duration::from_secs(1);
@@ -26,37 +27,36 @@ const MESSAGES_MAX: u64 = 1_024;
 
 const REASON: &str = "Waited longer than maxWaitTimeSeconds";
 
-/// Serves the partitions that this node leads, until the task is aborted.
-pub(super) async fn enforce(lanes: Lanes) {
-    let (mut version, mut queues) = (CatalogVersion(0), Vec::new());
-    loop {
-        tokio::time::sleep(POLL).await;
-        {
-            let catalog = lanes.replicas.catalog.machine();
-            if std::mem::replace(&mut version, catalog.version()) != version {
-                queues = catalog
-                    .queues()
-                    .filter(|row| row.settings.wait_seconds_max > 0)
-                    .cloned()
-                    .collect();
-            }
-        }
-        for queue in &queues {
-            if !is_enforced(&lanes, queue) {
-                continue;
-            }
-            for id in lanes
-                .router
-                .partition_ids()
-                .filter(|id| lanes.replicas.leads(*id))
-            {
-                let done = async { in_partition(&lanes, lanes.replicas.own_partition(id)?, queue).await };
-                if let Err(error) = done.await {
-                    tracing::debug!(%error, "dead-lettering after the longest wait failed");
-                }
-            }
+/// The queues that limit the wait, as of a catalog version.
+#[derive(Default)]
+pub(super) struct Limited {
+    version: Option<CatalogVersion>,
+    queues: Vec<QueueRow>,
+}
+
+pub(super) async fn enforce(lanes: &Lanes, limited: &mut Limited) -> Result<Next, RequestError> {
+    {
+        let catalog = lanes.replicas.catalog.machine();
+        if limited.version.replace(catalog.version()) != limited.version {
+            let queues = catalog.queues().filter(|row| row.settings.wait_seconds_max > 0);
+            limited.queues = queues.cloned().collect();
         }
     }
+    let mut error = None;
+    for queue in &limited.queues {
+        if !is_enforced(lanes, queue) {
+            continue;
+        }
+        for id in lanes
+            .router
+            .partition_ids()
+            .filter(|id| lanes.replicas.leads(*id))
+        {
+            let done = async { in_partition(lanes, lanes.replicas.own_partition(id)?, queue).await };
+            error = done.await.err().or(error);
+        }
+    }
+    Ok(Next::after(POLL).despite(error))
 }
 
 /// The row may have changed while other queues were served, and an inert value that it had before must not take effect.

@@ -13,11 +13,11 @@ use futures_util::future::join_all;
 use laneway_core::ids::Slot;
 use laneway_core::internal::state::{Action, Clock, Operation, Record, Value};
 use laneway_replica::partition::{PartitionHandle, Running};
-use tokio::time::{sleep, timeout};
 
 use super::values::Read;
 use super::{Fetch, StateOp, StateRequest, StateStore};
 use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
+use crate::background::Next;
 use crate::lanes::Lanes;
 
 const ROUND_TIMERS_MAX: usize = 1_024;
@@ -25,8 +25,6 @@ const ROUND_BYTES_MAX: u64 = 16 << 20;
 
 /// The pause after a round that was not full, so that timers share transactions.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
-
-const ERROR_PAUSE: Duration = Duration::from_millis(250);
 
 /// The longest sleep, because the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -38,50 +36,41 @@ const ERROR_BYTES_MAX: usize = 200;
 
 type Timers = Vec<Arc<Record>>;
 
-/// Runs until the task is aborted.
-pub(in crate::lanes) async fn fire_timers(lanes: Lanes, partition: Arc<PartitionHandle>) {
-    let mut next = partition.next_timer.subscribe();
-    while next.wait_for(Option::is_some).await.is_ok() {
-        let find = |running: &Running| {
-            let (now, timers) = (running.now(), || running.machine.records_by_deadline(Clock::Due));
-            let due = timers()
-                .take_while(|timer| timer.id.deadline <= now.wall.0)
-                .take(ROUND_TIMERS_MAX);
-            let records = due.map(|timer| (Arc::clone(timer), Fetch::IfRoom)).collect();
-            let wait = timers()
-                .next()
-                .map(|timer| Duration::from_micros(timer.id.deadline.saturating_sub(now.wall.0)));
-            (
-                Read {
-                    records,
-                    now,
-                    room: ROUND_BYTES_MAX,
-                    frames: Bytes::new(),
-                },
-                wait,
-            )
-        };
-        let round = async {
-            let (due, wait) = partition.look(find).await?;
-            let count = due.records.len();
-            if count == 0 {
-                let _ = timeout(wait.unwrap_or(SLEEP_MAX).min(SLEEP_MAX), next.changed()).await;
-            } else {
-                Box::pin(StateStore(&lanes).fire_round(&partition, due)).await?;
-                sleep(if count < ROUND_TIMERS_MAX {
-                    ROUND_PAUSE
-                } else {
-                    Duration::ZERO
-                })
-                .await;
-            }
-            Ok::<_, RequestError>(())
-        };
-        if let Err(error) = round.await {
-            tracing::debug!(partition = %partition.id, %error, "timers must wait");
-            sleep(ERROR_PAUSE).await;
-        }
+pub(in crate::lanes) async fn fire_timers(
+    lanes: &Lanes,
+    partition: &PartitionHandle,
+) -> Result<Next, RequestError> {
+    let next = partition.next_timer.subscribe();
+    if next.borrow().is_none() {
+        return Ok(Next::on_change(next));
     }
+    let find = |running: &Running| {
+        let (now, timers) = (running.now(), || running.machine.records_by_deadline(Clock::Due));
+        let due = timers()
+            .take_while(|timer| timer.id.deadline <= now.wall.0)
+            .take(ROUND_TIMERS_MAX);
+        let records = due.map(|timer| (Arc::clone(timer), Fetch::IfRoom)).collect();
+        let wait = timers()
+            .next()
+            .map(|timer| Duration::from_micros(timer.id.deadline.saturating_sub(now.wall.0)));
+        (
+            Read {
+                records,
+                now,
+                room: ROUND_BYTES_MAX,
+                frames: Bytes::new(),
+            },
+            wait,
+        )
+    };
+    let (due, wait) = partition.look(find).await?;
+    let pause = match due.records.len() {
+        0 => return Ok(Next::on_change(next).or_after(wait.unwrap_or(SLEEP_MAX).min(SLEEP_MAX))),
+        ROUND_TIMERS_MAX => Duration::ZERO,
+        _ => ROUND_PAUSE,
+    };
+    Box::pin(StateStore(lanes).fire_round(partition, due)).await?;
+    Ok(Next::after(pause))
 }
 
 impl StateStore<'_> {
