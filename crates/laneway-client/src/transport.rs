@@ -211,6 +211,14 @@ impl Client {
         if let Some(name) = dot_segment(path) {
             return Err(ClientError::DotName { name });
         }
+        let mut request = self.request(method, path, extra);
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        self.execute(request).await
+    }
+
+    fn request(&self, method: Method, path: &str, extra: Duration) -> RequestBuilder {
         let requires_complete = method == Method::GET && self.missing.is_none();
         let mut request = self.with_credentials(self.http.request(method, format!("{}{path}", self.base)));
         if requires_complete {
@@ -225,9 +233,11 @@ impl Client {
             };
             request = request.header(name, &**id);
         }
-        if let Some(body) = body {
-            request = request.json(body);
-        }
+        request
+    }
+
+    /// The part of [`Self::send`] that is the same for every type of body.
+    async fn execute(&self, request: RequestBuilder) -> Result<Answer, ClientError> {
         let failed = |error: &reqwest::Error| self.failed(error);
         let response = request.send().await.map_err(|error| failed(&error))?;
         if let Some(missing) = &self.missing {

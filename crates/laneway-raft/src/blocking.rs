@@ -1,6 +1,9 @@
 //! Work that waits for files, kept off the threads that everybody else waits for.
 
+use std::any::Any;
+
 use laneway_storage::vfs::Vfs;
+use tokio::task::JoinHandle;
 
 /// Blocking work ended without a result: it panicked, or the runtime is going down.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,16 +17,25 @@ pub struct WorkLost {
 /// simulation has one order of events.
 ///
 /// Errors: [`WorkLost`]. Cancel safety: work that has begun goes on when the future is dropped.
-#[expect(clippy::disallowed_methods, reason = "this is the one place")]
 pub async fn run_blocking<T: Send + 'static>(
     vfs: &dyn Vfs,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, WorkLost> {
-    if !vfs.blocks() {
-        return Ok(work());
-    }
-    let joined = tokio::task::spawn_blocking(work).await;
-    joined.map_err(|error| WorkLost {
-        reason: error.to_string(),
-    })
+    let work: Work = Box::new(move || Box::new(work()));
+    let output = if vfs.blocks() {
+        spawn(work).await.map_err(|error| WorkLost {
+            reason: error.to_string(),
+        })?
+    } else {
+        work()
+    };
+    Ok(*output.downcast().expect("the work returns a `T`"))
+}
+
+/// Erased, because Tokio compiles its task code again for each type of closure.
+type Work = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
+
+#[expect(clippy::disallowed_methods, reason = "this is the one place")]
+fn spawn(work: Work) -> JoinHandle<Box<dyn Any + Send>> {
+    tokio::task::spawn_blocking(work)
 }

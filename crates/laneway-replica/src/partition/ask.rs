@@ -1,5 +1,6 @@
 //! A partition's handle, and the requests that the rest of the node sends through it.
 
+use std::any::Any;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,6 +27,8 @@ use crate::driver::{Common, Handle, Link, Msg};
 use crate::error::RequestError;
 use crate::options::NodeLimits;
 use crate::position::At;
+
+type Look = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
 
 /// How long a start waits for a leader when it needs the whole log applied.
 const ELECTION_AT_START_MAX: Duration = Duration::from_secs(30);
@@ -263,6 +266,14 @@ impl PartitionHandle {
         &self,
         look: impl FnOnce(&Running) -> T + Send + 'static,
     ) -> Result<T, RequestError> {
+        let answer = self
+            .look_erased(Box::new(move |running| Box::new(look(running))))
+            .await?;
+        Ok(*answer.downcast().expect("the closure returns a `T`"))
+    }
+
+    /// Erased, so that the channel is compiled once rather than once per caller.
+    async fn look_erased(&self, look: Look) -> Result<Box<dyn Any + Send>, RequestError> {
         let (reply, answer) = oneshot::channel();
         let look = Box::new(move |running: &Running| {
             // Sending fails only if the caller is gone.
