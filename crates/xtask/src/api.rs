@@ -31,6 +31,7 @@ const INTERNAL_CRATES: [&str; 11] = [
     "laneway-webhook",
 ];
 
+const RUSTDOC: &str = "crates/xtask/scripts/unstable-rustdoc";
 const MANUAL: &str = "docs/upgrading.md";
 const GROWING_ENUMS_START: &str = "These enums of `laneway-core` gain variants:";
 
@@ -62,11 +63,14 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
+/// Where both versions are compiled, so that they share their dependencies.
+pub(crate) fn target_dir() -> PathBuf {
+    repo::target_dir().join("api")
+}
+
 /// Writes rustdoc's JSON for the workspace at `root`, and returns its directory.
 fn document(root: &Path) -> Result<PathBuf> {
-    // Both versions share the compiled dependencies, and the other builds are not disturbed by the variables below.
-    let target = repo::target_dir().join("api");
-    let output = target.join("doc");
+    let output = target_dir().join("doc");
     if output.exists() {
         fs::remove_dir_all(&output)?;
     }
@@ -82,15 +86,14 @@ fn document(root: &Path) -> Result<PathBuf> {
     for name in USER_CRATES.into_iter().chain(INTERNAL_CRATES) {
         cargo.args(["--package", name]);
     }
-    // The JSON format is unstable, but the toolchain is pinned.
-    cargo.env("RUSTC_BOOTSTRAP", "1");
+    cargo.env("RUSTDOC", repo::root().join(RUSTDOC));
     cargo.env(
         "RUSTDOCFLAGS",
         "-Z unstable-options --output-format json --cap-lints allow",
     );
     run(cargo
         .env("CARGO_INCREMENTAL", "0")
-        .env("CARGO_TARGET_DIR", target)
+        .env("CARGO_TARGET_DIR", target_dir())
         .current_dir(root))?;
     Ok(output)
 }
@@ -150,9 +153,9 @@ mod tests {
     fn listing(source: &str) -> Listing {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("laneway_x.rs"), source).unwrap();
-        let mut rustdoc = Command::new("rustdoc");
+        let mut rustdoc = Command::new(repo::root().join(RUSTDOC));
         rustdoc.args("laneway_x.rs --edition 2024 -Z unstable-options --output-format json -o".split(' '));
-        rustdoc.arg(dir.path()).env("RUSTC_BOOTSTRAP", "1");
+        rustdoc.arg(dir.path());
         run(rustdoc.current_dir(&dir)).unwrap();
         let growing = growing_enums(&format!("{GROWING_ENUMS_START} `Command`.\n\n`Mode`")).unwrap();
         Listing::read(&dir.path().join("laneway_x.json"), &growing).unwrap()

@@ -13,7 +13,7 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use self::Phase::{Background, Build, Foreground, Source};
-use self::Program::{Cargo, Xtask};
+use self::Program::{Cargo, Check, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
 
@@ -63,11 +63,7 @@ const STEPS: &[Step] = &[
         Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
     ),
     // The shared build has test features on, which could hide an error in what users compile.
-    Step::new(
-        "default-features",
-        Background,
-        Cargo("check --package laneway-server"),
-    ),
+    Step::new("default-features", Background, Check("laneway-server")),
 ];
 
 #[derive(Args, Debug)]
@@ -98,6 +94,8 @@ enum Phase {
 #[derive(Clone, Copy)]
 enum Program {
     Cargo(&'static str),
+    /// `cargo check` of one package. It reuses the dependencies that `api` compiles, which have the same features.
+    Check(&'static str),
     Xtask(&'static str),
 }
 
@@ -212,6 +210,12 @@ impl Step {
                 command.arg(repo::cargo().get_program()).args(arguments.next());
                 command.args(["--profile", "ci"]).args(arguments);
                 command.env("RUSTFLAGS", crate::sim::rustflags());
+            }
+            Check(package) => {
+                command.arg(repo::cargo().get_program());
+                command.args(["check", "--package", package]);
+                command.env("CARGO_INCREMENTAL", "0");
+                command.env("CARGO_TARGET_DIR", crate::api::target_dir());
             }
             Xtask(arguments) => {
                 command.arg(std::env::current_exe().context("cannot find the xtask binary")?);
