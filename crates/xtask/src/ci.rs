@@ -210,6 +210,8 @@ impl Step {
                 command.arg(repo::cargo().get_program()).args(arguments.next());
                 command.args(["--profile", "ci"]).args(arguments);
                 command.env("RUSTFLAGS", crate::sim::rustflags());
+                let wrapper = repo::root().join("crates/xtask/scripts/ci-rustc");
+                command.env("RUSTC_WORKSPACE_WRAPPER", wrapper);
             }
             Check(package) => {
                 command.arg(repo::cargo().get_program());
