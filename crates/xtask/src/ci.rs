@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use self::Phase::{Background, Build, Foreground, Source};
+use self::Phase::{Background, Build, Foreground, Lint, Source};
 use self::Program::{Cargo, Check, Xtask};
 use self::output::{StepFailure, run_step};
 use crate::repo::{self, say};
@@ -21,7 +21,6 @@ const STEPS: &[Step] = &[
     Step::new("tidy", Source, Xtask("tidy")),
     Step::new("scripts", Source, Xtask("lint-scripts")),
     Step::new("licenses", Source, Xtask("licenses")),
-    Step::new("api", Source, Xtask("api")),
     // Packages and features must match those of `test`, or cargo compiles again.
     Step::new(
         "build",
@@ -59,11 +58,12 @@ const STEPS: &[Step] = &[
     ),
     Step::new(
         "clippy",
-        Background,
+        Lint,
         Cargo("clippy --workspace --all-targets --all-features -- -D warnings"),
     ),
+    Step::new("api", Lint, Xtask("api")),
     // The shared build has test features on, which could hide an error in what users compile.
-    Step::new("default-features", Background, Check("laneway-server")),
+    Step::new("default-features", Lint, Check("laneway-server")),
 ];
 
 #[derive(Args, Debug)]
@@ -88,6 +88,8 @@ enum Phase {
     Foreground,
     /// Gives the same result however little CPU it gets.
     Background,
+    /// Follows `Background` at the same priority, and needs no binaries.
+    Lint,
 }
 
 /// A program and its arguments.
@@ -116,24 +118,24 @@ struct Report {
 pub(crate) fn run_all(args: &CiArgs) -> Result<()> {
     let started = Instant::now();
     let steps = chosen(&args.steps);
-    let run = |phase| -> Result<Vec<Report>> {
+    let run = |phases: &[Phase]| -> Result<Vec<Report>> {
         steps
             .iter()
-            .filter(|step| step.phase == phase)
+            .filter(|step| phases.contains(&step.phase))
             .map(Step::run)
             .collect()
     };
-    let mut reports = run(Source)?;
-    let build = run(Build)?;
+    let mut reports = run(&[Source])?;
+    let build = run(&[Build])?;
     let is_built = build.iter().all(|report| report.failure.is_none());
     reports.extend(build);
     if is_built {
         let (foreground, background) = if args.serial {
-            (run(Foreground), run(Background))
+            (run(&[Foreground]), run(&[Background, Lint]))
         } else {
             std::thread::scope(|scope| {
-                let background = scope.spawn(|| run(Background));
-                (run(Foreground), background.join().expect("steps do not panic"))
+                let background = scope.spawn(|| run(&[Background, Lint]));
+                (run(&[Foreground]), background.join().expect("steps do not panic"))
             })
         };
         reports.extend(foreground?.into_iter().chain(background?));
@@ -183,10 +185,7 @@ impl Step {
     }
 
     fn needs_build(&self) -> bool {
-        matches!(
-            (self.phase, self.program),
-            (Foreground, _) | (Background, Xtask(_))
-        )
+        matches!(self.phase, Foreground | Background)
     }
 
     fn run(&self) -> Result<Report> {
@@ -202,7 +201,8 @@ impl Step {
 
     fn command(&self) -> Result<Command> {
         let mut command = repo::command("nice");
-        command.args(["-n", if self.phase == Background { "19" } else { "0" }]);
+        let yields = matches!(self.phase, Background | Lint);
+        command.args(["-n", if yields { "19" } else { "0" }]);
         command.env(repo::PREBUILT, repo::target_dir().join("ci"));
         match self.program {
             Cargo(arguments) => {
@@ -241,6 +241,7 @@ mod tests {
             |name: &str| -> Vec<_> { chosen(&[name.to_owned()]).iter().map(|step| step.name).collect() };
         assert_eq!(names("tidy"), ["tidy"]);
         assert_eq!(names("clippy"), ["clippy"]);
+        assert_eq!(names("api"), ["api"]);
         assert_eq!(names("sim"), ["build", "sim"]);
         assert_eq!(names("chaos"), ["build", "chaos"]);
         assert_eq!(chosen(&[]).len(), STEPS.len());
