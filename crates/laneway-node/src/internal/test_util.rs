@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -66,12 +67,17 @@ pub async fn grow(node: &Node, target: u16) {
     }
 }
 
-/// Distinct loopback ports that were free a moment ago.
+/// Loopback ports that are free now, and that this process has not used before. They are below the ephemeral range, so that
+/// no other socket takes one while its node is down.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let listeners: Vec<TcpListener> = (0..count).map(bind).collect();
-    let port = |listener: &TcpListener| listener.local_addr().expect("it is bound").port();
-    listeners.iter().map(port).collect()
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Keeps concurrent processes apart.
+    let start = std::process::id() % 20_000 * 499;
+    let next = || 10_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
+    std::iter::repeat_with(|| u16::try_from(next()).expect("below 30,000"))
+        .filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .take(count)
+        .collect()
 }
 
 /// Nodes that talk over loopback. Methods take a node's index, which is its number minus one.
