@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result};
 use laneway_rig::{DevCluster, Process, Signal};
@@ -20,7 +21,10 @@ pub(crate) struct Broker {
 impl Broker {
     /// Starts one and waits until it listens. `task` names its folder.
     pub(crate) fn start(task: &str, binary: &Path) -> Result<Self> {
-        let folder = Folder(scratch(task)?);
+        // A task may run several at once.
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        let number = STARTED.fetch_add(1, Ordering::Relaxed);
+        let folder = Folder(scratch(&format!("{task}-{number}"))?);
         let mut dev = Command::new(binary);
         dev.args(["dev", "--listen", "127.0.0.1:0", "--log-format", "json", "--data"]);
         let mut process = Process::spawn(dev.arg(folder.0.join("data")), &folder.0.join("broker.log"))?;
