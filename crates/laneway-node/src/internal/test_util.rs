@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tempfile::TempDir;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
 use crate::{Node, NodeOptions, PeerNetOptions};
@@ -16,8 +16,8 @@ use crate::{Node, NodeOptions, PeerNetOptions};
 /// Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// One cluster runs at a time: several in one process starve each other, and elections time out.
-static ONE_CLUSTER: Mutex<()> = Mutex::const_new(());
+/// A cluster's test mostly waits, so two run at a time. Many would starve each other, and elections would time out.
+static TURNS: Semaphore = Semaphore::const_new(2);
 
 /// Options for a node that needs little disk space.
 pub fn options(dir: &Path) -> NodeOptions {
@@ -83,7 +83,7 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 /// Nodes that talk over loopback. Methods take a node's index, which is its number minus one.
 #[derive(Debug)]
 pub struct Cluster {
-    _only: MutexGuard<'static, ()>,
+    _turn: SemaphorePermit<'static>,
     /// `None` for a node that is stopped.
     pub nodes: Vec<Option<Node>>,
     pub dirs: Vec<TempDir>,
@@ -106,7 +106,7 @@ impl Cluster {
     pub async fn unstarted(nodes: usize, tune: fn(&mut NodeOptions)) -> Self {
         let address = |port| format!("127.0.0.1:{port}");
         Self {
-            _only: ONE_CLUSTER.lock().await,
+            _turn: TURNS.acquire().await.expect("it is never closed"),
             nodes: vec![None; nodes],
             dirs: (0..nodes).map(|_| TempDir::new().expect("a folder")).collect(),
             addresses: (1..).zip(free_ports(nodes).into_iter().map(address)).collect(),
