@@ -48,15 +48,15 @@ pub(super) fn install(languages: &[Language]) -> Result<Vec<Agent>> {
     languages.iter().map(agent).collect()
 }
 
-/// Needs [`install`].
+/// Needs [`install`]. The packages are checked side by side, because their tests mostly wait for leases and delays.
 pub(super) fn check(languages: &[Language], binary: &Path) -> Result<()> {
-    if has_python(languages) {
-        check_python(binary)?;
-    }
-    if languages.contains(&Language::Typescript) {
-        check_typescript(binary)?;
-    }
-    Ok(())
+    std::thread::scope(|scope| {
+        let python = has_python(languages).then(|| scope.spawn(|| check_python(binary)));
+        if languages.contains(&Language::Typescript) {
+            check_typescript(binary)?;
+        }
+        python.map_or(Ok(()), |python| python.join().expect("checks do not panic"))
+    })
 }
 
 pub(super) fn generate(binary: &Path) -> Result<()> {
