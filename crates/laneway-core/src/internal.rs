@@ -13,6 +13,7 @@ pub use crate::parking::{
 pub mod jobs {
     pub use crate::messages::jobs::*;
     pub use crate::messages::limits::*;
+    pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
 }
 

@@ -7,6 +7,7 @@ mod catalog;
 mod command;
 pub(crate) mod jobs;
 pub(crate) mod limits;
+pub(crate) mod metadata;
 pub(crate) mod on_expired;
 pub(crate) mod queue;
 mod redrive;

@@ -1,13 +1,11 @@
-//! The job controls of a queue. They are entries of [`super::Settings::metadata`], because the stored settings cannot gain a field.
+//! The job controls of a queue.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::metadata::{Flag, Setting};
 use super::{Queue, QueuePatch};
-
-const QUEUE_LIMIT: [&str; 2] = ["laneway.rate", "laneway.maxInFlight"];
-const KEY_LIMIT: [&str; 2] = ["laneway.keyRate", "laneway.keyMaxInFlight"];
 
 /// How late a delivery may reach its consumer without crowding the ones after it.
 const HEADROOM_US: u64 = 250_000;
@@ -55,13 +53,6 @@ impl Rate {
     fn cost_us(self, tokens: u32) -> u64 {
         (u64::from(tokens) * self.per_us()).div_ceil(u64::from(self.count))
     }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (count, per_seconds) = text.split_once('/')?;
-        let (count, per_seconds) = (count.parse().ok()?, per_seconds.parse().ok()?);
-        ((1..=Self::COUNT_MAX).contains(&count) && (1..=Self::PER_SECONDS_MAX).contains(&per_seconds))
-            .then_some(Self { count, per_seconds })
-    }
 }
 
 /// Limits the deliveries of a whole queue, or of each of its keys.
@@ -75,54 +66,9 @@ impl Limit {
     pub fn is_set(self) -> bool {
         self != Self::default()
     }
-
-    fn read(metadata: &BTreeMap<String, String>, [rate, in_flight]: [&str; 2]) -> Self {
-        Self {
-            rate: metadata.get(rate).and_then(|text| Rate::parse(text)),
-            in_flight_max: metadata.get(in_flight).and_then(|text| text.parse().ok()),
-        }
-    }
-
-    fn write(self, patch: &mut QueuePatch, [rate, in_flight]: [&str; 2]) {
-        let text = |rate: Rate| format!("{}/{}", rate.count, rate.per_seconds);
-        patch.metadata.extend([
-            (rate.to_owned(), self.rate.map(text)),
-            (
-                in_flight.to_owned(),
-                self.in_flight_max.map(|max| max.to_string()),
-            ),
-        ]);
-    }
-}
-
-/// A setting that is on or off. Switching one on needs feature level 3.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flag {
-    Encrypted,
-    DeadLetterOnExpiry,
-    /// The queue has had a message with a priority. It stays on.
-    Priorities,
-    /// The queue has had per-key limits. It stays on, so that lifting them does not break producers that send keys.
-    Keys,
-}
-
-impl Flag {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Encrypted => "laneway.encrypted",
-            Self::DeadLetterOnExpiry => "laneway.deadLetterOnExpiry",
-            Self::Priorities => "laneway.priorities",
-            Self::Keys => "laneway.keys",
-        }
-    }
 }
 
 impl Queue {
-    #[doc(hidden)]
-    pub fn has(&self, flag: Flag) -> bool {
-        self.settings.metadata.contains_key(flag.name())
-    }
-
     #[doc(hidden)]
     pub fn is_encrypted(&self) -> bool {
         self.has(Flag::Encrypted)
@@ -131,12 +77,18 @@ impl Queue {
     /// The limit that all partitions share.
     #[doc(hidden)]
     pub fn limit(&self) -> Limit {
-        Limit::read(&self.settings.metadata, QUEUE_LIMIT)
+        Limit {
+            rate: self.get(Setting::RATE),
+            in_flight_max: self.get(Setting::IN_FLIGHT_MAX),
+        }
     }
 
     #[doc(hidden)]
     pub fn key_limit(&self) -> Limit {
-        Limit::read(&self.settings.metadata, KEY_LIMIT)
+        Limit {
+            rate: self.get(Setting::KEY_RATE),
+            in_flight_max: self.get(Setting::KEY_IN_FLIGHT_MAX),
+        }
     }
 
     /// Whether a receive depends on what other partitions hold, so that it needs a grant.
@@ -147,7 +99,7 @@ impl Queue {
 
     /// The entries that record the queue's use. Creating the queue again does not compare them.
     pub(crate) fn usage_metadata(&self) -> BTreeMap<String, String> {
-        let entry = |flag: Flag| self.settings.metadata.get_key_value(flag.name());
+        let entry = |flag: Flag| self.settings.metadata.get_key_value(flag.key());
         let entries = [Flag::Priorities, Flag::Keys].into_iter().filter_map(entry);
         entries.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
@@ -155,22 +107,14 @@ impl Queue {
 
 impl QueuePatch {
     #[doc(hidden)]
-    pub fn set_flag(&mut self, flag: Flag, is_on: bool) {
-        self.metadata
-            .insert(flag.name().to_owned(), is_on.then(|| "true".to_owned()));
-    }
-
-    /// `None` if the patch leaves the flag as it is.
-    #[doc(hidden)]
-    pub fn flag(&self, flag: Flag) -> Option<bool> {
-        self.metadata.get(flag.name()).map(Option::is_some)
-    }
-
-    /// Setting a limit needs feature level 3.
-    #[doc(hidden)]
     pub fn set_limits(&mut self, queue: Limit, per_key: Option<Limit>) {
-        queue.write(self, QUEUE_LIMIT);
-        per_key.unwrap_or_default().write(self, KEY_LIMIT);
+        self.set(Setting::RATE, queue.rate);
+        self.set(Setting::IN_FLIGHT_MAX, queue.in_flight_max);
+        self.set(Setting::KEY_RATE, per_key.and_then(|limit| limit.rate));
+        self.set(
+            Setting::KEY_IN_FLIGHT_MAX,
+            per_key.and_then(|limit| limit.in_flight_max),
+        );
         if per_key.is_some() {
             self.set_flag(Flag::Keys, true);
         }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::ActiveRedrive;
+use super::metadata::{Park, Setting};
 use crate::ids::{CatalogVersion, ParseIdError, QueueId, SLOTS, Slot, UuidText, parse_uuid};
 use crate::time::WallTime;
 
@@ -15,9 +16,6 @@ const STANDARD_LANES: u64 = 64;
 
 /// Distance between their slots. It is prime, so they fall evenly on the partitions.
 const STANDARD_SLOT_STRIDE: u64 = 79;
-
-/// The [`Settings::metadata`] entry of a FIFO queue that parks. The stored settings cannot gain a field.
-const PARKS: (&str, &str) = ("laneway.onExhausted", "park");
 
 /// Public id of a message queue, redrive or subscription: a UUIDv7 that ends in the catalog version of its creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -207,17 +205,16 @@ pub struct QueuePatch {
 }
 
 impl QueuePatch {
-    /// Switches parking on or off. Switching it on needs feature level 3.
+    /// Switches parking on or off.
     #[doc(hidden)]
     pub fn set_parks(&mut self, parks: bool) {
-        self.metadata
-            .insert(PARKS.0.to_owned(), parks.then(|| PARKS.1.to_owned()));
+        self.set(Setting::ON_EXHAUSTED, parks.then_some(Park));
     }
 
     /// `None` if the patch leaves parking as it is.
     #[doc(hidden)]
     pub fn parks(&self) -> Option<bool> {
-        Some(self.metadata.get(PARKS.0)?.as_deref() == Some(PARKS.1))
+        Some(self.get(Setting::ON_EXHAUSTED)?.is_some())
     }
 }
 
@@ -251,12 +248,7 @@ impl Queue {
     /// Whether an exhausted message stays at the head of its group, instead of moving to the dead-letter queue.
     #[doc(hidden)]
     pub fn parks(&self) -> bool {
-        self.is_fifo()
-            && self
-                .settings
-                .metadata
-                .get(PARKS.0)
-                .is_some_and(|value| value == PARKS.1)
+        self.is_fifo() && self.get(Setting::ON_EXHAUSTED).is_some()
     }
 
     pub fn home_slot(&self) -> Slot {

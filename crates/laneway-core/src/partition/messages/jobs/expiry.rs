@@ -2,7 +2,7 @@
 
 use crate::ids::QueueId;
 use crate::messages::jobs::{Job, REASON_EXPIRED};
-use crate::messages::limits::Flag;
+use crate::messages::metadata::Flag;
 use crate::messages::{DeliveryState, ExpiredPrefix, Position};
 use crate::partition::messages::{Engine, MessageTables};
 use crate::time::WallTime;

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::messages::jobs::*;
-use crate::messages::limits::{Flag, Limit, Rate};
+use crate::messages::limits::{Limit, Rate};
+use crate::messages::metadata::Flag;
 
 const ACK: SettleAction = SettleAction::Ack;
 
