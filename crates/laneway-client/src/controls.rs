@@ -1,8 +1,8 @@
 //! The controls of lane queues.
 
 use laneway_wire::controls::{
-    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LanePage, PurgeLanesRequest,
-    PurgeLanesResponse, TaskAction, TaskRequest,
+    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, LanePage,
+    PurgeLanesRequest, PurgeLanesResponse, TaskAction, TaskRequest,
 };
 use laneway_wire::queues::WithOnExhausted;
 
@@ -23,6 +23,20 @@ pub struct LaneQuery {
 }
 
 impl Client {
+    /// Reads all controls of a lane queue.
+    pub async fn lane_controls(&self, queue: &str) -> Result<LaneControls, ClientError> {
+        self.get(&(queue_path(queue) + "/controls")).await
+    }
+
+    /// Changes the given controls of a lane queue, and keeps the others.
+    pub async fn set_lane_controls(
+        &self,
+        queue: &str,
+        patch: &LaneControlsPatch,
+    ) -> Result<LaneControls, ClientError> {
+        self.patch(&(queue_path(queue) + "/controls"), patch).await
+    }
+
     pub async fn controls(&self, queue: &str) -> Result<Controls, ClientError> {
         self.get(&(queue_path(queue) + "/controls")).await
     }

@@ -92,7 +92,7 @@ pub fn fuzz_body(route: u8, bytes: &[u8]) {
 
 fn fuzz_queues_body(route: u8, body: &[u8]) {
     match route % 8 {
-        0 => drop(call::parse::<v1::QueueRequest>(body)),
+        0 => drop(call::parse::<v1::QueueSettings>(body)),
         1 => drop(call::parse::<v1::SendRequest>(body)),
         2 => drop(call::parse::<v1::ReceiveRequest>(body)),
         3 => drop(call::parse::<v1::ReceiptsRequest>(body)),

@@ -3,13 +3,16 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::queues::RedriveStatus;
+use crate::queues::{OnExhausted, RedriveStatus};
+pub use crate::released::{Controls, ControlsPatch};
 use crate::{Int, input};
 
 /// The controls of a lane queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Controls {
+#[schemars(rename = "Controls")]
+#[non_exhaustive]
+pub struct LaneControls {
     pub queue: String,
     /// Pops return nothing.
     pub paused: bool,
@@ -19,12 +22,17 @@ pub struct Controls {
     pub retry_backoff_max_ms: u64,
     /// Lease expiries allowed per message; the next one dead-letters it. 0 allows any number.
     pub lease_expiry_limit: u32,
+    // A broker before 0.3 does not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_exhausted: Option<OnExhausted>,
 }
 
 /// Omitted controls keep their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub struct ControlsPatch {
+#[schemars(rename = "ControlsPatch")]
+#[non_exhaustive]
+pub struct LaneControlsPatch {
     #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
     pub paused: Option<bool>,
     #[serde(deserialize_with = "input::optional::<input::Millis, _, _>")]
@@ -32,6 +40,8 @@ pub struct ControlsPatch {
     #[serde(deserialize_with = "input::optional::<input::Millis, _, _>")]
     pub retry_backoff_max_ms: Option<Int>,
     pub lease_expiry_limit: Option<Int>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_exhausted: Option<OnExhausted>,
 }
 
 /// Stuck lanes first, then by lag.

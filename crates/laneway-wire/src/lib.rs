@@ -37,6 +37,7 @@ pub mod queues;
 pub mod quotas;
 pub mod recovery;
 mod redrive;
+mod released;
 mod resources;
 mod routes;
 pub mod routing;

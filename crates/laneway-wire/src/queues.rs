@@ -4,15 +4,15 @@ use schemars::JsonSchema;
 use serde::de::{Deserializer, Error};
 use serde::{Deserialize, Serialize};
 
-use crate::{Int, input};
+use crate::{Given, Int, Object, input};
 
 /// Declares an enum of words that are parsed in any letter case.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal),* }) => {
+    ($(#[$doc:meta])* $name:ident { $($(#[$attribute:meta])* $variant:ident = $word:literal),* }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
         pub enum $name {
-            $(#[serde(rename = $word)] $variant),*
+            $($(#[$attribute])* #[serde(rename = $word)] $variant),*
         }
 
         impl $name {
@@ -43,31 +43,26 @@ macro_rules! words {
     };
 }
 
-mod details;
-mod extract;
 mod jobs;
+mod limits;
 mod message;
-mod on_exhausted;
 mod queue;
 mod redrive;
 mod settle;
 mod subscription;
 
-pub use details::{
-    JobCounts, KeyLimits, PriorityCounts, QueueDetails, QueueDetailsPage, QueueLimits, QueueSpec,
-};
 pub use jobs::{
     JobBatch, JobMessage, OnDuplicate, PeekedJob, PeekedJobPage, Rate, RescheduleRequest, Rescheduled,
     WaitingFor,
 };
+pub use limits::{JobCounts, KeyLimits, PriorityCounts, QueueLimits};
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
     ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult,
 };
-pub use on_exhausted::{OnExhausted, WithOnExhausted};
 pub use queue::{
-    Backoff, DedupScope, PurgeResponse, Queue, QueueCounts, QueuePage, QueueRequest, QueueType,
-    RedrivePolicy, RetryPolicy,
+    Backoff, DedupScope, OnExhausted, PurgeResponse, QueueCounts, QueueInfo, QueueInfoPage, QueueSettings,
+    QueueType, RedrivePolicy, RetryPolicy,
 };
 pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
 pub use settle::{
@@ -77,6 +72,10 @@ pub use settle::{
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,
     SubscriptionRequest, SubscriptionSpec, SubscriptionState,
+};
+
+pub use crate::released::{
+    Queue, QueueDetails, QueueDetailsPage, QueuePage, QueueRequest, QueueSpec, WithOnExhausted,
 };
 
 /// Request header that makes a POST safe to retry for 10 minutes.
@@ -124,6 +123,13 @@ pub(crate) fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opti
         u32::try_from(seconds).map_err(|_| Error::custom(format_args!("{seconds} seconds is out of range")))
     };
     seconds.map(checked).transpose()
+}
+
+/// Reads an object that null removes.
+pub(crate) fn policy<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Given<T>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.map_or(Given::Null, |Object(policy)| Given::Value(policy)))
 }
 
 fn required_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {

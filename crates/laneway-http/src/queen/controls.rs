@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::controls::{Controls, ControlsPatch};
 use laneway_wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
-use laneway_wire::queues::{OnExhausted, WithOnExhausted};
+use laneway_wire::queues::OnExhausted;
 use laneway_wire::{Int, controls as wire};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -32,8 +32,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 }
 
 pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (queue, body): (_, WithOnExhausted<wire::ControlsPatch>) = read(&gateway, request).await?;
-    let (body, on_exhausted) = (body.settings, body.on_exhausted);
+    let (queue, body): (_, wire::LaneControlsPatch) = read(&gateway, request).await?;
     let patch = ControlsPatch {
         paused: body.paused,
         backoff_ms: within("retryBackoffMs", body.retry_backoff_ms, BACKOFF_MS)?,
@@ -45,7 +44,7 @@ pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response
         )?,
     };
     // This comes first, because it is the part that the feature level may reject.
-    if let Some(option) = on_exhausted {
+    if let Some(option) = body.on_exhausted {
         let parks = option == OnExhausted::Park;
         gateway.node.lane_controls().set_parks(&queue, parks).await?;
     }
@@ -94,17 +93,14 @@ fn respond(gateway: &Gateway, queue: String, controls: Controls) -> Response {
     } else {
         OnExhausted::DeadLetter
     };
-    let controls = wire::Controls {
-        queue,
-        paused: controls.paused,
-        retry_backoff_ms: controls.backoff_ms,
-        retry_backoff_max_ms: controls.backoff_ms_max,
-        lease_expiry_limit: controls.lease_expiry_limit,
-    };
-    json::response(
-        StatusCode::OK,
-        &WithOnExhausted::new(controls, Some(on_exhausted)),
-    )
+    let mut body = wire::LaneControls::default();
+    body.queue = queue;
+    body.paused = controls.paused;
+    body.retry_backoff_ms = controls.backoff_ms;
+    body.retry_backoff_max_ms = controls.backoff_ms_max;
+    body.lease_expiry_limit = controls.lease_expiry_limit;
+    body.on_exhausted = Some(on_exhausted);
+    json::response(StatusCode::OK, &body)
 }
 
 pub(super) fn queue_of(request: &Request) -> Result<String, ApiError> {

@@ -2,7 +2,7 @@
 
 use laneway_node::internal::{Flag, JobCounts, Limit, Rate};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
-use laneway_node::{ErrorClass, RequestError};
+use laneway_node::{ErrorClass, FeatureLevel, RequestError};
 use laneway_wire::Given;
 use laneway_wire::queues::{self as wire, OnExhausted};
 
@@ -13,12 +13,9 @@ const IN_FLIGHT_MAX: u32 = 1_000_000;
 
 pub(super) async fn write(
     call: &Call,
-    spec: &wire::QueueSpec,
+    spec: &wire::QueueSettings,
     patch: &mut QueuePatch,
 ) -> Result<(), ApiError> {
-    if let Some(option) = spec.on_exhausted {
-        patch.set_parks(option == OnExhausted::Park);
-    }
     match spec.limits {
         Given::Absent => {}
         Given::Null => patch.set_limits(Limit::default(), None),
@@ -30,27 +27,20 @@ pub(super) async fn write(
                 limit("limits", limits.rate, limits.max_in_flight)?,
                 per_key.transpose()?,
             );
-            call.messages().require_jobs("limits").await?;
         }
     }
     if patch.dead_letter == Some(None) {
         patch.set_flag(Flag::DeadLetterOnExpiry, false);
     }
-    for (field, flag, given) in [
-        (
-            "deadLetterOnExpiry",
-            Flag::DeadLetterOnExpiry,
-            spec.dead_letter_on_expiry,
-        ),
-        ("encryptionEnabled", Flag::Encrypted, spec.encryption_enabled),
+    for (flag, given) in [
+        (Flag::DeadLetterOnExpiry, spec.dead_letter_on_expiry),
+        (Flag::Encrypted, spec.encryption_enabled),
     ] {
         if let Some(is_on) = given {
             patch.set_flag(flag, is_on);
         }
-        if given == Some(true) {
-            call.messages().require_jobs(field).await?;
-        }
     }
+    require_levels(call, patch).await?;
     if spec.encryption_enabled == Some(true) && !call.messages().can_encrypt() {
         let message =
             "encryptionEnabled needs the same encryption_key_file on every node; nothing was changed"
@@ -61,6 +51,17 @@ pub(super) async fn write(
             message,
         }
         .into());
+    }
+    // `check` asks for the level of parking, once it has found that the queue can park.
+    if let Some(option) = spec.on_exhausted {
+        patch.set_parks(option == OnExhausted::Park);
+    }
+    Ok(())
+}
+
+async fn require_levels(call: &Call, patch: &QueuePatch) -> Result<(), ApiError> {
+    for (level, name) in patch.required_levels() {
+        call.gateway.node.require_level(FeatureLevel(level), name).await?;
     }
     Ok(())
 }
@@ -107,29 +108,22 @@ pub(super) async fn check(
         _ if (will_park, will_expire) == (Some(true), Some(true)) => {
             "deadLetterOnExpiry cannot be combined with onExhausted park"
         }
-        (Some(true), _) => return Ok(call.messages().require_parking().await?),
-        _ => return Ok(()),
+        _ => return require_levels(call, patch).await,
     };
     Err(ApiError::bad_request(problem))
 }
 
-pub(super) fn describe(
-    queue: &Queue,
-    settings: wire::Queue,
-    counts: Option<JobCounts>,
-) -> wire::QueueDetails {
-    let mut details = wire::QueueDetails::from(settings);
+pub(super) fn describe(queue: &Queue, counts: Option<JobCounts>, info: &mut wire::QueueInfo) {
     let on_exhausted = if queue.parks() {
         OnExhausted::Park
     } else {
         OnExhausted::DeadLetter
     };
-    details.on_exhausted = queue.is_fifo().then_some(on_exhausted);
-    details.limits = Some(limits(queue)).filter(|limits| *limits != wire::QueueLimits::default());
-    details.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
-    details.encryption_enabled = queue.is_encrypted();
-    details.jobs = counts.map(job_counts);
-    details
+    info.on_exhausted = queue.is_fifo().then_some(on_exhausted);
+    info.limits = Some(limits(queue)).filter(|limits| *limits != wire::QueueLimits::default());
+    info.dead_letter_on_expiry = queue.has(Flag::DeadLetterOnExpiry);
+    info.encryption_enabled = queue.is_encrypted();
+    info.jobs = counts.map(job_counts);
 }
 
 fn limits(queue: &Queue) -> wire::QueueLimits {

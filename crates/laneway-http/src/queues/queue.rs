@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use laneway_node::internal::counts_are_partial;
+use laneway_node::internal::{JobCounts, counts_are_partial};
 use laneway_node::messages::{
     Backoff, DedupScope, ErrorCode, NewQueue, Queue, QueueCounts, QueuePatch, QueueType, RetryPolicy,
 };
@@ -20,20 +20,19 @@ use crate::{json, sqs, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: wire::QueueSpec = call.body()?;
+    let mut body: wire::QueueSettings = call.body()?;
     let name = body
-        .settings
         .name
         .take()
         .ok_or_else(|| ApiError::bad_request("name is required"))?;
     let name = name.trim().to_owned();
     call.caller().check_queue(&name)?;
-    let queue_type = body.settings.kind.map(queue_type).unwrap_or_default();
+    let queue_type = body.kind.map(queue_type).unwrap_or_default();
     let new = NewQueue {
         project: call.caller().project().to_owned(),
         name,
         queue_type,
-        settings: patch(&call, body, queue_type, None).await?,
+        settings: patch(&call, &body, queue_type, None).await?,
         ..NewQueue::default()
     };
     controls::check(&call, &new.settings, new.queue_type, None).await?;
@@ -54,7 +53,7 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         .messages()
         .list_queues(caller.project(), &call.page()?, allowed)
         .await?;
-    let mut body = wire::QueueDetailsPage::default();
+    let mut body = wire::QueueInfoPage::default();
     body.queues = with_counts(&call, &page.items).await;
     body.next_cursor = page.next_cursor;
     Ok(json::response(StatusCode::OK, &body))
@@ -69,25 +68,19 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::QueueSpec = call.body()?;
+    let body: wire::QueueSettings = call.body()?;
     let queue = call.queue().await?;
     let current = call.messages().queue(&queue).await?;
-    if body
-        .settings
-        .name
-        .as_ref()
-        .is_some_and(|name| *name != current.name)
-    {
+    if body.name.as_ref().is_some_and(|name| *name != current.name) {
         return Err(ApiError::bad_request("name cannot be changed"));
     }
     if body
-        .settings
         .kind
         .is_some_and(|kind| queue_type(kind) != current.queue_type)
     {
         return Err(ApiError::bad_request("type cannot be changed"));
     }
-    let patch = patch(&call, body, current.queue_type, Some(&current)).await?;
+    let patch = patch(&call, &body, current.queue_type, Some(&current)).await?;
     controls::check(&call, &patch, current.queue_type, Some(&current)).await?;
     let updated = call.messages().update_queue(&queue, patch).await?;
     Ok(respond(&call, StatusCode::OK, updated).await)
@@ -111,12 +104,11 @@ pub(crate) async fn purge(gateway: Gateway, request: Request) -> Result<Response
 
 async fn patch(
     call: &Call,
-    mut spec: wire::QueueSpec,
+    body: &wire::QueueSettings,
     kind: QueueType,
     current: Option<&Queue>,
 ) -> Result<QueuePatch, ApiError> {
-    let body = std::mem::take(&mut spec.settings);
-    let dead_letter = match body.redrive {
+    let dead_letter = match &body.redrive {
         Given::Absent => None,
         Given::Null => Some(None),
         Given::Value(policy) => {
@@ -138,11 +130,11 @@ async fn patch(
         }),
         paused: body.paused,
         dead_letter,
-        retry: (!body.retry.is_absent()).then(|| body.retry.value().map(retry_policy)),
+        retry: (!body.retry.is_absent()).then(|| body.retry.clone().value().map(retry_policy)),
         ..QueuePatch::default()
     };
-    controls::write(call, &spec, &mut patch).await?;
-    sqs::settings::write(&spec, kind == QueueType::Fifo, current, &mut patch)
+    controls::write(call, body, &mut patch).await?;
+    sqs::settings::write(body, kind == QueueType::Fifo, current, &mut patch)
         .map_err(ApiError::bad_request)?;
     Ok(patch)
 }
@@ -173,61 +165,62 @@ async fn respond(call: &Call, status: StatusCode, stored: Arc<Queue>) -> Respons
     let mut queue = with_counts(call, std::slice::from_ref(&stored)).await.remove(0);
     sqs::settings::describe(&stored, &mut queue);
     // Autoscalers act on the counts of one queue, and would take a lower bound for a short backlog.
-    queue.settings.approximate.take_if(|_| counts_are_partial());
+    queue.approximate.take_if(|_| counts_are_partial());
     queue.jobs.take_if(|_| counts_are_partial());
     json::response(status, &queue)
 }
 
 /// Counts that cannot be read are null: a change that is committed must not look like a failure.
-async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueDetails> {
+async fn with_counts(call: &Call, queues: &[Arc<Queue>]) -> Vec<wire::QueueInfo> {
     let (counts, jobs) = tokio::join!(call.messages().counts(queues), call.messages().job_counts(queues));
     let (mut counts, mut jobs) = (
         counts.unwrap_or_default().into_iter(),
         jobs.unwrap_or_default().into_iter(),
     );
-    let describe = |queue: &Arc<Queue>| controls::describe(queue, to_wire(queue, counts.next()), jobs.next());
+    let describe = |queue: &Arc<Queue>| to_wire(queue, counts.next(), jobs.next());
     queues.iter().map(describe).collect()
 }
 
-fn to_wire(queue: &Queue, counts: Option<QueueCounts>) -> wire::Queue {
+fn to_wire(queue: &Queue, counts: Option<QueueCounts>, jobs: Option<JobCounts>) -> wire::QueueInfo {
     let settings = &queue.settings;
-    wire::Queue {
-        id: queue.id.to_string(),
-        name: queue.name.clone(),
-        kind: match queue.queue_type {
-            QueueType::Standard => wire::QueueType::Standard,
-            QueueType::Fifo => wire::QueueType::Fifo,
-        },
-        visibility_timeout: settings.visibility_seconds,
-        retention: settings.retention_seconds,
-        delay: settings.delay_seconds,
-        max_message_bytes: settings.message_bytes_max,
-        content_based_deduplication: settings.content_based_dedup,
-        dedup_scope: match settings.dedup_scope {
-            DedupScope::Group => wire::DedupScope::Group,
-            DedupScope::Queue => wire::DedupScope::Queue,
-        },
-        paused: settings.paused,
-        redrive: settings.dead_letter.as_ref().map(|policy| wire::RedrivePolicy {
-            dead_letter_queue: policy.queue.to_string(),
-            max_receive_count: policy.receives_max,
+    let mut info = wire::QueueInfo::default();
+    info.id = queue.id.to_string();
+    info.name = queue.name.clone();
+    info.kind = match queue.queue_type {
+        QueueType::Standard => wire::QueueType::Standard,
+        QueueType::Fifo => wire::QueueType::Fifo,
+    };
+    info.visibility_timeout = settings.visibility_seconds;
+    info.retention = settings.retention_seconds;
+    info.delay = settings.delay_seconds;
+    info.max_message_bytes = settings.message_bytes_max;
+    info.content_based_deduplication = settings.content_based_dedup;
+    info.dedup_scope = match settings.dedup_scope {
+        DedupScope::Group => wire::DedupScope::Group,
+        DedupScope::Queue => wire::DedupScope::Queue,
+    };
+    info.paused = settings.paused;
+    info.redrive = settings.dead_letter.as_ref().map(|policy| wire::RedrivePolicy {
+        dead_letter_queue: policy.queue.to_string(),
+        max_receive_count: policy.receives_max,
+    });
+    info.retry = settings.retry.as_ref().map(|policy| wire::RetryPolicy {
+        delay: Some(policy.delay_seconds),
+        backoff: Some(match policy.backoff {
+            Backoff::Fixed => wire::Backoff::Fixed,
+            Backoff::Exponential => wire::Backoff::Exponential,
         }),
-        retry: settings.retry.as_ref().map(|policy| wire::RetryPolicy {
-            delay: Some(policy.delay_seconds),
-            backoff: Some(match policy.backoff {
-                Backoff::Fixed => wire::Backoff::Fixed,
-                Backoff::Exponential => wire::Backoff::Exponential,
-            }),
-            max_delay: Some(policy.delay_seconds_max),
-        }),
-        created_at: stamp::millis(queue.created),
-        updated_at: stamp::millis(queue.updated),
-        approximate: counts.map(|counts| wire::QueueCounts {
-            visible: counts.visible,
-            in_flight: counts.in_flight,
-            delayed: counts.delayed,
-            dead_lettered: counts.dead_lettered,
-            oldest_visible_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
-        }),
-    }
+        max_delay: Some(policy.delay_seconds_max),
+    });
+    info.created_at = stamp::millis(queue.created);
+    info.updated_at = stamp::millis(queue.updated);
+    info.approximate = counts.map(|counts| wire::QueueCounts {
+        visible: counts.visible,
+        in_flight: counts.in_flight,
+        delayed: counts.delayed,
+        dead_lettered: counts.dead_lettered,
+        oldest_visible_age_ms: counts.oldest_visible_age_ms.unwrap_or(0),
+    });
+    controls::describe(queue, jobs, &mut info);
+    info
 }

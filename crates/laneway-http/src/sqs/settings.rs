@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use laneway_node::messages::{Queue, QueuePatch};
-use laneway_wire::queues::{QueueDetails, QueueSpec};
+use laneway_wire::queues::{QueueInfo, QueueSettings};
 
 use super::{attributes, tags};
 use crate::names::quoted;
@@ -23,11 +23,11 @@ const ATTRIBUTES: [(&str, &str); 6] = [
 
 /// Checks a queue's `tags` and `sqsAttributes`. An error begins with the field's name.
 #[doc(hidden)]
-pub fn check_sqs_fields(spec: &QueueSpec, is_fifo: bool) -> Result<(), String> {
+pub fn check_sqs_fields(spec: &QueueSettings, is_fifo: bool) -> Result<(), String> {
     write(spec, is_fifo, None, &mut QueuePatch::default())
 }
 
-pub(crate) fn describe(queue: &Queue, details: &mut QueueDetails) {
+pub(crate) fn describe(queue: &Queue, details: &mut QueueInfo) {
     details.tags = tags::of(queue);
     for (name, _) in ATTRIBUTES {
         if let Some(text) = attributes::stored(queue, name) {
@@ -43,7 +43,7 @@ pub(crate) fn describe(queue: &Queue, details: &mut QueueDetails) {
 
 /// `current` is `None` for a new queue.
 pub(crate) fn write(
-    spec: &QueueSpec,
+    spec: &QueueSettings,
     is_fifo: bool,
     current: Option<&Queue>,
     patch: &mut QueuePatch,

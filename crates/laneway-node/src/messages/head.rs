@@ -10,7 +10,6 @@ use laneway_core::messages::{
 };
 use laneway_core::partition::{MessageTables, MessageView};
 use laneway_core::time::{LeaseTime, Stamps};
-use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -98,12 +97,6 @@ fn position(head: &Head) -> Position {
 }
 
 impl Messages {
-    /// Rejects switching parking on below feature level 3.
-    #[doc(hidden)]
-    pub async fn require_parking(&self) -> Result<(), RequestError> {
-        Box::pin(self.router.require_level(FeatureLevel::RELEASE_0_3, "parking")).await
-    }
-
     /// The head of a FIFO group, or its message at `offset`. Dead letters that moved into the queue are in other lanes.
     pub(crate) async fn find_in_group(
         &self,

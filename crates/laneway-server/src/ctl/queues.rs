@@ -152,7 +152,7 @@ impl QueueCommand {
             Self::List { all_projects: true } => lookup::list_projects(client, json).await,
             Self::Get(which) => match which.message_queue(client).await? {
                 Some(queue) => {
-                    settings::show(client, &client.message_queue(&queue.id).details().await?, json).await
+                    settings::show(client, &client.message_queue(&queue.id).describe().await?, json).await
                 }
                 None => lanes::get(client, &which.name, json).await,
             },
@@ -174,12 +174,13 @@ impl QueueCommand {
                     return lanes::configure(client, name, settings, json).await;
                 }
                 let mut request = settings.spec(None)?;
-                (request.settings.name, request.settings.kind) = (Some(name.clone()), *queue_type);
-                let queue = client.create_message_queue_with(&request).await?;
+                request.name = Some(name.clone());
+                request.kind = *queue_type;
+                let queue = client.declare_message_queue(&request).await?;
                 if kind.is_none() && queue_type.is_none() {
                     note(&format!(
                         "{} is a message queue, for queue send and queue receive; push and pop need one created with --kind lane",
-                        queue.settings.name
+                        queue.name
                     ));
                 }
                 settings::show(client, &queue, json).await
@@ -210,7 +211,7 @@ async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bo
     };
     let queue = client.message_queue(&queue.id);
     let updated = queue
-        .update_with(&settings.spec(Some(&queue.details().await?))?)
+        .configure(&settings.spec(Some(&queue.describe().await?))?)
         .await?;
     settings::show(client, &updated, json).await
 }

@@ -101,7 +101,7 @@ async fn create_all(client: &Client) -> Result<()> {
         json!({"name": LABELS, "retention": 3600, "limits": {"rate": {"count": 2, "per": 1}}}),
         json!({"name": REPORTS, "retention": 3600}),
     ] {
-        unless_changed(client.create_message_queue_with(&from_value(queue)?).await)?;
+        unless_changed(client.declare_message_queue(&from_value(queue)?).await)?;
     }
     unless_changed(
         client

@@ -1,18 +1,23 @@
 //! Queues and their settings.
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeMap;
 
-use crate::{Given, Object, input};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{JobCounts, QueueLimits};
+use crate::{Given, input};
 
 words! {
     /// A `standard` queue promises no order. A `fifo` queue delivers each group in order.
-    QueueType { Standard = "standard", Fifo = "fifo" }
+    #[derive(Default)]
+    QueueType { #[default] Standard = "standard", Fifo = "fifo" }
 }
 
 words! {
     /// Whether a deduplication id is unique per group or per queue.
-    DedupScope { Group = "group", Queue = "queue" }
+    #[derive(Default)]
+    DedupScope { #[default] Group = "group", Queue = "queue" }
 }
 
 words! {
@@ -20,10 +25,19 @@ words! {
     Backoff { Fixed = "fixed", Exponential = "exponential" }
 }
 
+words! {
+    /// What happens to a message that has spent its retries. With `park` it stays at the head of its lane or FIFO group,
+    /// which stops until it is resumed.
+    #[non_exhaustive]
+    OnExhausted { DeadLetter = "deadLetter", Park = "park" }
+}
+
 /// Creates or updates a queue. An absent field takes its default on creation and is unchanged by an update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct QueueRequest {
+#[schemars(rename = "QueueRequest")]
+#[non_exhaustive]
+pub struct QueueSettings {
     /// 1 to 80 of `A-Z a-z 0-9 _ - .`. Required on creation; immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -58,12 +72,33 @@ pub struct QueueRequest {
     pub paused: Option<bool>,
     /// The dead-letter queue; null removes it.
     #[serde(default, skip_serializing_if = "Given::is_absent")]
-    #[serde(deserialize_with = "policy")]
+    #[serde(deserialize_with = "super::policy")]
     pub redrive: Given<RedrivePolicy>,
     /// The delay after a failed receive; null removes it.
     #[serde(default, skip_serializing_if = "Given::is_absent")]
-    #[serde(deserialize_with = "policy")]
+    #[serde(deserialize_with = "super::policy")]
     pub retry: Given<RetryPolicy>,
+    /// FIFO only. Default `deadLetter`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_exhausted: Option<OnExhausted>,
+    /// Replaces all limits; null removes them.
+    #[serde(default, skip_serializing_if = "Given::is_absent")]
+    #[serde(deserialize_with = "super::policy")]
+    pub limits: Given<QueueLimits>,
+    /// Moves expired messages to the dead-letter queue. Needs `redrive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub dead_letter_on_expiry: Option<bool>,
+    /// Encrypts the bodies that are sent from now on. The nodes need an encryption key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Flag, _, _>")]
+    pub encryption_enabled: Option<bool>,
+    /// At most 50, shared with SQS. They replace all earlier tags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tags: Option<BTreeMap<String, String>>,
+    /// The attributes of SQS that have no field here, such as `ReceiveMessageWaitTimeSeconds`. They replace all earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sqs_attributes: Option<BTreeMap<String, String>>,
 }
 
 /// Where a message goes after too many receives.
@@ -94,9 +129,11 @@ pub struct RetryPolicy {
 }
 
 /// A message queue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct Queue {
+#[schemars(rename = "Queue")]
+#[non_exhaustive]
+pub struct QueueInfo {
     /// UUID. A queue that is deleted and created again has a new id.
     pub id: String,
     /// Unique in its project.
@@ -128,6 +165,27 @@ pub struct Queue {
     pub updated_at: String,
     /// Message counts; null while a partition is unavailable.
     pub approximate: Option<QueueCounts>,
+    /// Absent in a standard queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_exhausted: Option<OnExhausted>,
+    /// Null if there are none.
+    #[serde(default)]
+    pub limits: Option<QueueLimits>,
+    /// Whether expired messages move to the dead-letter queue.
+    #[serde(default)]
+    pub dead_letter_on_expiry: bool,
+    /// Whether new bodies are encrypted.
+    #[serde(default)]
+    pub encryption_enabled: bool,
+    /// Absent if there are none, and in a list of queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+    /// The attributes of SQS that have no field here. Absent if there are none, and in a list of queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sqs_attributes: BTreeMap<String, String>,
+    /// Null while a partition is unavailable, and before an upgrade is finalized.
+    #[serde(default)]
+    pub jobs: Option<JobCounts>,
 }
 
 /// Message counts of a queue, summed over its partitions.
@@ -147,11 +205,13 @@ pub struct QueueCounts {
 }
 
 /// A page of queues.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct QueuePage {
+#[schemars(rename = "QueuePage")]
+#[non_exhaustive]
+pub struct QueueInfoPage {
     /// Ordered by name.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueueInfo>,
     /// The `cursor` of the next page; null on the last page.
     pub next_cursor: Option<String>,
 }
@@ -162,8 +222,4 @@ pub struct QueuePage {
 pub struct PurgeResponse {
     /// Number of messages deleted.
     pub purged: u64,
-}
-
-fn policy<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Given<T>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.map_or(Given::Null, |Object(policy)| Given::Value(policy)))
 }

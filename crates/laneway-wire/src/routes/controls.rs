@@ -3,11 +3,11 @@
 use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::controls::{
-    Controls, ControlsPatch, DeadLetterTask, DeadLetterTasks, PurgeLanesRequest, PurgeLanesResponse,
+    DeadLetterTask, DeadLetterTasks, LaneControls, LaneControlsPatch, PurgeLanesRequest, PurgeLanesResponse,
     TaskRequest,
 };
 use crate::group_rates::{GroupRate, GroupRates, RatedLanePage};
-use crate::queues::{Rate, WithOnExhausted};
+use crate::queues::Rate;
 
 const LANES: &[Parameter] = &[
     ("search", Text, "Part of the lane's name, in any letter case."),
@@ -21,13 +21,13 @@ const LANES: &[Parameter] = &[
 #[macro_export]
 macro_rules! controls_routes { ($expand:ident) => { $expand! {
     get "/api/v1/resources/queues/{queue}/controls" => queen::controls::get, QueuesList, "queues",
-        doc("Get a lane queue's controls").json::<WithOnExhausted<Controls>>();
+        doc("Get a lane queue's controls").json::<LaneControls>();
     patch "/api/v1/resources/queues/{queue}/controls" => queen::controls::patch, QueuesUpdate, "configure",
-        doc("Change a lane queue's controls").body::<WithOnExhausted<ControlsPatch>>().json::<WithOnExhausted<Controls>>();
+        doc("Change a lane queue's controls").body::<LaneControlsPatch>().json::<LaneControls>();
     post "/api/v1/resources/queues/{queue}/pause" => queen::controls::pause, QueuesUpdate, "configure",
-        doc("Pause deliveries").json::<WithOnExhausted<Controls>>();
+        doc("Pause deliveries").json::<LaneControls>();
     post "/api/v1/resources/queues/{queue}/resume" => queen::controls::resume, QueuesUpdate, "configure",
-        doc("Resume deliveries").json::<WithOnExhausted<Controls>>();
+        doc("Resume deliveries").json::<LaneControls>();
     post "/api/v1/resources/queues/{queue}/purge" => queen::controls::purge, Purge, "queues",
         doc("Delete the messages of a queue or lane").body::<PurgeLanesRequest>().json::<PurgeLanesResponse>();
     get "/api/v1/resources/queues/{queue}/lanes" => queen::diagnose::lanes, QueuesList, "queues",

@@ -4,8 +4,8 @@ use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
 use crate::queues::{
-    DeadLetterRequest, JobBatch, NackRequest, PeekedJobPage, PurgeResponse, QueueDetails, QueueDetailsPage,
-    QueueSpec, ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, RescheduleRequest,
+    DeadLetterRequest, JobBatch, NackRequest, PeekedJobPage, PurgeResponse, QueueInfo, QueueInfoPage,
+    QueueSettings, ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, RescheduleRequest,
     Rescheduled, SendResponse, SettleResponse, SubscriptionDetails, SubscriptionDetailsPage,
     SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
 };
@@ -19,13 +19,13 @@ const STATE: Parameter = ("state", Text, "Filter by state: visible, inFlight or 
 macro_rules! queues_routes { ($expand:ident) => { $expand! {
     post "/v1/queues" => queues::queue::create, QueuesCreate, "message_queues",
         doc("Create a message queue; 200 if it exists with the same settings")
-            .body::<QueueSpec>().created_or_existing::<QueueDetails>();
+            .body::<QueueSettings>().created_or_existing::<QueueInfo>();
     get "/v1/queues" => queues::queue::list, QueuesList, "message_queues",
-        doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueueDetailsPage>();
+        doc("List message queues").query(&[LIMIT, CURSOR]).json::<QueueInfoPage>();
     get "/v1/queues/{id}" => queues::queue::get, QueuesList, "message_queues",
-        doc("Get a queue by id or by name:<name>").json::<QueueDetails>();
+        doc("Get a queue by id or by name:<name>").json::<QueueInfo>();
     patch "/v1/queues/{id}" => queues::queue::update, QueuesUpdate, "message_queues",
-        doc("Update the given settings of a queue").body::<QueueSpec>().json::<QueueDetails>();
+        doc("Update the given settings of a queue").body::<QueueSettings>().json::<QueueInfo>();
     delete "/v1/queues/{id}" => queues::queue::delete, QueuesDelete, "message_queues",
         doc("Delete a queue and its messages");
     post "/v1/queues/{id}/purge" => queues::queue::purge, Purge, "message_queues",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use anyhow::{Result, anyhow, ensure};
-use laneway_client::wire::queues::QueueDetails;
+use laneway_client::wire::queues::QueueInfo;
 use laneway_client::wire::{ConfigureRequest, QueueOptionsPatch, QueueRow};
 use laneway_client::{Client, ClientError};
 use laneway_node::messages::DEFAULT_PROJECT;
@@ -51,19 +51,18 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
         definitions.is_none_or(|file| file.resources.contains_key(&Key::top_level(kind, name)))
     };
     let mut live = Live::default();
-    let queues = client.message_queue_details().await?;
+    let queues = client.describe_message_queues().await?;
     live.names = queues
         .iter()
-        .map(|queue| (queue.settings.id.clone(), queue.settings.name.clone()))
+        .map(|queue| (queue.id.clone(), queue.name.clone()))
         .collect();
     let needs_webhooks = needs(Kind::Webhook);
-    for details in &queues {
-        let queue = &details.settings;
+    for queue in &queues {
         let messages = queue
             .approximate
             .as_ref()
             .map(|counts| counts.visible + counts.in_flight + counts.delayed);
-        let fields = queue_fields(client, definitions, details).await?;
+        let fields = queue_fields(client, definitions, queue).await?;
         live.add(Kind::Queue, "", fields, messages)?;
         if needs_webhooks && has(Kind::Queue, &queue.name) {
             live.add_webhooks(client, &queue.name).await?;
@@ -106,9 +105,9 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
 async fn queue_fields(
     client: &Client,
     definitions: Option<&Definitions>,
-    listed: &QueueDetails,
+    listed: &QueueInfo,
 ) -> Result<Fields> {
-    let name = &listed.settings.name;
+    let name = &listed.name;
     let needs_all = definitions.is_none_or(|file| {
         let given = file.resources.get(&Key::top_level(Kind::Queue, name));
         given.is_some_and(|given| {
@@ -118,7 +117,7 @@ async fn queue_fields(
     if !needs_all {
         return Ok(fields_of(listed));
     }
-    match client.message_queue(&by_name(name)).details().await {
+    match client.message_queue(&by_name(name)).describe().await {
         // It was deleted after the list was read.
         Err(ClientError::Refused(refusal)) if refusal.status == 404 => Ok(fields_of(listed)),
         details => Ok(fields_of(&details?)),
@@ -212,7 +211,7 @@ impl Live {
             let mut fields = fields_of(&queue.options);
             if is_wanted(&queue.name) {
                 fields.extend(take(
-                    &mut fields_of(&client.control_details(&queue.name).await?),
+                    &mut fields_of(&client.lane_controls(&queue.name).await?),
                     &CONTROLS,
                 ));
             }
@@ -242,9 +241,9 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
         *target = by_name(target);
     }
     match (kind, change.action) {
-        (Kind::Queue, Action::Create) => drop(client.create_message_queue_with(&request(fields)?).await?),
+        (Kind::Queue, Action::Create) => drop(client.declare_message_queue(&request(fields)?).await?),
         (Kind::Queue, Action::Delete) => client.message_queue(id).delete().await?,
-        (Kind::Queue, _) => drop(client.message_queue(id).update_with(&request(fields)?).await?),
+        (Kind::Queue, _) => drop(client.message_queue(id).configure(&request(fields)?).await?),
         (Kind::LaneQueue, Action::Delete) => drop(client.delete_queue(name).await?),
         (Kind::LaneQueue, _) => {
             let (controls, options) = (take(&mut fields, &CONTROLS), Value::Object(fields));
@@ -256,7 +255,7 @@ pub(super) async fn write(client: &Client, change: &Change) -> Result<()> {
             };
             client.configure(&configure).await?;
             if !controls.is_empty() {
-                client.set_controls_with(name, &request(controls)?).await?;
+                client.set_lane_controls(name, &request(controls)?).await?;
             }
         }
         (Kind::Topic, Action::Create) => drop(client.create_topic(&request(fields)?).await?),

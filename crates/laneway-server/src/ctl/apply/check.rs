@@ -6,7 +6,7 @@ use laneway_client::wire::limits::{
     COUNT_MAX, LEASE_EXPIRY_LIMIT_MAX, LEASE_SECONDS_MAX, NAMES_BYTES_MAX, RETRY_BACKOFF_MS_MAX,
     RETRY_LIMIT_MAX, SECONDS_MAX, SINK_HOLD_SECONDS, WAIT_MS_MAX,
 };
-use laneway_client::wire::queues::QueueSpec;
+use laneway_client::wire::queues::QueueSettings;
 use laneway_topics::internal::{FilterPolicy, Scope};
 use serde::Deserialize;
 use serde_json::Value;
@@ -124,7 +124,7 @@ fn topic(fields: &Fields) -> Result<(), String> {
 }
 
 fn sqs_fields(fields: &Fields, is_fifo: bool) -> Result<(), String> {
-    let mut spec = QueueSpec::default();
+    let mut spec = QueueSettings::default();
     (spec.tags, spec.sqs_attributes) = (
         Some(text_map(fields, "tags")),
         Some(text_map(fields, "sqsAttributes")),

@@ -5,9 +5,9 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, bail};
-use laneway_client::wire::controls::ControlsPatch;
+use laneway_client::wire::controls::LaneControlsPatch;
 use laneway_client::wire::input::is_alias;
-use laneway_client::wire::queues::{QueueSpec, Rate, SubscriptionSpec, WithOnExhausted};
+use laneway_client::wire::queues::{QueueSettings, Rate, SubscriptionSpec};
 use laneway_client::wire::schedules::ScheduleSpec;
 use laneway_client::wire::topics::{TopicRequest, TopicSubscriptionRequest};
 use laneway_client::wire::{Object, QueueOptionsPatch};
@@ -310,14 +310,14 @@ fn normalize(kind: Kind, mut given: Fields) -> Result<(Fields, Secrets), String>
     let secrets = Secrets::take(&mut fields)?;
     if kind == Kind::LaneQueue {
         let controls = take(&mut given, &CONTROLS);
-        fields.extend(through::<WithOnExhausted<ControlsPatch>>(
+        fields.extend(through::<LaneControlsPatch>(
             &Value::Object(controls.clone()).to_string(),
         )?);
         fields.retain(|name, _| name == "name" || controls.contains_key(name));
     }
     let json = Value::Object(given.clone()).to_string();
     fields.extend(match kind {
-        Kind::Queue => through::<QueueSpec>(&json),
+        Kind::Queue => through::<QueueSettings>(&json),
         Kind::LaneQueue => through::<QueueOptionsPatch<'_>>(&json),
         Kind::Topic => through::<TopicRequest>(&json),
         Kind::Webhook => through::<SubscriptionSpec>(&json),

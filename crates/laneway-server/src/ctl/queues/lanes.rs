@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use laneway_client::Client;
-use laneway_client::wire::controls::Controls;
-use laneway_client::wire::queues::{OnExhausted, WithOnExhausted};
+use laneway_client::wire::controls::LaneControls;
+use laneway_client::wire::queues::OnExhausted;
 use laneway_client::wire::{ConfigureRequest, QueueDetail, QueueList, WithLaneCount};
 
 use super::lane_options::check_dormant_retention;
@@ -17,8 +17,8 @@ use crate::ctl::table::Table;
 pub(super) async fn get(client: &Client, name: &str, json: bool) -> Result<String> {
     let details = client.queue_with_lane_count(name).await?;
     // A broker of version 0.1 has no controls.
-    let controls = client.control_details(name).await.ok().filter(|details| {
-        let (controls, parks) = (&details.settings, details.on_exhausted == Some(OnExhausted::Park));
+    let controls = client.lane_controls(name).await.ok().filter(|controls| {
+        let parks = controls.on_exhausted == Some(OnExhausted::Park);
         controls.paused || controls.retry_backoff_ms > 0 || controls.lease_expiry_limit > 0 || parks
     });
     let controls = controls
@@ -47,8 +47,7 @@ pub(super) async fn configure(
         ..ConfigureRequest::default()
     };
     let options = client.configure(&request).await?.options;
-    let patch = WithOnExhausted::new(patch, settings.on_exhausted);
-    let controls = client.set_controls_with(name, &patch).await?;
+    let controls = client.set_lane_controls(name, &patch).await?;
     let mut table = control_rows(&controls);
     let retention = if options.retention_enabled {
         options.retention_seconds
@@ -70,8 +69,7 @@ pub(super) async fn configure(
     )
 }
 
-fn control_rows(details: &WithOnExhausted<Controls>) -> Table<2> {
-    let controls = &details.settings;
+fn control_rows(controls: &LaneControls) -> Table<2> {
     let mut table = Table::new(["lane queue", &controls.queue]);
     let mut row = |label: &str, value| table.row([label.to_owned(), value]);
     row("paused", controls.paused.to_string());
@@ -93,7 +91,7 @@ fn control_rows(details: &WithOnExhausted<Controls>) -> Table<2> {
             limit => limit.to_string(),
         },
     );
-    if let Some(option) = details.on_exhausted {
+    if let Some(option) = controls.on_exhausted {
         row("on exhausted", option.as_str().to_owned());
     }
     table

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use laneway_client::Client;
-use laneway_client::wire::controls::ControlsPatch;
+use laneway_client::wire::controls::LaneControlsPatch;
 use laneway_client::wire::limits::{LEASE_EXPIRY_LIMIT_MAX, RETRY_BACKOFF_MS_MAX};
 use laneway_client::wire::queues::{
-    Backoff, DedupScope, OnExhausted, Queue, QueueDetails, QueueRequest, QueueSpec, QueueType, RedrivePolicy,
+    Backoff, DedupScope, OnExhausted, QueueDetails, QueueInfo, QueueSettings, QueueType, RedrivePolicy,
     RetryPolicy,
 };
 use laneway_client::wire::{Given, Int, QueueOptionsPatch};
@@ -77,7 +77,7 @@ pub(crate) struct Settings {
     lease_expiry_limit: Option<u32>,
     /// Lane or FIFO queue: dead-letter, or park to stop the lane at a message that has spent its attempts.
     #[arg(long, value_name = "ACTION")]
-    pub(super) on_exhausted: Option<OnExhausted>,
+    on_exhausted: Option<OnExhausted>,
     /// Message queue: move expired messages to the --dlq instead of dropping them.
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     dead_letter_on_expiry: Option<bool>,
@@ -103,7 +103,7 @@ impl Settings {
         self.retry_limit.is_some() || self.lease_expiry_limit.is_some() || !self.lane_options.is_empty()
     }
 
-    pub(super) fn for_lanes(&self) -> Result<(QueueOptionsPatch<'static>, ControlsPatch)> {
+    pub(super) fn for_lanes(&self) -> Result<(QueueOptionsPatch<'static>, LaneControlsPatch)> {
         if self.dlq.is_some() || self.max_receives.is_some() || self.no_dlq {
             bail!(Exit::Usage(
                 "a lane queue keeps its own dead letters: use --retry-limit"
@@ -142,42 +142,37 @@ impl Settings {
             encryption_enabled: self.encryption.map_or(Given::Absent, Given::Value),
             ..QueueOptionsPatch::default()
         };
-        let controls = ControlsPatch {
-            paused: (self.pause || self.resume).then_some(self.pause),
-            retry_backoff_ms: int(self.no_retry_delay.then_some(0).or(self.retry_delay)),
-            retry_backoff_max_ms: int(self.max_retry_delay),
-            lease_expiry_limit: int(self.lease_expiry_limit),
-        };
+        let mut controls = LaneControlsPatch::default();
+        controls.paused = (self.pause || self.resume).then_some(self.pause);
+        controls.retry_backoff_ms = int(self.no_retry_delay.then_some(0).or(self.retry_delay));
+        controls.retry_backoff_max_ms = int(self.max_retry_delay);
+        controls.lease_expiry_limit = int(self.lease_expiry_limit);
+        controls.on_exhausted = self.on_exhausted;
         Ok((self.lane_options.add_to(options), controls))
     }
 
-    pub(super) fn spec(&self, current: Option<&QueueDetails>) -> Result<QueueSpec> {
-        let mut spec = QueueSpec::from(self.request(current.map(|queue| &queue.settings))?);
-        spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
-        (spec.on_exhausted, spec.encryption_enabled) = (self.on_exhausted, self.encryption);
-        spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
-        Ok(spec)
-    }
-
     /// The API replaces a policy as a whole, so parts that no flag names come from `current`.
-    fn request(&self, current: Option<&Queue>) -> Result<QueueRequest> {
+    pub(super) fn spec(&self, current: Option<&QueueInfo>) -> Result<QueueSettings> {
         if self.implies_lanes() {
             bail!(Exit::Usage(
                 "--retry-limit, --lease-expiry-limit and the lane queue options of --help are for lane queues; a message queue has --max-receives"
             ));
         }
-        Ok(QueueRequest {
-            visibility_timeout: self.visibility_timeout,
-            retention: self.retention,
-            delay: self.delay,
-            max_message_bytes: self.max_message_bytes,
-            content_based_deduplication: self.content_dedup,
-            dedup_scope: self.dedup_scope,
-            paused: (self.pause || self.resume).then_some(self.pause),
-            redrive: self.redrive(current.and_then(|queue| queue.redrive.as_ref()))?,
-            retry: self.retry(&current.and_then(|queue| queue.retry.clone()).unwrap_or_default()),
-            ..QueueRequest::default()
-        })
+        let mut spec = QueueSettings::default();
+        spec.visibility_timeout = self.visibility_timeout;
+        spec.retention = self.retention;
+        spec.delay = self.delay;
+        spec.max_message_bytes = self.max_message_bytes;
+        spec.content_based_deduplication = self.content_dedup;
+        spec.dedup_scope = self.dedup_scope;
+        spec.paused = (self.pause || self.resume).then_some(self.pause);
+        spec.redrive = self.redrive(current.and_then(|queue| queue.redrive.as_ref()))?;
+        spec.retry = self.retry(&current.and_then(|queue| queue.retry.clone()).unwrap_or_default());
+        spec.on_exhausted = self.on_exhausted;
+        spec.limits = self.limits.over(current.and_then(|queue| queue.limits));
+        spec.dead_letter_on_expiry = self.dead_letter_on_expiry;
+        spec.encryption_enabled = self.encryption;
+        Ok(spec)
     }
 
     fn redrive(&self, current: Option<&RedrivePolicy>) -> Result<Given<RedrivePolicy>> {
@@ -219,8 +214,7 @@ impl Settings {
     }
 }
 
-pub(super) async fn show(client: &Client, details: &QueueDetails, json: bool) -> Result<String> {
-    let queue = &details.settings;
+pub(super) async fn show(client: &Client, queue: &QueueInfo, json: bool) -> Result<String> {
     let dlq = match &queue.redrive {
         Some(policy) if !json => {
             // The caller may not be allowed to read the dead-letter queue.
@@ -230,11 +224,10 @@ pub(super) async fn show(client: &Client, details: &QueueDetails, json: bool) ->
         }
         _ => "none".to_owned(),
     };
-    shown(json, details, |details| describe(details, &dlq))
+    shown(json, queue, |queue| describe(queue, &dlq))
 }
 
-fn describe(details: &QueueDetails, dlq: &str) -> String {
-    let queue = &details.settings;
+fn describe(queue: &QueueInfo, dlq: &str) -> String {
     let mut table = Table::new(["id", &queue.id]);
     let mut row = |name: &str, value: String| table.whole_row([name.to_owned(), value]);
     row("visibility timeout", duration(queue.visibility_timeout));
@@ -258,25 +251,25 @@ fn describe(details: &QueueDetails, dlq: &str) -> String {
             ),
         );
     }
-    if let Some(option) = details.on_exhausted {
+    if let Some(option) = queue.on_exhausted {
         row("on exhausted", option.as_str().to_owned());
     }
     if queue.kind == QueueType::Fifo {
         row("content dedup", queue.content_based_deduplication.to_string());
         row("dedup scope", queue.dedup_scope.as_str().to_owned());
     }
-    for (label, value) in limits::rows(details.limits.unwrap_or_default()) {
+    for (label, value) in limits::rows(queue.limits.unwrap_or_default()) {
         row(label, value);
     }
-    let jobs = details.jobs.clone().unwrap_or_default();
+    let jobs = queue.jobs.clone().unwrap_or_default();
     let throttled_by: Vec<_> = jobs.throttled_by.iter().map(|limit| limit.as_str()).collect();
     for (label, is_shown, value) in [
         (
             "dead-letter on expiry",
-            details.dead_letter_on_expiry,
+            queue.dead_letter_on_expiry,
             "true".to_owned(),
         ),
-        ("encryption", details.encryption_enabled, "true".to_owned()),
+        ("encryption", queue.encryption_enabled, "true".to_owned()),
         ("throttled by", !throttled_by.is_empty(), throttled_by.join(", ")),
         ("sent for later", jobs.scheduled > 0, jobs.scheduled.to_string()),
         ("expired", jobs.expired > 0, jobs.expired.to_string()),
@@ -291,5 +284,6 @@ fn describe(details: &QueueDetails, dlq: &str) -> String {
             row(&format!("priority {}", counts.priority), value);
         }
     }
-    format!("{}\n{table}", lookup::table(std::slice::from_ref(queue)))
+    let listed = QueueDetails::from(queue.clone()).settings;
+    format!("{}\n{table}", lookup::table(&[listed]))
 }
