@@ -28,6 +28,11 @@ pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_r
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 pub use crate::unsettled::Unsettled;
 
+/// The consumer on which webhooks and topics deliver.
+pub mod consumer {
+    pub use crate::messages::consumer::{Consumers, Credit, Handler, Options, Outcome, Task, Visibility};
+}
+
 /// Messages that are sent at set times.
 pub mod schedules {
     pub use crate::schedules::{

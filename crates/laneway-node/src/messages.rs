@@ -5,6 +5,7 @@
 
 mod adapter;
 mod attempt;
+pub(crate) mod consumer;
 pub(crate) mod counts;
 mod dead_letter;
 pub(crate) mod dispatch;

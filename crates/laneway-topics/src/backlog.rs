@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_node::internal::consumer::Outcome;
 use laneway_node::messages::{ResourceId, SettleAction};
 use laneway_webhook::internal::Post;
 
-use crate::dispatcher::Outcome;
 use crate::fan_out::{Destination, is_permanent};
 use crate::ids::now;
 use crate::queues::named;

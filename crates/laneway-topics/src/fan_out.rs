@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use laneway_node::internal::Job;
+use laneway_node::internal::consumer::Outcome;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
 use laneway_node::messages::{Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::dispatcher::Outcome;
 use crate::error::Error as TopicError;
 use crate::progress::Unsent;
 use crate::queues::{Holder, named};

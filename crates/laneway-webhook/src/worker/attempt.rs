@@ -1,4 +1,4 @@
-//! One attempt to deliver one message: send it, record the result, and settle it.
+//! One attempt to deliver one message: send it, record the result, and say how to settle it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_node::budget::Charge;
+use laneway_node::internal::consumer::Outcome;
 use laneway_node::messages::{QueueRef, ReceivedMessage, SettleAction};
 use laneway_node::spans::Stage;
 use tokio::time::{Instant, timeout};
@@ -57,15 +58,10 @@ impl Attempt {
         }
     }
 
-    pub(super) async fn run(mut self) {
-        let worker = Arc::clone(&self.worker);
-        let mut cancelled = worker.context.cancelled.clone();
+    pub(super) async fn run(mut self) -> Outcome {
         let permit = self.permit.take();
-        let result = tokio::select! {
-            biased;
-            result = self.send(permit) => result,
-            _ = cancelled.wait_for(|cancelled| *cancelled) => None,
-        };
+        let result = self.send(permit).await;
+        let worker = &self.worker;
         if let Some(result) = &result {
             let id = self.received.message.id;
             worker.breaker().record(id, result.as_ref().err(), Instant::now());
@@ -80,9 +76,11 @@ impl Attempt {
             // A fault of this node costs the message no receive.
             _ => SettleAction::Release,
         };
-        let receipt = self.received.receipt;
-        drop(self);
-        worker.settle(vec![receipt], &action).await;
+        Outcome {
+            actions: vec![action],
+            // The breaker decides when to pause.
+            is_stalled: false,
+        }
     }
 
     /// `None` if the message was not sent because there was no room, or the breaker opened meanwhile.
