@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use laneway_node::internal::consumer::Outcome;
-use laneway_node::messages::{ResourceId, SettleAction};
+use laneway_node::messages::{ResourceId, SettleAction, WallTime};
 use laneway_webhook::internal::Post;
 
 use crate::fan_out::{Destination, is_permanent};
-use crate::ids::now;
 use crate::queues::named;
 use crate::record::{Delivery, Notification};
 use crate::topics::Topics;
@@ -32,13 +31,13 @@ enum Verdict {
 }
 
 impl Verdict {
-    fn wait_unless_old(delivery: Delivery<'_>) -> Self {
+    fn wait_unless_old(delivery: Delivery<'_>, now: WallTime) -> Self {
         if delivery
             .notification
             .stamp
             .published
             .plus_seconds(RETRY_SECONDS_MAX)
-            < now()
+            < now
         {
             Self::Undeliverable
         } else {
@@ -106,7 +105,7 @@ impl Topics {
         let verdict = |(result, delivery): (&Result<_, _>, &Delivery<'_>)| match result {
             Ok(()) => Verdict::Done,
             Err(error) if is_permanent(error) => Verdict::Undeliverable,
-            Err(_) => Verdict::wait_unless_old(*delivery),
+            Err(_) => Verdict::wait_unless_old(*delivery, self.messages().now()),
         };
         let verdicts: Vec<_> = results.iter().zip(deliveries).map(verdict).collect();
         let is_slow = verdicts.contains(&Verdict::Wait);
@@ -120,7 +119,7 @@ impl Topics {
                 Ok(request) => request,
                 Err(error) => {
                     self.report(&subscription.topic, subscription.id, error.message);
-                    return Verdict::wait_unless_old(delivery);
+                    return Verdict::wait_unless_old(delivery, self.messages().now());
                 }
             };
         headers.push(("content-type", self.content_type(subscription)));
@@ -143,7 +142,7 @@ impl Topics {
         let of_topic = || self.directory().topic(&subscription.topic)?.value.settings.retry;
         let policy = subscription.settings.retry.or_else(of_topic).unwrap_or_default();
         let verdict = match policy.delay_after(delivery.notification.receive_count) {
-            _ if error.is_local => Verdict::wait_unless_old(delivery),
+            _ if error.is_local => Verdict::wait_unless_old(delivery, self.messages().now()),
             Some(seconds) => Verdict::RetryAfter(seconds.max(error.retry_after_seconds.unwrap_or(0))),
             None => Verdict::Undeliverable,
         };

@@ -1,6 +1,4 @@
-//! Ids, hashes and the time.
-
-use std::time::SystemTime;
+//! Ids and hashes.
 
 use laneway_core::messages::uuid_v7;
 use laneway_node::messages::{ResourceId, WallTime};
@@ -8,13 +6,8 @@ use laneway_storage::codec;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
-pub(crate) fn now() -> WallTime {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    WallTime(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
-}
-
-pub(crate) fn new_id() -> ResourceId {
-    ResourceId(uuid_v7(now(), rand::random()))
+pub(crate) fn new_id(now: WallTime) -> ResourceId {
+    ResourceId(uuid_v7(now, rand::random()))
 }
 
 /// A hash that is the same in every release, and for which no client can find a collision.

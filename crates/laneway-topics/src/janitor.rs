@@ -46,7 +46,7 @@ impl Topics {
         {
             let directory = self.directory();
             for stored in directory.all_subscriptions() {
-                if directory.is_orphan(&stored.value) || stored.value.has_expired() {
+                if directory.is_orphan(&stored.value) || stored.value.has_expired(self.messages().now()) {
                     dead.push((stored.key, stored.revision));
                 }
                 live.insert(stored.value.id);

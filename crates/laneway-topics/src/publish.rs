@@ -79,7 +79,7 @@ impl Publisher {
                 sent.next().expect("one result for each stored message")?
             } else {
                 SentMessage {
-                    id: MessageId(new_id().0),
+                    id: MessageId(new_id(self.topics.messages().now()).0),
                     seq: 0,
                     duplicate: false,
                 }

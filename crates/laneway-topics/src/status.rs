@@ -11,7 +11,6 @@ use laneway_node::registry::{Table, Write, tables};
 use tokio::time::{Instant, timeout};
 
 use crate::error::Result;
-use crate::ids::now;
 use crate::queues::Holder;
 use crate::topics::Topics;
 use crate::types::{Subscription, SubscriptionStatus, TopicRef};
@@ -142,7 +141,7 @@ impl Topics {
         let topics = self.clone();
         tokio::spawn(async move {
             if topics
-                .write_error(subscription, Some((now(), error)))
+                .write_error(subscription, Some((topics.messages().now(), error)))
                 .await
                 .is_err()
             {

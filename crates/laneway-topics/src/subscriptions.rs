@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use laneway_node::FeatureLevel;
-use laneway_node::messages::{ErrorCode, Page, PageRequest, ResourceId};
+use laneway_node::messages::{ErrorCode, Page, PageRequest, ResourceId, WallTime};
 
 use crate::directory::{Row, Stored, subscription_key};
 use crate::error::{Error, Result};
-use crate::ids::{new_id, now};
+use crate::ids::new_id;
 use crate::queues::{Holder, named};
 use crate::record::{Record, Target};
 use crate::topics::{Topics, take_page};
@@ -32,14 +32,15 @@ impl Topics {
     ) -> Result<(Subscription, bool)> {
         let (subscription, created) = loop {
             let topic = self.stored_topic(topic).await?.value;
-            let mut new = Subscription::new(&topic, endpoint.clone(), confirm_at.is_some());
+            let now = self.messages().now();
+            let mut new = Subscription::new(&topic, endpoint.clone(), confirm_at.is_some(), now);
             edit(&mut new.settings);
             self.check_endpoint(&new).await?;
             self.check_settings(&new).await?;
             let key = subscription_key(topic.id, &endpoint);
             let existing = self.directory().subscription_at(key).cloned();
             let revision = match existing {
-                Some(found) if found.value.has_expired() => found.revision,
+                Some(found) if found.value.has_expired(now) => found.revision,
                 Some(found) => {
                     let mut settings = found.value.settings.clone();
                     edit(&mut settings);
@@ -78,7 +79,9 @@ impl Topics {
         loop {
             self.sync().await?;
             let stored = self.directory().subscription_at(key).cloned();
-            let stored = stored.filter(|one| one.value.topic.name == topic_name && !one.value.has_expired());
+            let now = self.messages().now();
+            let stored =
+                stored.filter(|one| one.value.topic.name == topic_name && !one.value.has_expired(now));
             let Stored { revision, value, .. } = stored.ok_or_else(invalid)?;
             let mut confirmed = Subscription::clone(&value);
             let asked = confirmed.confirmation.as_mut();
@@ -264,29 +267,29 @@ impl Topics {
 }
 
 impl Subscription {
-    fn new(topic: &Topic, endpoint: Endpoint, asks_urls: bool) -> Self {
+    fn new(topic: &Topic, endpoint: Endpoint, asks_urls: bool, now: WallTime) -> Self {
         let confirmation = (asks_urls && matches!(endpoint, Endpoint::Url(_))).then(|| Confirmation {
             secret: rand::random(),
-            expires: now().plus_seconds(CONFIRMATION_SECONDS),
+            expires: now.plus_seconds(CONFIRMATION_SECONDS),
             is_confirmed: false,
         });
         Self {
-            id: new_id(),
+            id: new_id(now),
             topic: topic.to_ref(),
             topic_id: topic.id,
             endpoint,
             settings: SubscriptionSettings::default(),
-            created: now(),
+            created: now,
             confirmation,
         }
     }
 
     /// Whether it was not confirmed in time.
-    pub(crate) fn has_expired(&self) -> bool {
+    pub(crate) fn has_expired(&self, now: WallTime) -> bool {
         self.is_pending()
             && self
                 .confirmation
                 .as_ref()
-                .is_some_and(|asked| asked.expires < now())
+                .is_some_and(|asked| asked.expires < now)
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::directory::{Directory, Row, Stored, TABLE, topic_key};
 use crate::error::{Error, Result};
-use crate::ids::{new_id, now};
+use crate::ids::new_id;
 use crate::signing::Signer;
 use crate::status::{Counters, Failures};
 use crate::types::{Topic, TopicDetails, TopicRef, TopicSettings};
@@ -102,12 +102,13 @@ impl Topics {
         name: &TopicRef,
         edit: impl Fn(&mut TopicSettings),
     ) -> Result<(TopicDetails, bool)> {
+        let now = self.messages().now();
         let mut topic = Topic {
-            id: new_id(),
+            id: new_id(now),
             project: name.project.clone(),
             name: name.name.clone(),
             settings: TopicSettings::default(),
-            created: now(),
+            created: now,
         };
         edit(&mut topic.settings);
         validate::topic(&topic)?;

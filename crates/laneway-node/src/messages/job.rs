@@ -145,7 +145,8 @@ impl Messages {
         }
     }
 
-    pub(super) fn now(&self) -> WallTime {
+    #[doc(hidden)]
+    pub fn now(&self) -> WallTime {
         WallTime(self.replicas.clock.wall_us())
     }
 
