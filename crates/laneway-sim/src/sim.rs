@@ -68,6 +68,12 @@ pub fn run_with_overlap(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Overlap)
 }
 
+/// Like [`run`], while topics fan out to queues.
+#[doc(hidden)]
+pub fn run_with_topics(options: &RunOptions) -> Result<Report, RunError> {
+    run_seed(options, Mode::Topics)
+}
+
 fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     entropy::seed(options.seed);
     let (settings, mut rng) = Settings::draw(options, mode);
@@ -90,6 +96,7 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         .collect();
     for (machine, drift) in machines.iter().zip(&settings.drift_ppm) {
         machine.drift_ppm.set(*drift);
+        machine.has_topics.set(mode == Mode::Topics);
         if options.seed % 5 == 1 {
             machine.spill_locations();
         }
@@ -107,6 +114,7 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         // Its workload makes a run about a quarter more expensive.
         uses_state_store: options.seed % 4 == 2,
         uses_jobs: options.seed % 4 == 3,
+        uses_topics: mode == Mode::Topics,
         data_loss: DataLoss::default(),
         scripted: Cell::new(splits.is_some_and(|faults| faults != SplitFaults::Random)),
         answers_lost: Cell::new(0),

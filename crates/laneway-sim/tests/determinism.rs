@@ -1,13 +1,14 @@
-//! A seed fixes a whole run. Needs the flag of the simulation: `cargo xtask sim --twice` does the same with more seeds.
+//! Whole runs of single seeds. They need the flag of the simulation; `cargo xtask sim` runs more seeds.
 #![cfg(tokio_unstable)]
 
 use std::process::Command;
 
 /// Runs a seed in a process of its own; gives what it reports.
-fn run(seed: u64) -> serde_json::Value {
+fn run(seed: u64, mode: &[&str]) -> serde_json::Value {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_laneway-sim"))
         .args(["--nodes", "3", "--seconds", "12", "--seed", &seed])
+        .args(mode)
         .output()
         .expect("the simulation starts");
     let error = String::from_utf8_lossy(&output.stderr);
@@ -17,8 +18,20 @@ fn run(seed: u64) -> serde_json::Value {
 
 #[test]
 fn same_seed_gives_the_same_trace_and_another_one_another() {
-    let (first, again, other) = (run(1), run(1), run(2));
+    let (first, again, other) = (run(1, &[]), run(1, &[]), run(2, &[]));
     assert_eq!(first, again);
     assert!(first["trace_lines"].as_u64() > Some(1_000), "{first}");
     assert_ne!(first["trace_hash"], other["trace_hash"]);
+}
+
+#[test]
+fn topics_reach_the_matching_queues_under_faults() {
+    let report = run(4, &["--topics", "true"]);
+    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
+    let count = |what: &str| report["faults"][what].as_u64().unwrap_or(0);
+    // Each message is for two of its topic's three subscriptions.
+    assert!(
+        count("topic publish") > 0 && count("topic copy") >= 2 * count("topic publish"),
+        "{report}"
+    );
 }

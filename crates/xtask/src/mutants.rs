@@ -178,6 +178,10 @@ fn test_command(tree: &Path, test: &Test) -> Command {
         .env("CARGO_INCREMENTAL", "1")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("PROPTEST_MAX_SHRINK_ITERS", "0");
+    // This test program is empty without the simulation's flag.
+    if test.target.ends_with("--test determinism") {
+        command.env("RUSTFLAGS", crate::sim::rustflags());
+    }
     command
 }
 

@@ -55,6 +55,9 @@ pub(crate) struct SimArgs {
     /// Overlaps splits, moves, rebuilds, membership changes, redrives, backups, restores and recoveries, with three replicas.
     #[arg(long, conflicts_with = "splits")]
     overlap: bool,
+    /// Also publishes to topics, and checks their fan-out to queues.
+    #[arg(long, conflicts_with_all = ["splits", "overlap"])]
+    topics: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -206,6 +209,7 @@ impl Runs<'_> {
             nodes: self.args.nodes,
             seconds: self.args.seconds,
             overlap: self.args.overlap,
+            topics: self.args.topics,
         })
     }
 
@@ -217,6 +221,8 @@ impl Runs<'_> {
         }
         if seed.overlap {
             command.args(["--overlap", "true"]);
+        } else if seed.topics {
+            command.args(["--topics", "true"]);
         } else if self.args.splits {
             command.args(["--splits", "true"]);
         }

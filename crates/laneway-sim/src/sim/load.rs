@@ -11,13 +11,14 @@ pub(super) mod overlap;
 mod plan;
 mod quiet;
 mod state;
+mod topics;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join3};
+use futures_util::future::{OptionFuture, join4};
 use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -67,6 +68,7 @@ pub(super) struct Shared {
     pub(super) overlap: Option<overlap::Overlap>,
     pub(super) uses_state_store: bool,
     pub(super) uses_jobs: bool,
+    pub(super) uses_topics: bool,
     pub(super) data_loss: DataLoss,
     /// A client is causing the faults. The load goes on until it is done, without random ones.
     pub(super) scripted: std::cell::Cell<bool>,
@@ -143,23 +145,11 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     if shared.overlap.is_some() {
         overlap::prepare(&mut first).await?;
     }
+    if shared.uses_topics {
+        Box::pin(topics::prepare(&mut first)).await?;
+    }
     let mut clients = spawn_clients(&shared, &client, queues);
-    let scenarios = tokio::task::spawn_local({
-        let (shared, client) = (Rc::clone(&shared), client.clone());
-        async move {
-            let all = async || {
-                let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
-                let jobs = shared.uses_jobs.then(|| Box::pin(jobs::run(&client)));
-                join3(
-                    messages::run(&client),
-                    OptionFuture::from(state),
-                    OptionFuture::from(jobs),
-                )
-                .await;
-            };
-            shared.data_loss.restart_after(all).await
-        }
-    });
+    let scenarios = tokio::task::spawn_local(run_scenarios(Rc::clone(&shared), client.clone()));
     loaded.set(true);
     if let Some(faults) = shared.splits {
         growth::run(client().broker, faults).await?;
@@ -196,6 +186,23 @@ pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -
     }
     quiet::note_leftovers(&mut last.broker).await?;
     compare_digests(&mut last.broker).await
+}
+
+/// The workloads that check their own results.
+async fn run_scenarios(shared: Rc<Shared>, client: impl Fn() -> Client) {
+    let all = async || {
+        let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
+        let jobs = shared.uses_jobs.then(|| Box::pin(jobs::run(&client)));
+        let topics = shared.uses_topics.then(|| Box::pin(topics::run(&client)));
+        join4(
+            messages::run(&client),
+            OptionFuture::from(state),
+            OptionFuture::from(jobs),
+            OptionFuture::from(topics),
+        )
+        .await;
+    };
+    shared.data_loss.restart_after(all).await
 }
 
 /// Starts the clients of the lane queues.

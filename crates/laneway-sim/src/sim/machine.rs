@@ -17,6 +17,9 @@ use laneway_node::{
 use laneway_storage::rows::{RowStore, VfsRowStore};
 use laneway_storage::vfs::SimVfs;
 use laneway_storage::wal::{Wal, WalOpenError, WalRecovery};
+use laneway_topics::internal::{self as topics, Dispatcher, Topics};
+use laneway_webhook::AddressPolicy;
+use laneway_webhook::internal::{self as webhooks, Outbound};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Notify, mpsc};
@@ -47,6 +50,11 @@ const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Something to be done by a node, in its own runtime.
 pub(super) type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()>>;
 
+tokio::task_local! {
+    /// The topics of the node that runs a [`Job`], if it has them.
+    pub(super) static TOPICS: Option<Topics>;
+}
+
 /// What a machine's process is doing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Process {
@@ -69,6 +77,7 @@ pub(super) struct Machine {
     pub(super) skew: Arc<WallSkew>,
     pub(super) drift_ppm: Cell<i64>,
     spills: Cell<bool>,
+    pub(super) has_topics: Cell<bool>,
     pub(super) disk: Arc<DiskPace>,
     pub(super) pipelines: Arc<Pipelines>,
     pub(super) process: RefCell<Process>,
@@ -111,6 +120,7 @@ impl Machine {
             skew: Arc::default(),
             drift_ppm: Cell::new(0),
             spills: Cell::new(false),
+            has_topics: Cell::new(false),
             disk: Arc::new(DiskPace::new(seed)),
             pipelines: Arc::new(Pipelines::new(seed)),
             process: RefCell::new(Process::Down),
@@ -194,7 +204,8 @@ impl Machine {
                 let (jobs, asked) = mpsc::unbounded_channel();
                 *self.jobs.borrow_mut() = Some(jobs);
                 *self.process.borrow_mut() = Process::Up;
-                let failure = serve(node, asked).await;
+                let topics = self.has_topics.get().then(|| topics_of(&node));
+                let failure = serve(node, topics, asked).await;
                 tracing::info!(failure, "node ends itself");
                 *self.process.borrow_mut() = Process::Ended(failure);
             }
@@ -270,8 +281,22 @@ impl Machine {
     }
 }
 
+/// Only queues subscribe in a simulation, so the HTTP client is never built.
+fn topics_of(node: &Node) -> Topics {
+    let webhooks = webhooks::Options::new(AddressPolicy::default());
+    let options = topics::Options {
+        region: "sim".to_owned(),
+        account_id: "0".to_owned(),
+        origin: "http://sim.invalid".to_owned(),
+        outbound: Outbound::new(&webhooks),
+        budget: webhooks.budget,
+    };
+    Topics::new(node.clone(), options)
+}
+
 /// Does what is asked until the node fails; says why it did.
-async fn serve(node: Node, mut asked: mpsc::UnboundedReceiver<Job>) -> String {
+async fn serve(node: Node, topics: Option<Topics>, mut asked: mpsc::UnboundedReceiver<Job>) -> String {
+    let _dispatcher = topics.clone().map(Dispatcher::start);
     let mut looks = tokio::time::interval(FAILURE_LOOK_EVERY);
     loop {
         tokio::select! {
@@ -282,7 +307,7 @@ async fn serve(node: Node, mut asked: mpsc::UnboundedReceiver<Job>) -> String {
                 }
             }
             job = asked.recv() => match job {
-                Some(job) => drop(tokio::task::spawn_local(job(node.clone()))),
+                Some(job) => drop(tokio::task::spawn_local(TOPICS.scope(topics.clone(), job(node.clone())))),
                 None => std::future::pending().await,
             },
         }

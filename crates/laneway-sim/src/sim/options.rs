@@ -25,12 +25,13 @@ pub struct RunOptions {
     pub show: Option<tracing::Level>,
 }
 
-/// What the operator does besides the faults.
+/// What happens besides the usual load and faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     Plain,
     Splits,
     Overlap,
+    Topics,
 }
 
 /// What was drawn from the seed before the run began.

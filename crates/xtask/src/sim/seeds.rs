@@ -15,6 +15,7 @@ pub(super) struct Seed {
     pub(super) nodes: Option<u16>,
     pub(super) seconds: u64,
     pub(super) overlap: bool,
+    pub(super) topics: bool,
 }
 
 impl Seed {
@@ -30,7 +31,11 @@ impl Seed {
 
     /// The command that runs it again.
     pub(super) fn replay(&self) -> String {
-        let mode = if self.overlap { " --overlap" } else { "" };
+        let mode = match (self.overlap, self.topics) {
+            (true, _) => " --overlap",
+            (_, true) => " --topics",
+            _ => "",
+        };
         format!("cargo xtask sim {}{mode}", self.words().join(" "))
     }
 }
@@ -40,7 +45,7 @@ pub(super) fn read() -> Result<Vec<Seed>> {
     parse(&repo::read(Path::new(FILE))?)
 }
 
-/// A line is `SEED [overlap] [nodes=N] [seconds=T] [# why]`.
+/// A line is `SEED [overlap|topics] [nodes=N] [seconds=T] [# why]`.
 fn parse(text: &str) -> Result<Vec<Seed>> {
     let mut seeds = Vec::new();
     for (line, number) in text.lines().zip(1..) {
@@ -51,7 +56,7 @@ fn parse(text: &str) -> Result<Vec<Seed>> {
         match seed(words) {
             Some(seed) => seeds.push(seed),
             None => bail!(
-                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
+                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap or topics, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
             ),
         }
     }
@@ -65,10 +70,12 @@ fn seed(words: &str) -> Option<Seed> {
         nodes: None,
         seconds: 60,
         overlap: false,
+        topics: false,
     };
     for word in words {
         match word.split_once('=').unwrap_or((word, "")) {
             ("overlap", "") => seed.overlap = true,
+            ("topics", "") => seed.topics = true,
             ("nodes", nodes @ ("3" | "5")) => seed.nodes = Some(nodes.parse().ok()?),
             ("seconds", seconds) => seed.seconds = seconds.parse().ok()?,
             _ => return None,
@@ -89,6 +96,7 @@ mod tests {
             nodes,
             seconds,
             overlap: false,
+            topics: false,
         };
         assert_eq!(seeds, [seed(7, None, 60), seed(8, Some(5), 20)]);
         assert_eq!(
@@ -97,6 +105,8 @@ mod tests {
         );
         let replay = parse("9 overlap seconds=30").unwrap()[0].replay();
         assert_eq!(replay, "cargo xtask sim --seed 9 --seconds 30 --overlap");
+        let replay = parse("9 topics").unwrap()[0].replay();
+        assert_eq!(replay, "cargo xtask sim --seed 9 --seconds 60 --topics");
     }
 
     #[test]

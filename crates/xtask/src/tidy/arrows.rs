@@ -69,7 +69,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "laneway-sim",
-        &["laneway-core", "laneway-storage", "laneway-raft", "laneway-node"],
+        &[
+            "laneway-core",
+            "laneway-storage",
+            "laneway-raft",
+            "laneway-node",
+            "laneway-topics",
+            "laneway-webhook",
+        ],
     ),
     (
         "chaos-tests",

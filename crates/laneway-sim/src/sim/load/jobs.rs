@@ -419,6 +419,6 @@ impl Client {
     }
 }
 
-fn text(failure: Failure) -> String {
+pub(super) fn text(failure: Failure) -> String {
     format!("{failure:?}")
 }
