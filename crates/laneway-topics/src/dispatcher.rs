@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use laneway_node::background::Task;
 use laneway_node::internal::consumer::Consumers;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -44,19 +45,29 @@ impl Dispatcher {
 }
 
 async fn run(topics: Topics, stopped: oneshot::Receiver<Duration>) {
-    let mut workers = Consumers::new(topics.messages(), &topics.0.options.budget);
+    let runner = topics.0.node.background();
+    let workers = Consumers::new(
+        topics.messages(),
+        &topics.0.options.budget,
+        runner,
+        Task::TopicWorker,
+    );
+    // These outlive a panic of the dispatcher.
+    let workers = Mutex::new(workers);
+    let retries = Arc::new(Semaphore::new(RETRIES_MAX));
     let limit = tokio::select! {
         limit = stopped => limit.ok(),
-        () = start_workers(&topics, &mut workers) => None,
-        () = Box::pin(topics.clean_up_forever()) => None,
+        () = runner.supervise(Task::Topics, || start_workers(&topics, &workers, &retries)) => None,
+        () = runner.supervise(Task::TopicCleanup, || topics.clean_up_forever()) => None,
     };
     if let Some(limit) = limit {
-        workers.drain(limit).await;
+        workers.into_inner().drain(limit).await;
     }
 }
 
-async fn start_workers(topics: &Topics, workers: &mut Consumers<Worker>) {
-    let (messages, retries) = (topics.messages(), Arc::new(Semaphore::new(RETRIES_MAX)));
+async fn start_workers(topics: &Topics, workers: &Mutex<Consumers<Worker>>, retries: &Arc<Semaphore>) {
+    let messages = topics.messages();
+    let mut workers = workers.lock().await;
     let (mut queues, mut version) = (Vec::new(), None);
     loop {
         sleep(POLL_INTERVAL).await;
@@ -73,7 +84,7 @@ async fn start_workers(topics: &Topics, workers: &mut Consumers<Worker>) {
         for queue in &queues {
             if !workers.contains(queue.id)
                 && messages.has_ready(queue)
-                && let Some(worker) = Worker::new(topics, queue, &retries)
+                && let Some(worker) = Worker::new(topics, queue, retries)
             {
                 workers.start(queue.id, queue, worker.options(), worker);
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use laneway_node::background::Task;
 use laneway_node::messages::{ErrorCode, QueueRef, ResourceId};
 use tokio::time::{Instant, sleep};
 
@@ -29,10 +30,11 @@ impl Topics {
             let state = Some((revision, registry.revision(ERRORS), messages.catalog_version()));
             let is_due = state != cleaned || cleaned_at.elapsed() >= EXPIRY_INTERVAL;
             if revision > 0 && is_due && messages.leads_catalog() {
-                match self.clean_up().await {
-                    Ok(()) => (cleaned, cleaned_at) = (state, Instant::now()),
-                    Err(error) => tracing::debug!(%error, "cannot clean up after deleted subscriptions"),
+                let result = self.clean_up().await;
+                if result.is_ok() {
+                    (cleaned, cleaned_at) = (state, Instant::now());
                 }
+                self.0.node.background().record(Task::TopicCleanup, result);
             }
         }
     }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use laneway_node::Node;
+use laneway_node::background::Task;
 use laneway_node::budget::ResponseBudget;
 use laneway_node::internal::consumer::Consumers;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::address::AddressPolicy;
 use crate::outbound::Outbound;
@@ -83,7 +84,7 @@ impl Dispatcher {
     }
 }
 
-async fn run(node: Node, options: Options, outbound: Outbound, mut stopped: oneshot::Receiver<()>) {
+async fn run(node: Node, options: Options, outbound: Outbound, stopped: oneshot::Receiver<()>) {
     let sender = match outbound.sender() {
         Ok(sender) => sender.clone(),
         Err(error) => {
@@ -94,17 +95,35 @@ async fn run(node: Node, options: Options, outbound: Outbound, mut stopped: ones
             return;
         }
     };
-    let mut workers = Consumers::new(node.message_queues(), &options.budget);
+    let runner = node.background().clone();
+    let workers = Consumers::new(
+        node.message_queues(),
+        &options.budget,
+        &runner,
+        Task::WebhookWorker,
+    );
+    // They outlive a panic of the dispatcher.
+    let workers = Mutex::new(workers);
     let context = Context {
         node,
         sender,
         shares: outbound.shares,
         budget: options.budget,
     };
-    while timeout(RECONCILE_INTERVAL, &mut stopped).await.is_err() {
-        reconcile(&context, &mut workers);
+    tokio::select! {
+        biased;
+        _ = stopped => {}
+        () = runner.supervise(Task::Webhooks, || reconcile_forever(&context, &workers)) => {}
     }
-    workers.drain(options.shutdown_timeout).await;
+    workers.into_inner().drain(options.shutdown_timeout).await;
+}
+
+async fn reconcile_forever(context: &Context, workers: &Mutex<Consumers<Worker>>) {
+    let mut workers = workers.lock().await;
+    loop {
+        sleep(RECONCILE_INTERVAL).await;
+        reconcile(context, &mut workers);
+    }
 }
 
 fn reconcile(context: &Context, workers: &mut Consumers<Worker>) {

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Credit, Handler, Options, Outcome, Task};
+use crate::background::{self, Runner};
 use crate::budget::{Charge, ResponseBudget};
 use crate::messages::{Messages, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
 
@@ -27,6 +28,8 @@ pub(super) enum Phase {
 pub(super) struct Consumer {
     pub(super) messages: Messages,
     pub(super) budget: ResponseBudget,
+    pub(super) runner: Runner,
+    pub(super) kind: background::Task,
     pub(super) queue: QueueRef,
     /// For the log.
     pub(super) name: String,
@@ -57,6 +60,9 @@ impl Consumer {
                         Ok(false) => Duration::ZERO,
                         _ => (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
                     };
+                    if let Err(panic) = is_stalled {
+                        self.runner.record(self.kind, Err(panic));
+                    }
                     continue;
                 }
                 Ok(()) = phase.changed() => continue,

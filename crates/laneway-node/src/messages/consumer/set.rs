@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt, OptionFuture};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::run::{Consumer, Phase};
 use super::{Handler, Options};
+use crate::background::{Runner, Task};
 use crate::budget::ResponseBudget;
 use crate::messages::{Messages, Queue, QueueRef, ResourceId};
 
@@ -21,17 +23,21 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Consumers<H> {
     messages: Messages,
     budget: ResponseBudget,
+    runner: Runner,
+    kind: Task,
     tasks: JoinSet<()>,
     /// An entry stays until its consumer has ended, so that pausing and resuming cannot exceed `tasks_max`.
     running: BTreeMap<ResourceId, (watch::Sender<Phase>, Arc<H>)>,
 }
 
 impl<H: Handler> Consumers<H> {
-    /// `budget` pays for the messages that they receive.
-    pub fn new(messages: &Messages, budget: &ResponseBudget) -> Self {
+    /// `budget` pays for the messages that they receive. `runner` counts their panics under `kind`.
+    pub fn new(messages: &Messages, budget: &ResponseBudget, runner: &Runner, kind: Task) -> Self {
         Self {
             messages: messages.clone(),
             budget: budget.clone(),
+            runner: runner.clone(),
+            kind,
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
         }
@@ -53,13 +59,18 @@ impl<H: Handler> Consumers<H> {
         let consumer = Arc::new(Consumer {
             messages: self.messages.clone(),
             budget: self.budget.clone(),
+            runner: self.runner.clone(),
+            kind: self.kind,
             queue: QueueRef::from(queue),
             name: queue.name.clone(),
             options,
             phase: observed,
         });
         let handler = Arc::new(handler);
-        self.tasks.spawn(consumer.run(Arc::clone(&handler)));
+        // It runs once. A panic may leave the handler in any state, so the dispatcher starts a new one.
+        let mut run = Some(consumer.run(Arc::clone(&handler)));
+        let once = move || OptionFuture::from(run.take()).map(drop);
+        self.tasks.spawn(self.runner.supervise(self.kind, once));
         self.running.insert(id, (phase, handler));
     }
 

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::Node;
+use crate::background;
 use crate::budget::ResponseBudget;
 use crate::internal::test_util::one_partition;
 use crate::messages::{NewMessage, NewQueue, Queue, QueueRef, ReceiveRequest};
@@ -71,7 +72,12 @@ async fn start() -> Fixture {
         ends_when_idle: true,
     };
     let (remote, started) = mpsc::unbounded_channel();
-    let mut consumers = Consumers::new(messages, &ResponseBudget::new(1 << 26));
+    let mut consumers = Consumers::new(
+        messages,
+        &ResponseBudget::new(1 << 26),
+        node.background(),
+        background::Task::TopicWorker,
+    );
     consumers.start(queue.id, &queue, options, Remote(remote));
     Fixture {
         node,
