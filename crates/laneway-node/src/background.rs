@@ -174,7 +174,7 @@ impl Runner {
         spawned.iter().for_each(JoinHandle::abort);
     }
 
-    pub(crate) fn keep(&self, spawned: JoinHandle<()>) {
+    fn keep(&self, spawned: JoinHandle<()>) {
         self.state().spawned.push(spawned);
     }
 

@@ -65,8 +65,8 @@ use std::sync::{Arc, OnceLock};
 
 use laneway_core::catalog::MessageCatalog;
 use laneway_replica::Replicas;
-use tokio::task::JoinHandle;
 
+use crate::background::{Runner, Task};
 use crate::encryption::Keyring;
 use crate::quotas::Quotas;
 use crate::routing::Router;
@@ -112,15 +112,15 @@ impl Messages {
         }
     }
 
-    pub(crate) fn spawn_tasks(&self) -> Vec<JoinHandle<()>> {
-        let (owner, replicas) = (self.clone(), Arc::clone(&self.replicas));
-        vec![
-            self.replicas
-                .spawn_per_partition(move |partition| upkeep::run(owner.clone(), partition)),
-            self.replicas
-                .spawn_per_partition(move |partition| scheduled::run(Arc::clone(&replicas), partition)),
-            tokio::spawn(self.clone().coordinate_redrives()),
-        ]
+    pub(crate) fn spawn_tasks(&self, runner: &Runner) {
+        let replicas = &self.replicas;
+        runner.on_partition_leaders(Task::MessageUpkeep, replicas, self, |owner, partition| {
+            Box::pin(upkeep::round(owner, partition))
+        });
+        runner.on_partition_leaders(Task::ScheduledMessages, replicas, self, |owner, partition| {
+            Box::pin(scheduled::round(&owner.replicas, partition))
+        });
+        runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
     }
 
     /// Begins the names of the attributes that a dead letter gains.

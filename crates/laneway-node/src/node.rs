@@ -193,9 +193,7 @@ impl Node {
         let runner = &inner.background;
         inner.lanes.spawn_tasks(runner);
         self.lane_controls().spawn_tasks(runner);
-        for task in inner.messages.spawn_tasks() {
-            runner.keep(task);
-        }
+        inner.messages.spawn_tasks(runner);
         runner.spawn(Task::Schedules, self, |node| {
             node.schedules().clone().run(node.background().clone())
         });

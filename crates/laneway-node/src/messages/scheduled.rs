@@ -1,6 +1,5 @@
 //! Messages that are sent for later: releasing them when they are due, and rescheduling or cancelling them before.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,12 +9,13 @@ use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position};
 use laneway_replica::Replicas;
 use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::leader::Leader;
 use super::payloads::{MOVE_BYTES_MAX, Stored};
 use super::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
 use crate::api::RequestError;
+use crate::background::Next;
 use crate::routing::{AtLeader, unreadable};
 
 /// Messages of one queue, and queues, that a round releases.
@@ -32,27 +32,12 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 /// How often a message is looked for again because it moved to another lane meanwhile.
 const SEARCHES_MAX: usize = 4;
 
-/// Releases and expires a partition's messages on time while this node leads it. Runs until the task is aborted.
-pub(super) async fn run(replicas: Arc<Replicas>, partition: Arc<PartitionHandle>) {
-    let mut next = partition.next_message_due.subscribe();
-    while next.wait_for(Option::is_some).await.is_ok() {
-        match Box::pin(round(&replicas, &partition)).await {
-            Ok(Pause::Rest(pause)) => sleep(pause).await,
-            Ok(Pause::UntilDue(wait)) => drop(timeout(wait.min(SLEEP_MAX), next.changed()).await),
-            Err(error) => {
-                tracing::debug!(partition = %partition.id, %error, "scheduled messages must wait");
-                sleep(ERROR_PAUSE).await;
-            }
-        }
+/// Releases and expires a partition's messages on time.
+pub(super) async fn round(replicas: &Replicas, partition: &PartitionHandle) -> Result<Next, RequestError> {
+    let next = partition.next_message_due.subscribe();
+    if next.borrow().is_none() {
+        return Ok(Next::on_change(next));
     }
-}
-
-enum Pause {
-    Rest(Duration),
-    UntilDue(Duration),
-}
-
-async fn round(replicas: &Replicas, partition: &PartitionHandle) -> Result<Pause, RequestError> {
     let leader = Leader::new(replicas, partition)?;
     let due = leader.query(|tables, now| {
         let wait_us = tables
@@ -62,17 +47,17 @@ async fn round(replicas: &Replicas, partition: &PartitionHandle) -> Result<Pause
     });
     let (queues, wait_us) = due.await?;
     if queues.is_empty() {
-        return Ok(Pause::UntilDue(Duration::from_micros(wait_us)));
+        return Ok(Next::on_change(next).or_after(Duration::from_micros(wait_us).min(SLEEP_MAX)));
     }
     let mut results = Vec::new();
     for queues in queues.chunks(ROUND_QUEUES_MAX) {
         results.extend(join_all(queues.iter().map(|queue| leader.release_due(*queue))).await);
     }
     if results.contains(&Ok(true)) {
-        return Ok(Pause::Rest(Duration::ZERO));
+        return Ok(Next::after(Duration::ZERO));
     }
     results.into_iter().try_for_each(|result| result.map(drop))?;
-    Ok(Pause::Rest(ROUND_PAUSE))
+    Ok(Next::after(ROUND_PAUSE))
 }
 
 fn requeue(from: Position, mut stored: Stored, to: RequeueTo, blob: &mut Vec<u8>) -> Requeue {

@@ -1,6 +1,5 @@
 //! The background work of a partition's leader: dead-lettering, retention and trimming.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use super::job_status::Wait;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;
+use crate::background::Next;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -68,25 +68,16 @@ impl Work {
     }
 }
 
-/// Runs until the task is aborted.
-pub(super) async fn run(owner: Messages, partition: Arc<PartitionHandle>) {
-    let mut leadership = partition.leadership.subscribe();
-    let mut catalog_version = partition.catalog_version.subscribe();
-    while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
-        catalog_version.mark_unchanged();
-        match pass(&owner, &partition).await {
-            Ok(work) if work.queues == 0 && !work.trim => drop(catalog_version.changed().await),
-            work => tokio::time::sleep(PAUSE + PAUSE_PER_QUEUE * work.map_or(0, |work| work.queues)).await,
-        }
-    }
-}
-
-async fn pass(owner: &Messages, partition: &PartitionHandle) -> Result<Work, RequestError> {
+pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Result<Next, RequestError> {
+    let catalog_version = partition.catalog_version.subscribe();
     partition.until_serving().await?;
     let leader = Leader::new(&owner.replicas, partition)?;
     let work = leader.query(Work::find).await?;
+    if work.queues == 0 && !work.trim {
+        return Ok(Next::on_change(catalog_version));
+    }
     // One queue's failure must not hold up the others. The next pass retries it.
-    let log = |error: &RequestError| tracing::debug!(partition = %partition.id, %error, "message queue upkeep failed");
+    let mut error = None;
     for &(queue, limit) in &work.throttled {
         owner.throttling.observe(queue, limit);
     }
@@ -96,28 +87,33 @@ async fn pass(owner: &Messages, partition: &PartitionHandle) -> Result<Work, Req
     if owner.router.feature_level() >= FeatureLevel::RELEASE_0_4 {
         for &queue in &work.superseded {
             let supersede = leader.run(queue, Operation::Job(JobOperation::Supersede));
-            drop(supersede.await.inspect_err(log));
+            error = supersede.await.err().or(error);
         }
     }
     for &(queue, cutoff) in &work.expiries {
-        drop(
-            leader
-                .expire(queue, cutoff, owner.has_jobs())
-                .await
-                .inspect_err(log),
-        );
+        error = leader
+            .expire(queue, cutoff, owner.has_jobs())
+            .await
+            .err()
+            .or(error);
     }
     for &queue in &work.dead_letters {
         for _ in 0..MOVES_PER_PASS_MAX {
-            if leader.move_dead_letters(queue).await.inspect_err(log) != Ok(true) {
+            let moved = leader.move_dead_letters(queue).await;
+            if moved != Ok(true) {
+                error = moved.err().or(error);
                 break;
             }
         }
     }
     if work.trim {
-        leader.propose(MessageCommand::Trim, Bytes::new()).await?;
+        error = leader
+            .propose(MessageCommand::Trim, Bytes::new())
+            .await
+            .err()
+            .or(error);
     }
-    Ok(work)
+    Ok(Next::after(PAUSE + PAUSE_PER_QUEUE * work.queues).despite(error))
 }
 
 impl Leader<'_> {
