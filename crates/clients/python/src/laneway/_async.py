@@ -6,11 +6,11 @@ import asyncio
 import math
 import os
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, cast
 
-from . import _dead_letters, _jobs, _json, _tracing
+from . import _dead_letters, _durations, _jobs, _json, _tracing
 from ._dispatcher import StartHandler
 from ._errors import LanewayError, NotFoundError
 from ._jobs import Limits, Rate
@@ -53,7 +53,7 @@ class MessageSendOptions(TypedDict, total=False):
     """Required in a FIFO queue. Messages of one group are handled in order. Also the key of `Limits`."""
     dedup_id: str | None
     """One message with this id is stored within five minutes."""
-    delay: float | None
+    delay: float | timedelta | None
     """Seconds until it is delivered, up to 366 days."""
     deliver_at: datetime | None
     """When it is delivered, instead of `delay`. It must have a time zone."""
@@ -63,7 +63,7 @@ class MessageSendOptions(TypedDict, total=False):
     """While a message with this key is in the queue, the send is a duplicate. Not in a FIFO queue."""
     on_duplicate: Literal["ignore", "replace"] | None
     """`replace` gives the waiting message with this `unique_key` the new data and due time."""
-    ttl: float | None
+    ttl: float | timedelta | None
     """Seconds from when it is due until it expires."""
     attributes: Mapping[str, str] | None
     """Up to 10."""
@@ -72,11 +72,11 @@ class MessageSendOptions(TypedDict, total=False):
 class LaneQueueSettings(TypedDict, total=False):
     retry_limit: int
     """Failures allowed before the next makes a dead letter."""
-    retry_delay: float
+    retry_delay: float | timedelta
     """Seconds after the first failure. It doubles with each further one."""
-    dedup_window: int
+    dedup_window: int | timedelta
     """Seconds."""
-    completed_retention: int
+    completed_retention: int | timedelta
     """The age in seconds at which messages that every group has settled are deleted."""
 
 
@@ -86,9 +86,9 @@ class MessageQueueSettings(TypedDict, total=False):
     """Its name. It is created if it does not exist."""
     max_receives: int
     """Attempts until a message moves to the dead-letter queue. A queue without such a limit gets 5."""
-    retry_delay: int
+    retry_delay: int | timedelta
     """Seconds after the first failure. It doubles with each further one."""
-    retention: int
+    retention: int | timedelta
     """Seconds that a message is kept."""
     content_based_deduplication: bool
     limits: Limits | None
@@ -112,8 +112,8 @@ class AsyncClient:
         *,
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
-        timeout: float = 10,
-        delivery_timeout: float = 60,
+        timeout: float | timedelta = 10,
+        delivery_timeout: float | timedelta = 60,
     ) -> None:
         self._set_up(Settings(urls, token, ca_file, timeout, delivery_timeout))
 
@@ -152,8 +152,16 @@ class AsyncClient:
     def kv(self, namespace: str) -> AsyncKv:
         return AsyncKv(self._transport, namespace)
 
-    def lock(self, name: str, *, limit: int = 1) -> AsyncLock:
-        return AsyncLock(self._transport, name, limit)
+    def lock(
+        self,
+        name: str,
+        *,
+        limit: int = 1,
+        ttl: int | timedelta = 30,
+        timeout: float | timedelta | None = None,
+    ) -> AsyncLock:
+        """`ttl` and `timeout`, the longest wait, apply to `async with`."""
+        return AsyncLock(self._transport, name, limit, ttl, timeout)
 
     def timers(self, queue: str) -> AsyncTimers:
         return AsyncTimers(self._transport, queue)
@@ -166,7 +174,7 @@ class AsyncClient:
         request: Request[T],
         *,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> T:
         """Calls any route, such as `api.get_v1_queues(limit=10)`. `timeout` is the seconds for one attempt.
 
@@ -178,7 +186,7 @@ class AsyncClient:
             request.body,
             is_idempotent=request.method == "GET",
             headers=headers,
-            seconds=timeout,
+            seconds=None if timeout is None else _durations.seconds(timeout),
             is_text=request.is_text,
         )
         return cast(T, response)
@@ -255,15 +263,15 @@ class AsyncLaneQueue:
         _check_names(settings, LaneQueueSettings)
         options = {
             "retryLimit": settings.get("retry_limit"),
-            "dedupWindowSeconds": settings.get("dedup_window"),
-            "completedRetentionSeconds": settings.get("completed_retention"),
+            "dedupWindowSeconds": _durations.whole_seconds(settings.get("dedup_window")),
+            "completedRetentionSeconds": _durations.whole_seconds(settings.get("completed_retention")),
             "retentionEnabled": True if "completed_retention" in settings else None,
         }
         given = {name: value for name, value in options.items() if value is not None}
         body = {"queue": self.name, "mode": "merge", "options": given}
         await self._transport.call("POST", "/api/v1/configure", body)
         if "retry_delay" in settings:
-            controls = {"retryBackoffMs": math.ceil(settings["retry_delay"] * 1000)}
+            controls = {"retryBackoffMs": math.ceil(_durations.seconds(settings["retry_delay"]) * 1000)}
             await self._transport.call("PATCH", f"{self._path()}/controls", controls)
 
     async def info(self) -> dict[str, Any]:
@@ -322,7 +330,7 @@ class AsyncMessageQueue:
         if (on_duplicate := options.get("on_duplicate")) is not None:
             item["onDuplicate"] = on_duplicate
         if (ttl := options.get("ttl")) is not None:
-            item["ttl"] = math.ceil(ttl)
+            item["ttl"] = math.ceil(_durations.seconds(ttl))
         if attributes := _tracing.add_to(options.get("attributes")):
             item["attributes"] = attributes
         # Sends with one unique key stay in order, so that the last one replaces the others.
@@ -342,7 +350,7 @@ class AsyncMessageQueue:
         return True
 
     async def reschedule(
-        self, id: str, *, delay: float | None = None, deliver_at: datetime | None = None
+        self, id: str, *, delay: float | timedelta | None = None, deliver_at: datetime | None = None
     ) -> str:
         """Moves a waiting message to another time, and returns that in RFC 3339."""
         # The message may be delivered between two attempts.
@@ -364,11 +372,14 @@ class AsyncMessageQueue:
         _check_names(settings, MessageQueueSettings)
         body: wire.QueueRequest = {}
         if "retention" in settings:
-            body["retention"] = settings["retention"]
+            body["retention"] = _durations.whole_seconds(settings["retention"])
         if "content_based_deduplication" in settings:
             body["contentBasedDeduplication"] = settings["content_based_deduplication"]
         if "retry_delay" in settings:
-            body["retry"] = {"delay": settings["retry_delay"], "backoff": "exponential"}
+            body["retry"] = {
+                "delay": _durations.whole_seconds(settings["retry_delay"]),
+                "backoff": "exponential",
+            }
         if "limits" in settings:
             body["limits"] = None if (limits := settings["limits"]) is None else _jobs.encode_limits(limits)
         if "dead_letter_on_expiry" in settings:

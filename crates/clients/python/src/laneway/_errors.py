@@ -99,6 +99,8 @@ _CLASS_OF_STATUS = {
     413: InvalidRequestError,
 }
 _INVALID_CODES = {"invalid_request", "message_too_large", "name_too_long", "payload_too_large"}
+# These last until someone frees space or raises a quota.
+_FULL_CODES = {"limit_reached", "storage_full"}
 _REFUSED_CODES = {"connect", "limit_reached", "no_leader", "overloaded", "rate_limited", "retry"}
 
 
@@ -129,8 +131,12 @@ def of_detail(detail: wire.ErrorDetail) -> LanewayError:
     return of_item(detail["code"], detail["message"])
 
 
+def is_worth_retrying(error: LanewayError) -> bool:
+    return error.retryable and error.code not in _FULL_CODES
+
+
 def may_have_applied(error: LanewayError) -> bool:
-    return error.retryable and error.code not in _REFUSED_CODES and error.status != 429
+    return is_worth_retrying(error) and error.code not in _REFUSED_CODES and error.status not in (408, 429)
 
 
 def outcome_unknown(what: str, last: LanewayError) -> OutcomeUnknownError:

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING
+
+from . import _durations
 
 if TYPE_CHECKING:
     from . import _wire as wire
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class Rate:
-    """At most `count` deliveries in `per` seconds."""
+    """On average `count` deliveries in `per` seconds. After a lull, `count` more can come at once."""
 
     count: int
     per: int = 1
+
+    def __init__(self, count: int, per: int | timedelta = 1) -> None:
+        object.__setattr__(self, "count", count)
+        object.__setattr__(self, "per", _durations.whole_seconds(per))
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +53,10 @@ def encode_limits(limits: Limits) -> wire.QueueLimits:
     return body
 
 
-def due(delay: float | None, deliver_at: datetime | None) -> wire.RescheduleRequest:
+def due(delay: float | timedelta | None, deliver_at: datetime | None) -> wire.RescheduleRequest:
     body: wire.RescheduleRequest = {}
     if delay is not None:
-        body["delay"] = math.ceil(delay)
+        body["delay"] = math.ceil(_durations.seconds(delay))
     if deliver_at is not None:
         if not isinstance(deliver_at, datetime):
             raise TypeError("deliver_at must be a datetime")

@@ -1,11 +1,32 @@
 """Encoding and decoding of bodies."""
 
+import dataclasses
 import json
 import re
+from datetime import date, time
+from enum import Enum
 from typing import Any
+from uuid import UUID
+
+
+def plain(value: Any) -> object:
+    """The JSON form of a value that `json` does not know."""
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, Enum):
+        return value.value
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    # A pydantic model.
+    if hasattr(type(value), "model_dump"):
+        return value.model_dump(mode="json")
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
 
 # Rejects NaN and infinity, which JSON lacks.
-dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=plain).encode
 
 _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*":?|[][{},]')
 # The response, its list of messages, and the message.

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypedDict
 
+from . import _durations
 from ._transport import PAGE_MAX, Transport
 
 if TYPE_CHECKING:
@@ -15,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Expiry(TypedDict, total=False):
-    ttl: int | None
+    ttl: int | timedelta | None
     """Seconds. A write needs either this or `forever`."""
     forever: bool
 
@@ -111,7 +113,9 @@ def write(op: str, namespace: str, key: str, options: Expiry, **fields: object) 
     for name, value in options.items():
         if name not in known:
             raise TypeError(f"unexpected keyword argument {name!r}")
-        fields["ttlSeconds" if name == "ttl" else name] = value
+        if name == "ttl":
+            name, value = "ttlSeconds", _durations.whole_seconds(options["ttl"])
+        fields[name] = value
     return {"op": op, "ns": namespace, "key": key, **fields}
 
 

@@ -6,7 +6,10 @@ import json
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
+
+from . import _durations, _json
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -65,7 +68,9 @@ class Message:
     def body(self) -> str:
         """The text of the payload, which in a message queue need not be JSON."""
         if self._body is None:
-            self._body = json.dumps(self._data, ensure_ascii=False, separators=(",", ":"))
+            self._body = json.dumps(
+                self._data, ensure_ascii=False, separators=(",", ":"), default=_json.plain
+            )
         return self._body
 
     @property
@@ -73,9 +78,9 @@ class Message:
         """Whether the handler should give up: its result is ignored, and the message is delivered again."""
         return self._lost.is_set()
 
-    def wait_for_lease_loss(self, seconds: float) -> bool:
+    def wait_for_lease_loss(self, seconds: float | timedelta) -> bool:
         """Blocks for `seconds`, or until the lease is lost, and returns `lease_lost`. Not for asyncio."""
-        return self._lost.wait(seconds)
+        return self._lost.wait(_durations.seconds(seconds))
 
     def __repr__(self) -> str:
         return f"Message(id={self.id!r}, queue={self.queue!r}, lane={self.lane!r}, attempt={self.attempt})"

@@ -109,6 +109,7 @@ class Producer(ABC):
         self._is_flush_scheduled = False
 
     async def submit(self, item: bytes, lane: str | None, traceparent: str | None) -> asyncio.Future[Sent]:
+        self._transport.check_usable()
         await self._buffer.reserve(len(item))
         deadline = monotonic() + self._transport.settings.delivery_timeout
         send = _Send(item, lane, traceparent, deadline, asyncio.get_running_loop().create_future())
@@ -215,19 +216,23 @@ class Producer(ABC):
                 for send in sends:
                     send.may_be_stored = False
             can_split = len(sends) > 1 and not any(send.is_finished or send.may_be_stored for send in sends)
-            if isinstance(error, InvalidRequestError) and can_split:
-                # One invalid message made the broker reject all. Halving finds it and keeps the order.
+            if can_split and (isinstance(error, InvalidRequestError) or error.code == "limit_reached"):
+                # One invalid message, or one new lane over a quota, makes the broker reject all. Halving
+                # finds it and keeps the order.
                 for half in (sends[: len(sends) // 2], sends[len(sends) // 2 :]):
                     request_id = new_id()
                     await self._attempt(preferred, half, request_id)
                     await self._retry(half, request_id)
                 return
             results = [error] * len(sends)
-        is_late = monotonic() >= max(send.deadline for send in sends)
+        is_repeated = monotonic() < max(send.deadline for send in sends) and any(
+            isinstance(result, LanewayError) and _errors.is_worth_retrying(result) and not send.is_finished
+            for send, result in zip(sends, results, strict=True)
+        )
         for send, result in zip(sends, results, strict=True):
             if isinstance(result, LanewayError) and result.retryable:
                 send.may_be_stored |= _errors.may_have_applied(result)
-                if not is_late:
+                if is_repeated:
                     continue
             self._finish(send, result)
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Literal
 
-from . import _json
+from . import _durations, _json
+from ._errors import LanewayError
 from ._message import Sent
 from ._transport import Transport, escape, new_id
 
@@ -23,29 +25,44 @@ class AsyncSchedule:
         *,
         queue: str,
         cron: str | None = None,
-        every: int | None = None,
+        every: int | timedelta | None = None,
         time_zone: str | None = None,
         lane: str | None = None,
         missed: Literal["latest", "all", "none"] = "latest",
-        paused: bool = False,
+        paused: bool | None = None,
         attributes: Mapping[str, str] | None = None,
         group: str | None = None,
         priority: int | None = None,
-        ttl: int | None = None,
+        ttl: int | timedelta | None = None,
         unique_key: str | None = None,
     ) -> dict[str, Any]:
-        """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue."""
+        """Creates or replaces it, and returns its `info`. With a `lane`, `queue` is a lane queue.
+
+        Without `paused`, a paused schedule stays paused.
+        """
         message = _json.given(
             body=_json.dumps(data),
             attributes=dict(attributes or {}),
             groupId=group,
             priority=priority,
-            ttl=ttl,
+            ttl=_durations.whole_seconds(ttl),
             uniqueKey=unique_key,
         )
+        if paused is None:
+            paused = await self._is_paused()
+        every = _durations.whole_seconds(every)
         times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
         body = times | _json.given(queue=queue, lane=lane, message=message)
         return dict(await self._transport.call("PUT", self._path, body))
+
+    async def _is_paused(self) -> bool:
+        try:
+            return bool((await self.info())["paused"])
+        except LanewayError as error:
+            # A key may have the permission to manage schedules, and not the one to read them.
+            if error.status not in (403, 404):
+                raise
+            return False
 
     async def info(self) -> dict[str, Any]:
         """The broker's description of it, with `nextRuns`, `lastRunAt` and `lastError`."""

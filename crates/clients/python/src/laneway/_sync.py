@@ -11,7 +11,7 @@ import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -58,8 +58,8 @@ class Client:
         *,
         token: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
-        timeout: float = 10,
-        delivery_timeout: float = 60,
+        timeout: float | timedelta = 10,
+        delivery_timeout: float | timedelta = 60,
     ) -> None:
         self._settings = Settings(urls, token, ca_file, timeout, delivery_timeout)
         # By process id, because a fork copies no threads. A child keeps its parent's entries, since freeing
@@ -91,8 +91,16 @@ class Client:
     def kv(self, namespace: str) -> Kv:
         return Kv(self, lambda client: client.kv(namespace))
 
-    def lock(self, name: str, *, limit: int = 1) -> Lock:
-        return Lock(self, lambda client: client.lock(name, limit=limit))
+    def lock(
+        self,
+        name: str,
+        *,
+        limit: int = 1,
+        ttl: int | timedelta = 30,
+        timeout: float | timedelta | None = None,
+    ) -> Lock:
+        """`ttl` and `timeout`, the longest wait, apply to `with`."""
+        return Lock(self, lambda client: client.lock(name, limit=limit, ttl=ttl, timeout=timeout))
 
     def timers(self, queue: str) -> Timers:
         return Timers(self, lambda client: client.timers(queue))
@@ -101,7 +109,11 @@ class Client:
         return Transaction(self)
 
     def call(
-        self, request: Request[T], *, headers: Mapping[str, str] | None = None, timeout: float | None = None
+        self,
+        request: Request[T],
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | timedelta | None = None,
     ) -> T:
         """Calls any route, such as `api.get_v1_queues(limit=10)`. `timeout` is the seconds for one attempt.
 
@@ -306,7 +318,9 @@ class MessageQueue:
         """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""
         return self._client._run(lambda client: client.message_queue(self.name).cancel(id))
 
-    def reschedule(self, id: str, *, delay: float | None = None, deliver_at: datetime | None = None) -> str:
+    def reschedule(
+        self, id: str, *, delay: float | timedelta | None = None, deliver_at: datetime | None = None
+    ) -> str:
         """Moves a waiting message to another time, and returns that in RFC 3339."""
         return self._client._run(
             lambda client: client.message_queue(self.name).reschedule(id, delay=delay, deliver_at=deliver_at)

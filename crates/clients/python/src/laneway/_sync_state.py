@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Coroutine
-from functools import wraps
-from time import monotonic
+from datetime import timedelta
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from ._async import AsyncClient
 from ._kv import AsyncKv
-from ._locks import AsyncLock, BasePermit
+from ._locks import AsyncLock, BasePermit, Holders
 from ._schedules import AsyncSchedule
 from ._timers import AsyncTimers
 from ._topics import AsyncTopic
@@ -81,12 +82,23 @@ class Topic(_Handle[AsyncTopic]):
 
 
 class Lock(_Handle[AsyncLock]):
-    """A lock, or a semaphore of `limit` permits."""
+    """A lock, or a semaphore of `limit` permits. `with` waits for a permit, renews and releases it."""
 
-    def acquire(self, *, ttl: int, owner: str | None = None) -> Permit | None:
+    def __init__(self, client: Client, make: Callable[[AsyncClient], AsyncLock]) -> None:
+        super().__init__(client, make)
+        self._holders: Holders[Permit] = Holders()
+
+    def acquire(self, *, ttl: int | timedelta, owner: str | None = None) -> Permit | None:
         """A permit for `ttl` seconds, or `None` if all are taken. Calls with one `owner` share a permit."""
-        started, acquired = monotonic(), _blocking(AsyncLock._acquire)(self, ttl, owner)
-        return Permit(self._client, acquired, ttl, started) if acquired["acquired"] else None
+        make = partial(Permit, self._client)
+        return self._client._run(lambda client: self._make(client)._acquire(make, ttl, owner))
+
+    def __enter__(self) -> Permit:
+        permit = self._client._run(lambda client: self._make(client)._hold(partial(Permit, self._client)))
+        return self._holders.push(threading.get_ident(), permit)
+
+    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
+        self._holders.pop(threading.get_ident()).__exit__(kind)
 
 
 class Permit(BasePermit):
@@ -101,7 +113,7 @@ class Permit(BasePermit):
         self._client._run(lambda client: self._renew(client._transport))
 
     def release(self) -> bool:
-        """False if the permit was no longer held."""
+        """False if the permit was no longer held. If it raises, it can be called again."""
         return self._client._run(lambda client: self._release(client._transport))
 
     def __enter__(self) -> Permit:

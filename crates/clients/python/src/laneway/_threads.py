@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import queue
 import selectors
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _tracing
 from ._dispatcher import check_handler, check_result
+from ._greenlets import own_running_loop
 from ._message import Message
 from ._transport import closed
 
@@ -49,10 +51,14 @@ class LoopThread:
         # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
         self.loop = _Loop(selector())
-        self._thread = threading.Thread(target=self.loop.run_forever, name="laneway", daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name="laneway", daemon=True)
         self._thread.start()
         self._lock = threading.Lock()
         self._is_closed = False
+
+    def _run_loop(self) -> None:
+        with own_running_loop():
+            self.loop.run_forever()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Waits for the result. The coroutine sees the caller's context variables, and so its trace."""
@@ -112,7 +118,8 @@ class HandlerPool:
     def _serve(self) -> None:
         while job := self._jobs.get():
             message, future = job
-            error = self._handle(message)
+            # The thread's next handler must not see this one's context variables.
+            error = contextvars.Context().run(self._handle, message)
             # The loop is closed if the handler has outlived its client.
             with contextlib.suppress(RuntimeError):
                 future.get_loop().call_soon_threadsafe(self._finish, future, error)

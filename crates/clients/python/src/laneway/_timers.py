@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from . import _json
+from . import _durations, _json
 from ._transport import PAGE_MAX, Transport, escape, new_id
 
 if TYPE_CHECKING:
@@ -32,7 +33,9 @@ class AsyncTimers:
         self.queue, self._transport = queue, transport
         self._path = f"/api/v1/timers/{escape(queue)}"
 
-    async def schedule(self, key: str, data: object, *, delay: float, lane: str | None = None) -> str:
+    async def schedule(
+        self, key: str, data: object, *, delay: float | timedelta, lane: str | None = None
+    ) -> str:
         """Pushes `data` after `delay` seconds, replacing the key's timer. Returns the message's id."""
         return str((await self._change(schedule(self.queue, key, data, delay, lane)))["messageId"])
 
@@ -61,9 +64,12 @@ class AsyncTimers:
         return await self._transport.operate("/api/v1/timers", operation, is_idempotent=False)
 
 
-def schedule(queue: str, key: str, data: object, delay: float, lane: str | None) -> dict[str, object]:
+def schedule(
+    queue: str, key: str, data: object, delay: float | timedelta, lane: str | None
+) -> dict[str, object]:
     message = {"txn": new_id(), "partition": lane or None, "payload": b64encode(_json.encode(data)).decode()}
-    return {"op": "schedule", "queue": queue, "timerKey": key, "delayMs": float(delay) * 1000, **message}
+    delay_ms = float(_durations.seconds(delay)) * 1000
+    return {"op": "schedule", "queue": queue, "timerKey": key, "delayMs": delay_ms, **message}
 
 
 def cancel(queue: str, key: str) -> dict[str, object]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import timedelta
 from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -85,7 +86,9 @@ class Operations:
         self._check_open()
         self._guards.append(permit)
 
-    def schedule(self, queue: str, key: str, data: object, *, delay: float, lane: str | None = None) -> None:
+    def schedule(
+        self, queue: str, key: str, data: object, *, delay: float | timedelta, lane: str | None = None
+    ) -> None:
         self._add_to(self._timers, _timers.schedule(queue, key, data, delay, lane))
 
     def cancel_timer(self, queue: str, key: str) -> None:
@@ -151,7 +154,7 @@ class Operations:
                 may_have_committed |= _errors.may_have_applied(error)
                 # The broker does not deduplicate KV writes and timers, so it could apply them twice.
                 is_unsafe = may_have_committed and (self._writes or self._timers)
-                if not error.retryable or is_unsafe or monotonic() >= deadline:
+                if not _errors.is_worth_retrying(error) or is_unsafe or monotonic() >= deadline:
                     if may_have_committed:
                         raise _errors.outcome_unknown("the transaction may have committed", error) from None
                     raise

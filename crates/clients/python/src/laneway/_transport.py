@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import random
 import re
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from time import monotonic
 from typing import Any
 from urllib.parse import quote, unquote
@@ -16,7 +18,7 @@ from urllib.parse import quote, unquote
 import aiohttp
 from yarl import URL
 
-from . import _errors, _json
+from . import _durations, _errors, _json
 from ._errors import LanewayError, NotFoundError, UnavailableError
 
 URL_DEFAULT = "127.0.0.1:6632"
@@ -56,9 +58,10 @@ class Settings:
         urls: str | Sequence[str] | None,
         token: str | None,
         ca_file: str | os.PathLike[str] | None,
-        timeout: float,
-        delivery_timeout: float,
+        timeout: float | timedelta,
+        delivery_timeout: float | timedelta,
     ) -> None:
+        timeout, delivery_timeout = _durations.seconds(timeout), _durations.seconds(delivery_timeout)
         if not timeout > 0:
             raise ValueError("timeout must be positive")
         if not 0 < delivery_timeout <= DELIVERY_TIMEOUT_MAX:
@@ -111,10 +114,32 @@ class Transport:
         # A random order spreads clients over the nodes.
         self.nodes = [Node(url) for url in random.sample(settings.urls, len(settings.urls))]
         self._session: aiohttp.ClientSession | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
+
+    def check_usable(self) -> None:
+        if self._is_closed:
+            raise closed()
+        loop = asyncio.get_running_loop()
+        self._loop = self._loop or loop
+        if loop is not self._loop:
+            raise RuntimeError(
+                "this AsyncClient belongs to another event loop: make one in each asyncio.run, or use Client"
+            )
+
+    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Starts a task that ends with the client at the latest."""
+        task = asyncio.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
     async def close(self) -> None:
         self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._session:
             await self._session.close()
 
@@ -145,7 +170,8 @@ class Transport:
                 URL(node.url + path, encoded=True),
                 data=body,
                 headers=headers,
-                timeout=aiohttp.ClientTimeout(total=seconds),
+                # Connecting times out first, which shows that nothing was sent.
+                timeout=aiohttp.ClientTimeout(total=seconds, connect=seconds * 0.9, ceil_threshold=math.inf),
                 allow_redirects=False,
             ) as response:
                 status, content = response.status, await response.read()
@@ -156,6 +182,9 @@ class Transport:
             error = LanewayError(f"{node.url}: {cause.certificate_error}", "certificate")
         except aiohttp.ClientConnectorError as cause:
             error = UnavailableError(f"cannot connect to {node.url}: {cause.os_error}", "connect", None, True)
+        except aiohttp.ConnectionTimeoutError:
+            avoid_for = _AVOID_AFTER_TIMEOUT
+            error = UnavailableError(f"cannot connect to {node.url}: timed out", "connect", None, True)
         except asyncio.TimeoutError:
             avoid_for = _AVOID_AFTER_TIMEOUT
             error = UnavailableError(f"{node.url} did not respond in {seconds:g} s", "timeout", None, True)
@@ -164,7 +193,7 @@ class Transport:
             error = UnavailableError(text, "connection", None, True)
         if isinstance(error, NotFoundError) and (queue := _QUEUE_IN_PATH.search(path)):
             error = NotFoundError(f"queue {unquote(queue[1])!r}: {error}", error.code, error.status)
-        if error.retryable:
+        if _errors.is_worth_retrying(error):
             node.avoid_until = max(node.avoid_until, monotonic() + avoid_for)
         # Raised here so that it has no context: aiohttp's exceptions can hold the request's token.
         raise error
@@ -192,7 +221,7 @@ class Transport:
             except LanewayError as error:
                 if not is_idempotent and _errors.may_have_applied(error):
                     raise _errors.outcome_unknown("the request may have been applied", error) from None
-                if not error.retryable or monotonic() >= deadline:
+                if not _errors.is_worth_retrying(error) or monotonic() >= deadline:
                     raise
             failures += 1
             await asyncio.sleep(backoff(failures))
@@ -212,8 +241,7 @@ class Transport:
         return items
 
     def _open(self) -> aiohttp.ClientSession:
-        if self._is_closed:
-            raise closed()
+        self.check_usable()
         if not self._session:
             self._session = aiohttp.ClientSession(
                 # Without a limit, long polls cannot hold up acks. Producers and workers bound their requests.

@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import os
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta
 from time import monotonic
 from typing import TypedDict
 
-from . import _tracing
+from . import _durations, _tracing
 from ._dispatcher import Dispatcher, StartHandler, check_handler, check_result
 from ._errors import LanewayError
 from ._leases import Lease
 from ._message import Message
+from ._signals import is_from_signal_handler
 from ._sources import Settlement, Source
 from ._transport import backoff
 
@@ -36,9 +39,9 @@ _LOG_INTERVAL = 10.0
 class WorkerOptions(TypedDict, total=False):
     concurrency: int
     """Handlers that run at once. Default 1."""
-    lease_seconds: int
+    lease_seconds: int | timedelta
     """How long a crashed worker keeps its messages. Default 30. The worker renews leases by itself."""
-    shutdown_timeout: float
+    shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
 
 
@@ -46,9 +49,16 @@ def start_as_task(handler: AsyncHandler) -> StartHandler:
     check_handler(handler)
 
     async def handle(message: Message) -> None:
-        with _tracing.processing(message):
-            result = handler(message)
-            check_result(await result if inspect.isawaitable(result) else result)
+        pid = os.getpid()
+        try:
+            with _tracing.processing(message):
+                result = handler(message)
+                check_result(await result if inspect.isawaitable(result) else result)
+        except SystemExit as error:
+            if os.getpid() != pid or is_from_signal_handler(error):
+                raise
+            # asyncio would let it end the event loop.
+            raise RuntimeError(f"the handler raised {error!r}") from error
 
     return lambda message: asyncio.create_task(handle(message))
 
@@ -64,9 +74,11 @@ class AsyncWorker:
         running: set[AsyncWorker],
         *,
         concurrency: int = 1,
-        lease_seconds: int = 30,
-        shutdown_timeout: float = 25.0,
+        lease_seconds: int | timedelta = 30,
+        shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
+        lease_seconds = _durations.whole_seconds(lease_seconds)
+        shutdown_timeout = _durations.seconds(shutdown_timeout)
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError("concurrency must be an integer of at least 1")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:

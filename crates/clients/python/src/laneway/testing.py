@@ -1,22 +1,89 @@
-"""A throwaway broker for tests. With pytest, use the fixture `laneway_url`."""
+"""A throwaway broker, and transactions without one. With pytest, the fixture `laneway_url` is a broker."""
 
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import re
 import shutil
 import subprocess
 import tempfile
 import time
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
-__all__ = ["dev_broker"]
+from ._async import AsyncClient
+from ._message import Message
+from ._sync import Client, Transaction
+from ._transaction import AsyncTransaction, Operations
+from ._transport import Transport
+
+__all__ = ["Commit", "dev_broker", "record_transactions"]
 
 _WAIT_SECONDS = 60
 _ADDRESS = re.compile(r"^console: http://(127\.0\.0\.1:\d+)/", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """What a transaction would have applied."""
+
+    acked: list[Message]
+    sent: list[Message]
+    """Each has its `queue`, `lane` and `data`."""
+    writes: list[dict[str, Any]]
+    """The KV operations of the HTTP API, with `op`, `ns`, `key` and `value` or `delta`."""
+    timers: list[dict[str, Any]]
+    """The timer operations of the HTTP API, with `op`, `queue`, `timerKey` and the decoded `payload`."""
+
+
+@contextmanager
+def record_transactions(
+    client: Client | AsyncClient, *, error: Exception | None = None
+) -> Iterator[list[Commit]]:
+    """Makes the client's transactions commit to the yielded list, or raise `error`, without a broker.
+
+    They can acknowledge any `Message`. Conditions and guards are not checked.
+    """
+    commits: list[Commit] = []
+
+    class Recording(Operations):
+        def ack(self, message: Message) -> None:
+            self._add({"type": "ack"})
+            self._acked.append(message)
+
+        async def _post(self, transport: Transport) -> None:
+            if error:
+                raise error
+            commits.append(_commit_of(self))
+
+    class Blocking(Recording, Transaction):
+        pass
+
+    class Async(Recording, AsyncTransaction):
+        pass
+
+    def transaction() -> Operations:
+        return Blocking(client) if isinstance(client, Client) else Async(client._transport)
+
+    with mock.patch.object(client, "transaction", transaction):
+        yield commits
+
+
+def _commit_of(transaction: Operations) -> Commit:
+    pushes = [each for each in map(json.loads, transaction._operations) if each["type"] == "push"]
+    sent = [Message(each["payload"], queue=each["queue"], lane=each["partition"]) for each in pushes]
+    timers = [json.loads(each) for each in transaction._timers]
+    for timer in timers:
+        if "payload" in timer:
+            timer["payload"] = json.loads(b64decode(timer["payload"]))
+    return Commit(transaction._acked, sent, [json.loads(each) for each in transaction._writes], timers)
 
 
 @contextmanager
