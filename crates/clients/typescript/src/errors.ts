@@ -116,6 +116,9 @@ const ITEM_STATUS = new Map([
   ['queue_deleted', 404],
 ]);
 
+/** With these codes the broker says that it did nothing, whatever the status. */
+const REFUSED = new Set(['no_leader', 'retry', 'overloaded', 'rate_limited']);
+
 /** The error for a response of the broker. */
 export function errorOf(code: string, message: string, status?: number): LanewayError {
   const details = { code, status };
@@ -123,8 +126,7 @@ export function errorOf(code: string, message: string, status?: number): Laneway
   // These last until someone frees space or raises a quota, so a send does not wait for them.
   if (code === 'limit_reached' || code === 'storage_full')
     return new LanewayError(message, { ...details, retryable: true });
-  if (kind >= 500)
-    return new UnavailableError(message, { ...details, maybeApplied: code !== 'no_leader' && code !== 'retry' });
+  if (kind >= 500) return new UnavailableError(message, { ...details, maybeApplied: !REFUSED.has(code) });
   if (kind === 408 || kind === 429) return new UnavailableError(message, details);
   if (kind === 400 || kind === 413) return new InvalidRequestError(message, details);
   if (kind === 401 || kind === 403) return new AuthError(message, details);

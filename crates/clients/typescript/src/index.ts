@@ -22,7 +22,7 @@ export type { Due, KeyLimits, Limits, Rate } from './jobs.js';
 export { RawJson } from './json.js';
 export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './kv.js';
 export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } from './lane-queue.js';
-export type { Lock, Permit } from './lock.js';
+export type { HoldOptions, Lock, Permit } from './lock.js';
 export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
 export type { Sent } from './producer.js';

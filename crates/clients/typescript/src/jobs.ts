@@ -14,7 +14,7 @@ export interface Due {
   deliverAt?: Date;
 }
 
-/** At most `count` deliveries in `perSeconds`. */
+/** On average `count` deliveries in `perSeconds`. After a lull, `count` more can come at once. */
 export interface Rate {
   count: number;
   perSeconds: number;

@@ -2,7 +2,7 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { checkName, checkOptions } from './errors.js';
+import { AuthError, NotFoundError, checkName, checkOptions } from './errors.js';
 import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import type { MessageSendOptions } from './message-queue.js';
@@ -28,6 +28,7 @@ export interface ScheduleSettings extends Pick<
   timeZone?: string;
   /** Which of the runs that an outage has missed are sent after it. The default is `latest`. */
   missed?: 'latest' | 'all' | 'none';
+  /** Without it, a paused schedule stays paused. */
   paused?: boolean;
 }
 
@@ -49,7 +50,9 @@ export class Schedule<T = unknown> {
     const { attributes, group, priority, ttlMs, uniqueKey, everyMs, ...rest } = settings;
     const ttl = toSeconds('ttlMs', ttlMs);
     const message = { body: toJson(data), attributes, groupId: group, priority, ttl, uniqueKey };
-    const body = toJson({ ...rest, every: toSeconds('everyMs', everyMs), message } satisfies ScheduleSpec);
+    const every = toSeconds('everyMs', everyMs);
+    const paused = rest.paused ?? (await this.#isPaused());
+    const body = toJson({ ...rest, every, paused, message } satisfies ScheduleSpec);
     return this.#transport.call('PUT /v1/schedules/{name}', { parameter: this.name, body });
   }
 
@@ -68,5 +71,15 @@ export class Schedule<T = unknown> {
 
   async delete(): Promise<void> {
     await this.#transport.call('DELETE /v1/schedules/{name}', { parameter: this.name }, false);
+  }
+
+  async #isPaused(): Promise<boolean> {
+    try {
+      return (await this.info()).paused === true;
+    } catch (error) {
+      // A key may have the permission to manage schedules, and not the one to read them.
+      if (error instanceof NotFoundError || (error instanceof AuthError && error.status === 403)) return false;
+      throw error;
+    }
   }
 }

@@ -1,4 +1,4 @@
-/** Starts a throwaway broker for an application's tests. */
+/** For an application's tests: a throwaway broker, and transactions without one. */
 
 import { spawn } from 'node:child_process';
 import { rmSync } from 'node:fs';
@@ -10,6 +10,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { request } from 'undici';
 
 import { checkOptions } from './errors.js';
+
+export { type Commit, recordTransactions, testMessage } from './recording.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const LOG_TAIL_CHARS = 4_000;

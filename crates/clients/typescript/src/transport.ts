@@ -63,6 +63,8 @@ export interface Retry {
   repeatable: boolean;
   /** Gives up at an unknown outcome, because the broker would not recognize a second attempt. */
   atMostOnce?: boolean;
+  /** The call changes nothing, so its outcome is never unknown. */
+  isRead?: boolean;
 }
 
 interface Node {
@@ -144,7 +146,9 @@ export class Transport {
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {
-        const avoidMs = error.code === 'timeout' ? AVOID_HUNG_MS : AVOID_FAILED_MS;
+        const isHung =
+          error.code === 'timeout' || (error.cause as SystemError | undefined)?.code === 'UND_ERR_CONNECT_TIMEOUT';
+        const avoidMs = isHung ? AVOID_HUNG_MS : AVOID_FAILED_MS;
         node.avoidUntil = performance.now() + avoidMs;
       }
       const queue = route.includes('/queues/')
@@ -166,7 +170,7 @@ export class Transport {
         return await attempt(this.pick(retry.node), outcomeUnknown);
       } catch (error) {
         if (!(error instanceof LanewayError) || error instanceof OutcomeUnknownError) throw error;
-        outcomeUnknown ||= error instanceof UnavailableError && error.maybeApplied;
+        outcomeUnknown ||= !retry.isRead && error instanceof UnavailableError && error.maybeApplied;
         if (error.code === 'certificate') untrusted++;
         const delayMs = backoffMs(failures);
         const transient = error instanceof UnavailableError && untrusted < this.#nodes.length;
@@ -180,7 +184,8 @@ export class Transport {
 
   /** Retries a request. If it is not `repeatable`, it does so only while nothing can have been applied. */
   call<R extends keyof Routes>(route: R, request: Request<R>, repeatable = true): Promise<Routes[R]['response']> {
-    return this.retry({ repeatable, atMostOnce: !repeatable }, (node) => this.attempt(route, { ...request, node }));
+    const retry = { repeatable, atMostOnce: !repeatable, isRead: route.startsWith('GET ') };
+    return this.retry(retry, (node) => this.attempt(route, { ...request, node }));
   }
 
   ensureOpen(): void {
@@ -222,7 +227,7 @@ export class Transport {
       return { status: response.statusCode, text: await response.body.text(), isText };
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
-      const [code, what] = classify(system, controller.signal.aborted);
+      const [code, what] = classify(cause as SystemError, controller.signal.aborted);
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
       const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
       throw new UnavailableError(`${what} ${node.origin}: ${detail}`, { code, maybeApplied, cause });
@@ -242,10 +247,18 @@ export function closedError(): LanewayError {
   return new LanewayError('the client is closed', { code: 'closed' });
 }
 
-function classify(systemCode: string, timedOut: boolean): [code: string, what: string] {
+/** It has `errors` if a host name has several addresses. */
+type SystemError = NodeJS.ErrnoException & { errors?: SystemError[] };
+
+function isConnectFailure({ code = '', syscall, errors }: SystemError): boolean {
+  return CONNECT_FAILURE.test(code) || syscall === 'connect' || (errors?.every(isConnectFailure) ?? false);
+}
+
+function classify(cause: SystemError, timedOut: boolean): [code: string, what: string] {
+  // This comes first, because a request whose time is up still waits for its connection to fail.
+  if (isConnectFailure(cause)) return ['connect', 'cannot connect to'];
   if (timedOut) return ['timeout', 'no response from'];
-  if (TLS_FAILURE.test(systemCode)) return ['certificate', 'no trusted TLS connection to'];
-  if (CONNECT_FAILURE.test(systemCode)) return ['connect', 'cannot connect to'];
+  if (TLS_FAILURE.test(cause.code ?? '')) return ['certificate', 'no trusted TLS connection to'];
   return ['connection', 'lost the connection to'];
 }
 

@@ -1,5 +1,6 @@
 /** Runs a handler for the messages of one queue. */
 
+import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { inspect } from 'node:util';
 
@@ -68,6 +69,8 @@ export class QueueWorker<R> implements Worker {
   #flushUntil = Infinity;
   #fatal: Error | undefined;
   #finish: (() => void) | undefined;
+  /** The asynchronous context of the caller of `run`. */
+  #scope!: AsyncResource;
 
   constructor(transport: Transport, source: Source<R>, handler: Handler, settings: WorkerSettings) {
     this.#source = source;
@@ -86,6 +89,7 @@ export class QueueWorker<R> implements Worker {
   }
 
   async run(): Promise<void> {
+    this.#scope = new AsyncResource('LanewayWorker');
     const timer = setInterval(() => this.#tick(), TICK_MS);
     await new Promise<void>((resolve) => {
       this.#finish = resolve;
@@ -241,7 +245,9 @@ export class QueueWorker<R> implements Worker {
   /** Returns nothing if the message is completed. */
   async #handle(batch: Batch<R>, delivery: Delivery<R>, startedAt: number): Promise<Ending | undefined> {
     try {
-      await callTraced(this.#handler, delivery);
+      // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
+      const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
+      await scope.runInAsyncScope(callTraced, undefined, this.#handler, delivery);
       if (delivery.commit === 'missing') throw new Error('the handler returned without committing its transaction');
       // If the handler did not wait for its commit, an ack could overtake it and roll back its sends.
       if (delivery.transaction === 'committing') await delivery.commit;
