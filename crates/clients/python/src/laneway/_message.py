@@ -43,7 +43,7 @@ class Message:
         self.id = id
         self.queue = queue
         self.lane = lane
-        """The lane or FIFO group; `None` in a standard queue."""
+        """The lane, or in a message queue the message's group; `None` if it has none."""
         self.attempt = attempt
         """Counts deliveries from 1. In a lane queue it counts those of the batch."""
         self.attributes = attributes or {}
