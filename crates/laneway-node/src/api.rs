@@ -6,6 +6,7 @@ mod lanes;
 mod observe;
 mod placement;
 mod traces;
+pub(crate) mod unsettled;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,23 +1,23 @@
-//! The cluster itself: who belongs to which group, who leads, and changes of that.
+//! Membership and leadership of the groups, and changes to them.
 
+mod bootstrap;
 mod catch_up;
 mod change;
 pub(crate) mod clock_guard;
-pub(crate) mod condemned;
-mod founding;
-mod mend;
+pub(crate) mod corruption;
+mod disk_latency;
+mod maintenance;
+mod member_check;
 pub(crate) mod operation;
-mod outside;
-mod pace;
+pub(crate) mod pending_nodes;
+mod ping;
 pub(crate) mod placement;
 mod probe;
-mod pulse;
 pub(crate) mod recovery;
-pub(crate) mod regrow;
+mod repair;
 pub(crate) mod replica_views;
 pub(crate) mod requests;
 pub(crate) mod restored;
-mod tend;
 pub(crate) mod totals;
 
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use self::disk_latency::DiskLatency;
 use crate::api::{
     ClusterChange, ClusterChanged, ClusterGroup, ClusterMember, ClusterNode, ClusterStatus, ErrorClass,
     ErrorCode, RequestError,
@@ -38,27 +39,26 @@ use crate::api::{
 use crate::background::{Runner, Task};
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::clock_guard::ClockGuard;
-use crate::cluster::pace::DiskPace;
 use crate::options::PeerNetOptions;
 use crate::routing::{AtLeader, Router};
 
+pub(crate) use bootstrap::Founded;
 pub(crate) use change::ChangeMember;
-pub(crate) use founding::Founded;
-pub(crate) use pulse::Pong;
+pub(crate) use ping::Pong;
 
-/// Longest wait for a leader's word on its group; else the replica here has to do.
-const LEADER_WORD_WAIT: Duration = Duration::from_millis(500);
+/// The longest wait for a leader to describe its group. After it, the local replica's view is used.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a change whose outcome got lost, or whose leader did, is asked for again, which leaves alone what is so already.
+/// How long a change is retried after its outcome or its leader was lost.
 const REPEAT_MAX: Duration = Duration::from_secs(10);
 
-/// Between two such attempts.
+/// The pause between those retries.
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Fewer voters than this, and the others could not do without this node's vote while it learns.
+/// With fewer voters, a group has no quorum while one of them copies its data again.
 pub(crate) const VOTERS_MIN: usize = 3;
 
-/// How many voters each group had at least, this node among them, when it last ran.
+/// Holds the smallest voter count among this node's groups when it last ran.
 pub(crate) const VOTERS_FILE: &str = "voter-count";
 
 /// Membership, leadership balance and health of this node within its cluster.
@@ -66,10 +66,10 @@ pub(crate) const VOTERS_FILE: &str = "voter-count";
 pub(crate) struct Cluster {
     router: Arc<Router>,
     replicas: Arc<Replicas>,
-    /// Of all nodes of the cluster file, for people.
+    /// The addresses in the cluster file, for display.
     addresses: BTreeMap<u16, String>,
     takeover: Duration,
-    disk_pace: DiskPace,
+    disk_latency: DiskLatency,
     placement: placement::State,
     last_totals: totals::LastTotals,
     recovery: recovery::Token,
@@ -78,8 +78,8 @@ pub(crate) struct Cluster {
     pub(crate) clock_guard: Arc<ClockGuard>,
     pub(crate) catch_up: CatchUp,
     pub(crate) requests: requests::Requests,
-    /// Why the data must not be used any more.
-    pub(crate) condemned: OnceLock<String>,
+    /// Why the data was marked as corrupt.
+    pub(crate) corruption: OnceLock<String>,
 }
 
 impl Cluster {
@@ -94,7 +94,7 @@ impl Cluster {
             router,
             takeover: Duration::from_millis(net.as_ref().map_or(0, |net| net.takeover_ms)),
             addresses: net.map(|net| net.addresses).unwrap_or_default(),
-            disk_pace: DiskPace::default(),
+            disk_latency: DiskLatency::default(),
             placement: placement::State::default(),
             last_totals: totals::LastTotals::default(),
             recovery: recovery::Token::default(),
@@ -102,7 +102,7 @@ impl Cluster {
             clock_guard,
             catch_up: CatchUp::default(),
             requests: requests::Requests::default(),
-            condemned: OnceLock::new(),
+            corruption: OnceLock::new(),
         }
     }
 
@@ -113,20 +113,20 @@ impl Cluster {
             return;
         };
         let with_peers = (Arc::clone(self), peers.clone());
-        runner.spawn(Task::PendingNodes, self, regrow::add_pending_nodes);
+        runner.spawn(Task::PendingNodes, self, pending_nodes::add_pending_nodes);
         runner.spawn(Task::Bootstrap, &with_peers, |(cluster, peers)| {
-            founding::found_or_join(cluster, peers)
+            bootstrap::found_or_join(cluster, peers)
         });
         runner.spawn(Task::Membership, self, |cluster| {
             let (takeover, vfs) = (cluster.takeover, Arc::clone(&cluster.replicas.vfs));
-            tend::tend(cluster, takeover, vfs)
+            maintenance::run(cluster, takeover, vfs)
         });
         runner.spawn(Task::DiskLatency, self, |cluster| async move {
-            cluster.disk_pace.watch(&cluster.replicas.wal).await
+            cluster.disk_latency.watch(&cluster.replicas.wal).await
         });
-        runner.spawn_per_peer(Task::Pings, peers, self, pulse::ask);
+        runner.spawn_per_peer(Task::Pings, peers, self, ping::ask);
         runner.spawn(Task::MemberCheck, &with_peers, |(cluster, peers)| async move {
-            outside::watch(&cluster, &peers).await
+            member_check::watch(&cluster, &peers).await
         });
         runner.spawn(Task::CatchUp, self, |cluster| async move {
             catch_up::watch(&cluster).await
@@ -136,15 +136,15 @@ impl Cluster {
         runner.spawn(Task::Fencing, &with_peers, move |(cluster, peers)| {
             recovery::fence::watch(cluster, peers, records.clone())
         });
-        runner.spawn(Task::MissingMessages, self, condemned::judge_gaps);
+        runner.spawn(Task::MissingMessages, self, corruption::check_gaps);
     }
 
-    /// The cluster as this node and the leaders that it reaches see it. Answers without a quorum, too.
+    /// The cluster as this node and the reachable leaders see it. Works without a quorum.
     pub(crate) async fn cluster(&self) -> ClusterStatus {
         let described = self.router.group_ids().map(|group| self.describe(group));
         let mut groups = join_all(described).await;
         self.add_running_replicas(&mut groups).await;
-        let identity = self.router.standing.identity();
+        let identity = self.router.local.identity();
         let mut nodes: BTreeMap<u16, ClusterNode> = BTreeMap::new();
         for member in groups.iter().flat_map(|group| &group.members) {
             nodes
@@ -183,20 +183,20 @@ impl Cluster {
 
     /// Whether the cluster file of this node lists `node`.
     pub(crate) fn knows_node(&self, node: u16) -> bool {
-        self.addresses.contains_key(&node) || node == self.router.standing.identity().node
+        self.addresses.contains_key(&node) || node == self.router.local.identity().node
     }
 
     async fn describe(&self, group: PartitionId) -> ClusterGroup {
         let word = self
             .router
             .at_group_with(self, self.router.leader_deadline(), group, DescribeGroup);
-        match tokio::time::timeout(LEADER_WORD_WAIT, word).await {
+        match tokio::time::timeout(LEADER_TIMEOUT, word).await {
             Ok(Ok(described)) => described,
             Ok(Err(_)) | Err(_) => self.describe_here(group),
         }
     }
 
-    /// The group as the replica here sees it. How far a node is that no longer answers, nobody knows.
+    /// The local replica's view of a group. The progress of a node that does not respond is left out.
     fn describe_here(&self, partition: PartitionId) -> ClusterGroup {
         let Some(group) = self.replicas.group(partition) else {
             return ClusterGroup {
@@ -207,7 +207,7 @@ impl Cluster {
             };
         };
         let (members, mut matched) = (group.members(), group.matched());
-        matched.retain(|raft_id, _| self.is_heard(*raft_id));
+        matched.retain(|raft_id, _| self.is_responding(*raft_id));
         let leadership = group.leadership();
         if leadership.is_self
             && let Some(us) = leadership.leader
@@ -230,13 +230,13 @@ impl Cluster {
         }
     }
 
-    /// Whether the process with this data answers.
-    fn is_heard(&self, raft_id: u64) -> bool {
+    /// Whether the process with this Raft id responds.
+    fn is_responding(&self, raft_id: u64) -> bool {
         let node = node_number(raft_id);
-        self.router.raft_id_of(node) == Some(raft_id) && self.router.pulses.answers(node)
+        self.router.raft_id_of(node) == Some(raft_id) && self.router.liveness.answers(node)
     }
 
-    /// Adds or removes a node, or moves the lead. Idempotent: what is so already is left alone.
+    /// Adds or removes a node, or transfers leadership. Idempotent.
     pub(crate) async fn change_cluster(&self, change: ClusterChange) -> Result<ClusterChanged, RequestError> {
         let changed = self.change_groups(change).await;
         changed.map_err(|error| error.advising("retry the change, which is idempotent"))
@@ -259,9 +259,9 @@ impl Cluster {
             ClusterChange::TransferLeader(_, node) => ChangeMember::Lead(node),
         };
         if let ClusterChange::RemoveNode(node) = change {
-            // Refused by one group, it is to leave the others as they are.
+            // If one group refuses, none may change.
             for group in self.router.group_ids() {
-                self.have_changed(group, ChangeMember::MayRemove(node)).await?;
+                self.change_group(group, ChangeMember::MayRemove(node)).await?;
             }
         }
         let mut changed = Vec::new();
@@ -275,7 +275,7 @@ impl Cluster {
                 !is_elsewhere || !matches!(member, ChangeMember::Lead(_)),
                 |only| only == group,
             );
-            if is_meant && self.have_changed(group, member).await? {
+            if is_meant && self.change_group(group, member).await? {
                 changed.push(group);
             }
         }
@@ -284,7 +284,7 @@ impl Cluster {
         Ok(ClusterChanged { changed })
     }
 
-    async fn have_changed(&self, group: PartitionId, change: ChangeMember) -> Result<bool, RequestError> {
+    async fn change_group(&self, group: PartitionId, change: ChangeMember) -> Result<bool, RequestError> {
         let mut deadline = None;
         let mut repeated = false;
         let changed = loop {
@@ -303,7 +303,7 @@ impl Cluster {
             let again = (lost || moved)
                 && Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + REPEAT_MAX);
             if !again {
-                // What a lost attempt did was not so before.
+                // The attempt whose outcome was lost may have made the change.
                 break outcome.map(|changed| changed || repeated);
             }
             repeated |= lost;
@@ -317,13 +317,13 @@ impl Cluster {
         })
     }
 
-    /// How many voters of the group answer, when they are too few.
+    /// Describes a missing quorum.
     fn lack_of_quorum(&self, group: PartitionId) -> Option<String> {
-        let us = self.router.standing.identity().raft_id();
+        let us = self.router.local.identity().raft_id();
         let voters = self.replicas.group(group)?.members().voters;
         let there = voters
             .iter()
-            .filter(|id| **id == us || self.is_heard(**id))
+            .filter(|id| **id == us || self.is_responding(**id))
             .count();
         (there <= voters.len() / 2).then(|| {
             format!(

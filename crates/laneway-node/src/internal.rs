@@ -3,6 +3,7 @@
 pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Unchanged};
 pub use laneway_replica::internal::PipelineFaults;
 
+pub use crate::api::unsettled::Unsettled;
 pub use crate::backup::restore::restore_on;
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
@@ -14,11 +15,11 @@ pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
 pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
-pub use crate::lanes::page::Page;
 pub use crate::lanes::rates::GroupRate;
+pub use crate::lanes::reports::page::Page;
 pub use crate::lanes::traces::TraceReader;
-pub use crate::messages::job::{Job, Unique};
-pub use crate::messages::job_status::{JobCounts, JobState, Wait};
+pub use crate::messages::jobs::job::{Job, Unique};
+pub use crate::messages::jobs::status::{JobCounts, JobState, Wait};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
 pub use crate::messages::subscriptions::status::{Deliveries, DeliveryStatus};
 pub use crate::node::routing::Routing;
@@ -26,7 +27,6 @@ pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
-pub use crate::unsettled::Unsettled;
 
 /// The consumer on which webhooks and topics deliver.
 pub mod consumer {

@@ -5,29 +5,21 @@
 
 pub(crate) mod ack;
 pub(crate) mod annotations;
-pub(crate) mod backlog;
-pub(crate) mod browse;
-pub(crate) mod busy;
 mod claim_guard;
 mod configure;
 pub(crate) mod controls;
 pub(crate) mod dead_letters;
 mod fan_out;
 pub(crate) mod fetch;
-mod groups;
-pub(crate) mod lag;
 mod nack;
 mod names;
 mod overdue;
-pub(crate) mod page;
 mod payloads;
 pub(crate) mod plain;
 pub(crate) mod pop;
-pub(crate) mod purge;
 mod push;
-pub(crate) mod queues;
 pub(crate) mod rates;
-pub(crate) mod read;
+pub(crate) mod reports;
 mod resolve;
 pub(crate) mod seek;
 pub(crate) mod spans;
@@ -37,7 +29,6 @@ mod tests;
 pub(crate) mod traces;
 pub(crate) mod transact;
 mod whole;
-pub(crate) mod written;
 
 pub use claim_guard::PopReply;
 

@@ -3,17 +3,19 @@
 //! [`Node`] is a facade over these owners. Each uses only those listed after it:
 //!
 //! - [`inspect`]: the operator's view across all kinds of queue.
+//! - [`controls`] and `schedules`: operators' actions on lanes, and messages that are sent at set times.
 //! - `dead_letters`: searches and bulk tasks on dead letters of every kind.
-//! - `lanes`: the verbs of lane queues.
+//! - `lanes`: lane queues, transactions and the state store.
 //! - [`messages`]: message queues.
+//! - `encryption` and [`access`]: payload keys; API keys and the audit trail.
 //! - `quotas`: limits per project.
-//! - [`growth`]: splitting partitions.
+//! - [`backup`] and [`growth`]: backups, and splitting partitions.
 //! - [`registry`] and [`relay`]: replicated metadata and node-to-node calls for protocol adapters.
 //! - `cluster`: bootstrap, membership and leadership balance.
-//! - `waiting`: long polls.
+//! - `waiting` and [`budget`]: long polls, and memory for responses.
 //! - `routing`: slots to partitions, partitions to leaders, peer liveness.
 //! - `background`: runs and supervises every background task.
-//! - `memory`: the node's memory account.
+//! - `local_node` and `memory`: this node's identity, and its memory account.
 //! - `laneway_replica`: the actors that own the state machines.
 //!
 //! **Invariants.** A request is forwarded at most once. It is retried only while it cannot have been applied, or under a key that
@@ -39,6 +41,7 @@ pub mod inspect;
 pub mod internal;
 mod lanes;
 mod level_file;
+mod local_node;
 #[doc(hidden)]
 pub mod memory;
 pub mod messages;
@@ -51,10 +54,8 @@ pub mod registry;
 pub mod relay;
 mod routing;
 mod schedules;
-mod standing;
 mod stuck;
 pub mod triage;
-mod unsettled;
 mod waiting;
 
 pub use api::*;

@@ -8,13 +8,11 @@ mod attempt;
 pub(crate) mod consumer;
 pub(crate) mod counts;
 mod dead_letter;
-pub(crate) mod dispatch;
 mod error;
 pub(crate) mod find;
 pub(crate) mod head;
 mod idempotency;
-pub(crate) mod job;
-pub(crate) mod job_status;
+pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
 mod payloads;
@@ -24,12 +22,8 @@ mod queues;
 mod realm_format;
 mod receive;
 pub(crate) mod redrive;
-pub(crate) mod redrive_coordinator;
-pub(crate) mod redrive_dry_run;
-pub(crate) mod redrive_step;
 mod reject;
 mod routed;
-pub(crate) mod scheduled;
 mod sealing;
 mod send;
 mod send_order;
@@ -55,7 +49,7 @@ pub use laneway_core::time::WallTime;
 pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
 pub(crate) use payloads::{MOVE_BYTES_MAX, Stored};
 pub use realm_format::RealmFormat;
-pub(crate) use redrive_dry_run::is_idle;
+pub(crate) use redrive::dry_run::is_idle;
 pub(crate) use sealing::is_sealed_body;
 pub use transfer::Replacement;
 pub use types::*;
@@ -80,10 +74,10 @@ pub struct Messages {
     waiters: Arc<Waiters>,
     quotas: Arc<Quotas>,
     keyring: Arc<Keyring>,
-    dispatchers: Arc<dispatch::Dispatchers>,
-    throttling: Arc<job_status::Throttling>,
+    dispatchers: Arc<jobs::dispatch::Dispatchers>,
+    throttling: Arc<jobs::status::Throttling>,
     peeks: Arc<peek::RateLimiter>,
-    redrive_waits: Arc<redrive_coordinator::Waits>,
+    redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
@@ -118,7 +112,7 @@ impl Messages {
             Box::pin(upkeep::round(owner, partition))
         });
         runner.on_partition_leaders(Task::ScheduledMessages, replicas, self, |owner, partition| {
-            Box::pin(scheduled::round(&owner.replicas, partition))
+            Box::pin(jobs::scheduled::round(&owner.replicas, partition))
         });
         runner.spawn(Task::Redrives, self, Self::coordinate_redrives);
     }

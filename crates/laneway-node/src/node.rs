@@ -267,7 +267,7 @@ impl Node {
 
     /// Why the node can do nothing any more, if that is so, and what to do: stop the process.
     pub fn failure(&self) -> Option<String> {
-        if let Some(reason) = self.inner.cluster.condemned.get() {
+        if let Some(reason) = self.inner.cluster.corruption.get() {
             return Some(format!(
                 "{reason}: restart the node to move its data aside and replicate from its peers"
             ));

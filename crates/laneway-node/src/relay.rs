@@ -38,7 +38,7 @@ impl Relay {
     }
 
     pub fn node_id(&self) -> u16 {
-        self.router.standing.identity().node
+        self.router.local.identity().node
     }
 
     /// The other configured nodes, reachable or not.

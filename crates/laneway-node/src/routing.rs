@@ -39,8 +39,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
-use crate::routing::liveness::Pulses;
-use crate::standing::Standing;
+use crate::local_node::LocalNode;
+use crate::routing::liveness::Liveness;
 
 pub(crate) use errors::{refused, unexpected, unreadable};
 pub(crate) use leader::group_name;
@@ -51,9 +51,9 @@ pub(crate) use route::{Route, RouteError, RouteTable, Target};
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(crate) replicas: Arc<Replicas>,
-    pub(crate) standing: Arc<Standing>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Option<Peers>,
-    pub(crate) pulses: Pulses,
+    pub(crate) liveness: Liveness,
     pub(crate) known_layout: tokio::sync::watch::Sender<layout::KnownLayout>,
     pub(crate) quorum_lost_after: Duration,
     pub(crate) memory: crate::memory::MemoryAccount,
@@ -77,7 +77,7 @@ impl Router {
 
     /// The Raft id of the process that runs as `node` now, if that is this node or a connected peer.
     pub(crate) fn raft_id_of(&self, node: u16) -> Option<u64> {
-        let us = self.standing.identity();
+        let us = self.local.identity();
         if node == us.node {
             return Some(us.raft_id());
         }

@@ -44,7 +44,7 @@ impl Backup {
         running: Arc<RunningBackup>,
         is_authenticated: bool,
     ) -> Result<Self, RequestError> {
-        let identity = router.standing.identity();
+        let identity = router.local.identity();
         let mut header = BackupHeader {
             cluster: identity.cluster,
             cluster_id: identity.cluster_id,

@@ -18,7 +18,7 @@ use laneway_storage::vfs::{Vfs, VfsLock};
 use laneway_storage::wal::{Wal, WalOptions};
 use serde::de::DeserializeOwned;
 
-use crate::cluster::regrow;
+use crate::cluster::pending_nodes;
 use crate::identity::LOCK_FILE;
 use crate::options::NodeOptions;
 use crate::routing::layout;
@@ -189,7 +189,7 @@ impl<'a> DataDir<'a> {
             .iter()
             .flat_map(|net| net.addresses.keys().copied());
         let others: Vec<u16> = configured.filter(|node| *node != self.options.node).collect();
-        regrow::save(&*self.vfs, &self.options.data_dir, &others)?;
+        pending_nodes::save(&*self.vfs, &self.options.data_dir, &others)?;
         // The layout names the former members and their addresses.
         entry.commands.push(CatalogCommand::Registry(layout::deletion()));
         let body = codec::encode_catalog_entry(

@@ -15,7 +15,7 @@ use laneway_storage::vfs::{RealVfs, Vfs, VfsLock};
 use laneway_storage::wal::Wal;
 
 use super::offline::{DataDir, OfflineError, PartitionState, lock};
-use crate::cluster::{VOTERS_FILE, condemned, recovery};
+use crate::cluster::{VOTERS_FILE, corruption, recovery};
 use crate::identity::Identity;
 use crate::options::NodeOptions;
 
@@ -158,7 +158,7 @@ fn read_identity(vfs: &dyn Vfs, options: &NodeOptions) -> Result<Identity, Offli
             "an older release wrote the directory: start and stop the node once with this one".to_owned(),
         ));
     }
-    if condemned::reason(vfs, dir)?.is_some() || !Wal::exists(vfs, &dir.join("wal"))? {
+    if corruption::reason(vfs, dir)?.is_some() || !Wal::exists(vfs, &dir.join("wal"))? {
         return Err(unfit("this node's data is corrupt"));
     }
     Ok(identity)

@@ -44,7 +44,7 @@ impl AtLeader<Router> for Locate {
         } else {
             router.replicas.own_partition(group)?.read_index().await?;
         }
-        Ok(router.standing.identity().node)
+        Ok(router.local.identity().node)
     }
 }
 
@@ -74,7 +74,7 @@ impl Replica {
             READ_TIMEOUT
         };
         let response = match &router.peers {
-            Some(peers) if *node != router.standing.identity().node => {
+            Some(peers) if *node != router.local.identity().node => {
                 let body = vec![
                     Bytes::from_static(&[Fetch::NUMBER]),
                     codec::encode(&(group, request)).into(),

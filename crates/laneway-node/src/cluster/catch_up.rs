@@ -10,7 +10,7 @@ use laneway_core::ids::PartitionId;
 use super::change::CAUGHT_UP_LAG_MAX;
 use super::{Cluster, DescribeGroup};
 use crate::routing::group_name;
-use crate::routing::membership::Part;
+use crate::routing::membership::Membership;
 
 /// Between two looks while a replica lacks something.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -88,7 +88,7 @@ impl CatchUp {
 pub(super) async fn watch(cluster: &Cluster) {
     let catch_up = &cluster.catch_up;
     loop {
-        if matches!(cluster.router.pulses.part(), Part::Outside(_)) {
+        if matches!(cluster.router.liveness.membership(), Membership::NonMember(_)) {
             catch_up.forget();
         }
         let mut all = true;
@@ -116,7 +116,7 @@ async fn look(cluster: &Cluster, id: PartitionId, before: Option<Progress>) -> O
         .router
         .ask_peer(leader, id, DescribeGroup, WORD_WAIT)
         .await?;
-    let us = cluster.router.standing.identity().node;
+    let us = cluster.router.local.identity().node;
     let counts_on_us = described
         .members
         .iter()

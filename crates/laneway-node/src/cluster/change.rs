@@ -313,7 +313,7 @@ impl Cluster {
 
     /// Whether this node is `member`.
     fn is_node(&self, member: u16) -> bool {
-        self.router.standing.identity().node == member
+        self.router.local.identity().node == member
     }
 }
 

@@ -80,7 +80,7 @@ impl Cluster {
     }
 
     async fn follow_layout(&self, peers: &Peers) {
-        let us = self.router.standing.identity().node;
+        let us = self.router.local.identity().node;
         let mut known = self.router.known_layout.subscribe();
         let mut connected: BTreeMap<u16, String> = BTreeMap::new();
         loop {

@@ -56,7 +56,7 @@ impl Cluster {
 
     /// A voter goes by the other voters, because it does not hear of a running leader that has yet to connect to it.
     fn is_down(&self, group: PartitionId) -> bool {
-        let us = self.router.standing.identity().raft_id();
+        let us = self.router.local.identity().raft_id();
         let replica = self.replicas.group(group);
         if self.router.is_local(group)
             && replica.is_some_and(|replica| replica.members().voters.contains(&us))

@@ -5,7 +5,7 @@ use laneway_raft::{FeatureLevel, node_number};
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, LEADER_WORD_WAIT, generation};
+use super::{Cluster, LEADER_TIMEOUT, generation};
 use crate::api::{ClusterGroup, ClusterMember, Placement};
 use crate::routing::Verb;
 use crate::routing::join::join_all;
@@ -72,7 +72,7 @@ impl Cluster {
             let mut calls = Vec::new();
             for peer in self.router.responding_peers() {
                 let request = vec![Bytes::from_static(&[ReplicaView::NUMBER])];
-                calls.push(peers.call(peer, LEADER_WORD_WAIT, request));
+                calls.push(peers.call(peer, LEADER_TIMEOUT, request));
             }
             for response in join_all(calls).await.into_iter().flatten() {
                 views.extend(codec::decode::<Vec<ReplicaView>>(&response).unwrap_or_default());
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     fn replica_views(&self) -> Vec<ReplicaView> {
-        let raft_id = self.router.standing.identity().raft_id();
+        let raft_id = self.router.local.identity().raft_id();
         let view = |id| {
             Some(ReplicaView {
                 raft_id,

@@ -108,7 +108,7 @@ impl Cluster {
             ];
             let calls: Vec<_> = peers
                 .nodes()
-                .filter(|node| self.router.pulses.answers(*node))
+                .filter(|node| self.router.liveness.answers(*node))
                 .map(|node| peers.call_small(node, CALL_TIMEOUT, body.clone()))
                 .collect();
             for response in join_all(calls).await.into_iter().flatten() {
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     fn own_backups(&self, ListBackups { cancel }: ListBackups) -> Vec<Operation> {
-        let node = self.router.standing.identity().node;
+        let node = self.router.local.identity().node;
         let mut state = lock(&self.requests.0);
         if let Some(id) = cancel.filter(|id| state.check(*id).is_ok()) {
             state.cancelled.push((id, Instant::now()));

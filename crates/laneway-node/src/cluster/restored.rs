@@ -15,7 +15,7 @@ use laneway_storage::failpoint;
 use laneway_storage::vfs::Vfs;
 use laneway_storage::wal::Wal;
 
-use super::regrow;
+use super::pending_nodes;
 use crate::identity::write_whole;
 use crate::routing::join::join_all;
 
@@ -79,7 +79,7 @@ pub(crate) fn finish_discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
 
 /// Deletes what a restore and an undecided start have written. Blocking.
 pub(crate) fn delete_data(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    for name in [IDENTITY_FILE, FILE, regrow::FILE] {
+    for name in [IDENTITY_FILE, FILE, pending_nodes::FILE] {
         if vfs.exists(&dir.join(name))? {
             vfs.remove(&dir.join(name))?;
         }

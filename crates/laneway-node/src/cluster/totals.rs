@@ -9,7 +9,7 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::{Cluster, LEADER_WORD_WAIT};
+use super::{Cluster, LEADER_TIMEOUT};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
 use crate::routing::join::join_all;
@@ -50,7 +50,7 @@ impl Cluster {
                 ReadTotals.run(&self.replicas, id).await
             } else {
                 timeout(
-                    LEADER_WORD_WAIT,
+                    LEADER_TIMEOUT,
                     self.router.at_group_by(Instant::now(), id, ReadTotals),
                 )
                 .await

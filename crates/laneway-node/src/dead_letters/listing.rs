@@ -14,7 +14,7 @@ use super::lanes::matches;
 use crate::api::{DeadLetterFilter, DeadLetterInfo, RequestError};
 use crate::lanes::Lanes;
 use crate::lanes::dead_letters::{Named, named, read_message};
-use crate::lanes::page::{Page, Row, candidates_for};
+use crate::lanes::reports::page::{Page, Row, candidates_for};
 use crate::routing::AtLeader;
 use crate::routing::join::try_join_all;
 

@@ -75,7 +75,7 @@ impl Growth {
         let needed = table.ids().filter_map(bytes_for).reduce(u64::saturating_add)?
             + replicas.checkpoint_bytes.load(Ordering::Relaxed);
         let (free, reserved) = (replicas.disk.free_bytes(), replicas.limits.disk_free_bytes_min);
-        let node = self.router.standing.identity().node;
+        let node = self.router.local.identity().node;
         (replicas.disk.is_low() || needed.saturating_add(reserved) > free).then(|| {
             format!("splitting needs up to {needed} bytes on node {node}, where {free} are free and {reserved} are reserved; free up space first")
         })

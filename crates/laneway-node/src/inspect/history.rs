@@ -209,7 +209,7 @@ impl Inspector {
             if let Some(peer) = lowest_peer {
                 self.copy_samples(peer).await;
             }
-            let is_lowest = lowest_peer.is_none_or(|peer| self.router.standing.identity().node < peer);
+            let is_lowest = lowest_peer.is_none_or(|peer| self.router.local.identity().node < peer);
             if self.is_sample_due(if is_lowest { 1 } else { TAKEOVER_PERIODS }) {
                 let (sample, _) = with_partial_reads(Box::pin(self.sample(&mut rates))).await;
                 let pushed = sample.map(|sample| self.history().push(Arc::new(sample)));
@@ -259,10 +259,7 @@ impl Inspector {
         sample.set_queues(measured().map(|(member, figures)| (member.id, figures)));
         if !sample.partial {
             let mut readings = partition_readings(&backlogs);
-            readings.insert(
-                Counter::Node(self.router.standing.identity().node),
-                self.traffic(),
-            );
+            readings.insert(Counter::Node(self.router.local.identity().node), self.traffic());
             let (peers, mut calls) = (self.router.responding_peers(), Vec::new());
             for peer in &peers {
                 calls.push(self.read_history(*peer, None));

@@ -58,7 +58,7 @@ impl Inspector {
     fn usage(&self) -> NodeUsage {
         let (disk, traffic) = (&self.router.replicas.disk, &self.messages.traffic);
         NodeUsage {
-            node: self.router.standing.identity().node,
+            node: self.router.local.identity().node,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             disk_free_bytes: disk.free_bytes(),
             disk_low: disk.is_low(),

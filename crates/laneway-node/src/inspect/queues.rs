@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::timeline::{Counter, Point, Readings};
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::{Permission, Principal};
+use crate::api::unsettled::Unsettled;
 use crate::api::{GroupInfo, RequestError};
-use crate::lanes::backlog::Backlogs;
+use crate::lanes::reports::backlog::Backlogs;
 use crate::messages::{Error, Queue, QueueCounts};
 use crate::routing::partial::counts_are_partial;
-use crate::unsettled::Unsettled;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Depth {

@@ -1,5 +1,6 @@
 //! Replaying and deleting one dead letter of a lane queue. Searches and bulk tasks are in [`crate::dead_letters`].
 
+pub(crate) mod purge;
 mod redirect;
 
 use std::sync::Arc;

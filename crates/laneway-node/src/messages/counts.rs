@@ -14,8 +14,8 @@ use super::leader::Leader;
 use super::payloads::first_in;
 use super::{Error, Messages, Queue, QueueCounts, WallTime};
 use crate::api::RequestError;
+use crate::api::unsettled::Unsettled;
 use crate::routing::AtLeader;
-use crate::unsettled::Unsettled;
 
 /// Lanes per partition that the age of the oldest message is estimated from.
 const AGE_SAMPLE_LANES: usize = 64;

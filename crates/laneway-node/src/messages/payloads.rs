@@ -13,7 +13,7 @@ use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
 
-use super::job::Header;
+use super::jobs::job::Header;
 use super::leader::Leader;
 use super::send_order::sort_age;
 use super::{Message, MessageId, WallTime};

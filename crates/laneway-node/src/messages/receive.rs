@@ -13,9 +13,10 @@ use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
-use super::dispatch::{self, Outcome};
 use super::idempotency::{hash64, hash128, idempotency};
-use super::job::Header;
+use super::jobs::dispatch;
+use super::jobs::dispatch::Outcome;
+use super::jobs::job::Header;
 use super::lease::{Found, Lease, Probe};
 use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};

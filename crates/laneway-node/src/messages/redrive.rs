@@ -1,5 +1,9 @@
 //! Starting, watching and cancelling redrives.
 
+pub(crate) mod coordinator;
+pub(crate) mod dry_run;
+pub(crate) mod step;
+
 use std::time::Duration;
 
 use laneway_core::ids::{CatalogVersion, PartitionId, QueueId};
@@ -10,9 +14,9 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use self::coordinator::WaitingFor;
 use super::idempotency::idempotency;
 use super::leader::Leader;
-use super::redrive_coordinator::WaitingFor;
 use super::{
     Error, ErrorCode, Messages, NewRedrive, Page, PageRequest, Queue, QueueRef, Redrive, RedriveCounts,
     RedriveStatus, ResourceId, validate,

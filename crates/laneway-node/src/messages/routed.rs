@@ -10,7 +10,7 @@ use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
 use super::idempotency::{hash64, hash128};
-use super::job::{Header, Job, tenant_hash};
+use super::jobs::job::{Header, Job, tenant_hash};
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::{DedupScope, Error, Messages, NewMessage, Queue, WallTime, send_order, validate};

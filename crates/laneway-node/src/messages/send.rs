@@ -10,7 +10,7 @@ use laneway_replica::spans::{Span, Stage};
 use tokio::time::Instant;
 
 use super::idempotency::{hash64, idempotency, slot_of_key};
-use super::job::Job;
+use super::jobs::job::Job;
 use super::routed::{Routed, command, sizes};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{

@@ -12,7 +12,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::partition::PartitionHandle;
 
 use super::Messages;
-use super::job_status::Wait;
+use super::jobs::status::Wait;
 use super::leader::Leader;
 use super::payloads::{first_in, skip_older};
 use crate::api::RequestError;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use laneway_core::internal::jobs::{Flag, GROUP_MARK};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
-use super::job::HEADER_NAME;
+use super::jobs::job::HEADER_NAME;
 use super::{
     Attribute, BATCH_MESSAGES_MAX, Error, ErrorCode, NewMessage, PageRequest, Queue, QueueKey, QueuePatch,
     ReceiveRequest, SettleAction,

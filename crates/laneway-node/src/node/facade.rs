@@ -22,11 +22,11 @@ impl Node {
 
     /// Stores messages durably, in request order per lane.
     ///
-    /// Durability: an item answered `Queued` or `Duplicate` is on stable storage of a quorum. Errors: when only some lanes' parts are
-    /// stored, what stood in the way of the others passes, and the request can be told again (it has an id, or each item a transaction
-    /// id that is remembered), the call fails as `OutcomeUnknown`: repeat it. Otherwise the items of the others are answered `Refused`,
-    /// each with its reason, and the whole call fails only when no part is known to be stored. `OutcomeUnknown`, of an item or the call, means that it may be stored, and
-    /// that no leader told for `leader_wait_ms`: repeat it with the same transaction ids. Cancel safety: dropping the future withdraws nothing.
+    /// An item that is `Queued` or `Duplicate` is synced on a quorum. If only some lanes were stored, the
+    /// cause is transient, and the request has an id or remembered transaction ids, the call fails with
+    /// `OutcomeUnknown`: repeat it. Otherwise the remaining items are `Refused`, each with its reason, and
+    /// the call fails only if nothing is known to be stored. After `OutcomeUnknown`, of an item or the call,
+    /// repeat with the same transaction ids. Dropping the future does not undo it.
     pub fn push(&self, request: PushRequest) -> BoxFuture<'_, Result<Vec<PushReply>, RequestError>> {
         Box::pin(async move {
             let _reserved = self.inner.access.quotas.admit_push(&request.items).await?;
@@ -34,19 +34,17 @@ impl Node {
         })
     }
 
-    /// Claims deliverable messages, waiting for some if asked to.
+    /// Leases deliverable messages, and waits for some if asked to.
     ///
-    /// Durability: the lease (or, with auto-ack, the settlement) is on stable storage of a quorum. Cancel safety:
-    /// dropping the future or the reply before [`PopReply::delivered`] gives the claim back, uncharged. With auto-ack the
-    /// messages are settled once they are read, as the last step: only dropping the future before that gives them back.
+    /// The lease, or with auto-ack the settlement, is synced on a quorum. Dropping the future or the reply
+    /// before [`PopReply::delivered`] releases the messages without using an attempt. With auto-ack they are
+    /// settled as the last step, so only dropping the future before that releases them.
     pub fn pop(&self, request: PopRequest) -> BoxFuture<'_, Result<PopReply, RequestError>> {
         Box::pin(self.inner.lanes.pop(request))
     }
 
-    /// [`Node::pop`] that no longer waits once `stop_waiting` resolves: the answer is then empty. It ends the wait only; what
-    /// is being claimed or settled at that time is finished and answered, as nobody else could give those messages.
-    ///
-    /// Durability and cancel safety as [`Node::pop`].
+    /// Like [`Node::pop`], but returns an empty reply once `stop_waiting` resolves. Messages that are being
+    /// leased at that moment are still returned.
     pub async fn pop_until(
         &self,
         request: PopRequest,
@@ -62,13 +60,12 @@ impl Node {
         with_stop(stop_waiting, |stop| boxed(self, request, stop)).await
     }
 
-    /// Settles or fails messages; each (lane, group, lease) atomically, none affecting another.
+    /// Acknowledges or fails messages. The items of each lane, group and lease are applied atomically.
     ///
-    /// Durability: what is answered as applied is on stable storage of a quorum; a verdict against an item is an answer, not
-    /// an error. Errors: when the partition of at least one (lane, group, lease) has answered, the items of the others are
-    /// answered `Refused`, each with its reason; the whole call fails only when none is known to be done, or with `Invalid`
-    /// for more than `ack_items_max` items, before anything is. `OutcomeUnknown`, of an item or the call, means that it may
-    /// be done. A pure repeat gets the same answers. Cancel safety: dropping the future withdraws nothing.
+    /// An applied item is synced on a quorum, and a rejected one is a result, not an error. If some partition
+    /// responds, the items of the others are `Refused`, each with its reason. The call fails only if nothing
+    /// is known to be applied, or with `Invalid` for more than `ack_items_max` items. After `OutcomeUnknown`
+    /// the items may be applied, and a repeat gets the same results. Dropping the future does not undo it.
     pub fn ack(&self, request: AckRequest) -> BoxFuture<'_, Result<Vec<AckReply>, RequestError>> {
         if self.span_sink().is_some() {
             return Box::pin(self.inner.lanes.traced_ack(request));
@@ -92,7 +89,7 @@ impl Node {
         })
     }
 
-    /// Lengthens every live lease with this id; never shortens one.
+    /// Extends every live lease with this id, and never shortens one.
     ///
     /// Durability and cancel safety as [`Node::ack`].
     pub fn extend(
@@ -104,12 +101,12 @@ impl Node {
         Box::pin(self.inner.lanes.extend(request_id, lease, lease_ms))
     }
 
-    /// Acknowledges and pushes all that is asked for, or nothing.
+    /// Acknowledges and pushes atomically.
     ///
-    /// Durability: what is answered as committed is on stable storage of a quorum of every partition concerned. A rollback is an
-    /// answer, not an error. Errors: `OutcomeUnknown` means that it may be, or may yet come to be, carried out, and then as a
-    /// whole. A repeat cannot do it twice if it acks anything under a lease or pushes anything with a transaction id. What
-    /// another transaction holds is waited for, `leader_wait_ms` at most. Cancel safety: dropping the future withdraws nothing.
+    /// A commit is synced on a quorum of every partition involved. A rollback is a result, not an error.
+    /// After `OutcomeUnknown` the whole transaction may have committed, or may still commit. A repeat is safe
+    /// if it acks under a lease or pushes with a transaction id. It waits up to `leader_wait_ms` for a
+    /// conflicting transaction. Dropping the future does not undo it.
     pub fn transact(&self, request: TransactRequest) -> BoxFuture<'_, Result<TransactReply, RequestError>> {
         Box::pin(async move {
             let _reserved = self.inner.access.quotas.admit_push(&request.pushes).await?;
@@ -139,10 +136,11 @@ impl Node {
         with_stop(stop_waiting, |stop| boxed(self, request, stop)).await
     }
 
-    /// Sets the cursors of a group, either way. Leases on those lanes end, uncharged, and retry budgets start anew.
+    /// Moves a group's cursors forwards or backwards. Leases on those lanes end without using an attempt, and
+    /// retry budgets are reset.
     ///
-    /// Atomic in each partition, not over all. Errors: `NotFound` when there is no such queue or lane; `OutcomeUnknown` when some
-    /// cursors may have moved: to be repeated. Cancel safety: dropping the future withdraws nothing.
+    /// Atomic within each partition only. Errors: `NotFound` for an unknown queue or lane; `OutcomeUnknown`
+    /// if some cursors may have moved, so repeat it. Dropping the future does not undo it.
     pub fn seek(&self, request: SeekRequest) -> BoxFuture<'_, Result<SeekReply, RequestError>> {
         Box::pin(self.inner.lanes.seek(request))
     }
@@ -152,10 +150,10 @@ impl Node {
         self.inner.lanes.known_queue(name)
     }
 
-    /// Creates or changes a queue. At the answer every partition has applied it.
+    /// Creates or changes a queue, and returns once every partition has applied that. Idempotent.
     ///
-    /// Errors: `OutcomeUnknown` when it is committed but some partition has not taken it in time; that is caught up
-    /// later by itself. Idempotent. Cancel safety: dropping the future withdraws nothing.
+    /// Errors: `OutcomeUnknown` if it is committed but some partition is late; that one catches up by itself.
+    /// Dropping the future does not undo it.
     pub fn configure(&self, request: ConfigureRequest) -> BoxFuture<'_, Result<QueueRow, RequestError>> {
         Box::pin(async move {
             let _reserved = self.inner.access.quotas.admit_configure(&request.queue).await?;
@@ -163,7 +161,7 @@ impl Node {
         })
     }
 
-    /// Deletes a queue with all it has. At the answer every partition refuses it. True: it was there. Idempotent.
+    /// Deletes a queue with its data, and returns whether it existed. Idempotent.
     ///
     /// Errors and cancel safety as [`Node::configure`].
     pub fn delete_queue<'a>(&'a self, queue: &'a str) -> BoxFuture<'a, Result<bool, RequestError>> {
@@ -202,10 +200,10 @@ impl Node {
         Box::pin(self.inner.lanes.delete_group(group, queue, keeps_start))
     }
 
-    /// Changes where a group starts on all queues that it is on: in lanes yet to come, and when its cursors are deleted. Those
-    /// that it has stay. Says how many queues there are.
+    /// Changes where a group starts in new lanes, and after its cursors are deleted, on all its queues.
+    /// Existing cursors stay. Returns the number of queues.
     ///
-    /// Idempotent. Errors and cancel safety as [`Node::configure`]; `Invalid` for a time ahead.
+    /// Idempotent. Errors and cancel safety as [`Node::configure`]; `Invalid` for a time in the future.
     pub fn set_group_start<'a>(
         &'a self,
         group: &'a str,
@@ -246,7 +244,7 @@ impl Node {
         Box::pin(self.inner.lanes.replay_with(None, which, to, Audience::AllGroups))
     }
 
-    /// Deletes a dead letter's rows; says how many there were.
+    /// Deletes a dead letter's rows, and returns their number.
     pub fn delete_dead_letters(
         &self,
         request_id: Option<RequestId>,
@@ -255,10 +253,10 @@ impl Node {
         Box::pin(self.inner.lanes.delete_dead_letters(request_id, which))
     }
 
-    /// Deletes the dead letters that a queue has now, those of one group if it is given; says how many. `None`: there is no
-    /// such queue. What is filed meanwhile stays.
+    /// Deletes a queue's current dead letters, or those of one group, and returns their number. `None` if
+    /// there is no such queue.
     ///
-    /// Errors: with any of them some may have been deleted; a repeat deletes the rest.
+    /// After an error some may be deleted, and a repeat deletes the rest.
     pub fn purge_dead_letters<'a>(
         &'a self,
         queue: &'a str,
@@ -305,8 +303,8 @@ impl Node {
         Box::pin(self.inner.lanes.busiest_lanes(queue, limit))
     }
 
-    /// One page of lanes for each listing. In order of lane ids, which is not that of their births: a lane that is born while
-    /// somebody pages may be missed, and is found by a listing since the `complete_to` of the first page.
+    /// One page of lanes for each listing, ordered by lane id. Paging can miss a lane that is created
+    /// meanwhile; a listing since the first page's `complete_to` finds it.
     ///
     /// Errors: `Unavailable` when a partition has no leader. Cancel safe.
     pub fn written_lanes(
@@ -316,10 +314,10 @@ impl Node {
         Box::pin(self.inner.lanes.written_lanes(listings))
     }
 
-    /// Keeps a trace for a week and says its id; `None` when there is no such lane.
+    /// Stores a trace for a week, and returns its id. `None` if there is no such lane.
     ///
-    /// Durability as [`Node::push`]. Errors: `OutcomeUnknown`: repeated, it may be there twice. Cancel safety: dropping the
-    /// future withdraws nothing.
+    /// Durability as [`Node::push`]. A repeat after `OutcomeUnknown` may store it twice. Dropping the future
+    /// does not undo it.
     pub fn record_trace(&self, trace: Trace) -> BoxFuture<'_, Result<Option<u128>, RequestError>> {
         Box::pin(self.inner.lanes.record_trace(trace))
     }
@@ -347,14 +345,15 @@ impl Node {
         Box::pin(self.inner.lanes.trace_names(skip, limit))
     }
 
-    /// The cluster as this node and the leaders that it reaches see it. Answers without a quorum, too.
+    /// The cluster as this node and the reachable leaders see it. Works without a quorum.
     pub fn cluster(&self) -> BoxFuture<'_, ClusterStatus> {
         Box::pin(self.inner.cluster.cluster())
     }
 
-    /// Adds or removes a node, or moves the lead. Idempotent: what is so already is left alone.
+    /// Adds or removes a node, or transfers leadership. Idempotent.
     ///
-    /// Errors: `Conflict` says why the change is refused; after any error some groups may be changed and others not: repeat it.
+    /// Errors: `Conflict` says why the change is refused. After any error only some groups may have changed,
+    /// so repeat it.
     pub fn change_cluster(
         &self,
         change: ClusterChange,
@@ -362,8 +361,8 @@ impl Node {
         Box::pin(self.inner.cluster.change_cluster(change))
     }
 
-    /// Hands the lead of every group to another node that is there, so that nobody has to notice that this one stops. Returns
-    /// within seconds, whatever comes of it; at once when too few others run for any of them to lead.
+    /// Transfers the leadership of every group before a shutdown. Returns within seconds, and at once if the
+    /// other nodes have no quorum.
     pub fn hand_over(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.inner.cluster.hand_over())
     }

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use super::Node;
 use crate::api::{DeadLetterFilter, DeadLetterInfo, MessageFilter, MessageInfo, RequestError, TraceFilter};
 use crate::dead_letters::listing::DeadLetterScope;
-use crate::lanes::page::Page;
+use crate::lanes::reports::page::Page;
 use crate::lanes::traces::TraceReader;
 
 impl Node {

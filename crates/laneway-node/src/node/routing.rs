@@ -23,7 +23,7 @@ impl Node {
         let router = &self.inner.router;
         let table = router.slots();
         Routing {
-            node: router.standing.identity().node,
+            node: router.local.identity().node,
             slots: (0..SLOTS).map(|slot| table.owner(Slot(slot))).collect(),
             leaders: table.ids().map(|id| router.leader_of(id)).collect(),
         }

@@ -29,17 +29,17 @@ use crate::access::Access;
 use crate::background::Runner;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::recovery::fence;
-use crate::cluster::{Cluster, condemned, restored};
+use crate::cluster::{Cluster, corruption, restored};
 use crate::encryption::Keyring;
 use crate::identity::{Identity, LOCK_FILE};
 use crate::inspect::Inspector;
 use crate::lanes::Lanes;
+use crate::local_node::LocalNode;
 use crate::messages::Messages;
 use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_MAX, StorageOptions};
 use crate::relay::Relay;
 use crate::routing::Router;
-use crate::routing::liveness::Pulses;
-use crate::standing::Standing;
+use crate::routing::liveness::Liveness;
 use crate::waiting::{Feed, Waiters};
 
 pub use outcome::{Recovered, StartError};
@@ -116,8 +116,8 @@ impl Foundation {
         restored::finish_discard(&*vfs, &dir).map_err(in_dir)?;
         let level = upgrade::read_level(&*vfs, &dir, settings.feature_level_max)?;
         let found = upgrade::read_identity(&*vfs, &dir)?;
-        let condemned = condemned::reason(&*vfs, &dir).map_err(in_dir)?;
-        if let Some(what) = condemned.filter(|_| options.peers.is_some()) {
+        let corruption = corruption::reason(&*vfs, &dir).map_err(in_dir)?;
+        if let Some(what) = corruption.filter(|_| options.peers.is_some()) {
             return Err(StartError::Damaged { what });
         }
         let fenced = read_fenced(&*vfs, &dir)?;
@@ -185,22 +185,22 @@ impl Foundation {
         }
     }
 
-    fn standing(&self) -> Arc<Standing> {
+    fn local(&self) -> Arc<LocalNode> {
         let net = self.options.peers.as_ref();
-        let standing = Standing::new(
+        let local = LocalNode::new(
             self.identity.clone(),
             Arc::clone(&self.seams.vfs),
             self.options.data_dir.clone(),
             net.map_or(0, |net| net.fingerprint),
             self.has_data_aside,
         );
-        Arc::new(standing)
+        Arc::new(local)
     }
 
     /// Opens the peer port, if there is one.
     async fn start_peers(
         &self,
-        standing: &Standing,
+        local: &LocalNode,
         service: Arc<NodeService>,
     ) -> Result<Option<Peers>, StartError> {
         let Some(net) = &self.options.peers else {
@@ -209,7 +209,7 @@ impl Foundation {
         let node = self.identity.node;
         let others = net.addresses.iter().filter(|(peer, _)| **peer != node);
         let options = PeerOptions {
-            introduction: standing.introduction(),
+            introduction: local.introduction(),
             addresses: others.map(|(peer, address)| (*peer, address.clone())).collect(),
             listen: net.listen.clone(),
             takeover: Duration::from_millis(net.takeover_ms),
@@ -295,10 +295,10 @@ impl Foundation {
         settings: NodeSettings,
         started: Instant,
     ) -> Result<Option<(Node, Recovered)>, StartError> {
-        let standing = self.standing();
+        let local = self.local();
         let service = Arc::new(NodeService::default());
         service.is_undecided.store(self.is_undecided, Ordering::SeqCst);
-        let peers = self.start_peers(&standing, Arc::clone(&service)).await?;
+        let peers = self.start_peers(&local, Arc::clone(&service)).await?;
         if self.is_undecided && !self.keeps_restored_data(peers.as_ref()).await? {
             return Ok(None);
         }
@@ -310,7 +310,7 @@ impl Foundation {
             .await?;
         let recovered = self.recovered(started);
         let quorum_lost_after = self.options.raft.quorum_lost_after();
-        let router = new_router(&replicas, standing, peers, quorum_lost_after);
+        let router = new_router(&replicas, local, peers, quorum_lost_after);
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();
         let keyring =
@@ -366,15 +366,15 @@ impl Foundation {
 
 fn new_router(
     replicas: &Arc<Replicas>,
-    standing: Arc<Standing>,
+    local: Arc<LocalNode>,
     peers: Option<Peers>,
     quorum_lost_after: Duration,
 ) -> Arc<Router> {
     Arc::new(Router {
         replicas: Arc::clone(replicas),
-        standing,
+        local,
         peers,
-        pulses: Pulses::default(),
+        liveness: Liveness::default(),
         known_layout: tokio::sync::watch::Sender::default(),
         quorum_lost_after,
         memory: replicas.memory().clone(),

@@ -94,7 +94,7 @@ impl Node {
         for group in &mut groups {
             group.leads &= inner.router.why_unavailable(group.partition).is_none();
         }
-        let identity = inner.router.standing.identity();
+        let identity = inner.router.local.identity();
         NodeStatus {
             version: env!("CARGO_PKG_VERSION"),
             cluster_id: format!("{:016x}", identity.cluster_id),

@@ -62,23 +62,23 @@ verbs! {
         6: lanes::dead_letters::DeleteDeadLetters => replicas,
         7: dead_letters::listing::Newest => replicas,
         8: dead_letters::listing::ReadDeadLetter => replicas,
-        9: lanes::queues::Sums => replicas,
-        10: lanes::queues::DescribeQueue => replicas,
-        11: lanes::read::FindMessage => replicas,
+        9: lanes::reports::queues::Sums => replicas,
+        10: lanes::reports::queues::DescribeQueue => replicas,
+        11: lanes::reports::read::FindMessage => replicas,
         12: routing::Confirm => replicas,
         13: routing::catalog::Catalog => replicas,
         14: routing::catalog::CatalogVersion => replicas,
         16: cluster::DescribeGroup => cluster,
         17: cluster::ChangeMember => cluster,
         23: lanes::seek::SeekLanes => replicas,
-        24: lanes::lag::DescribeGroups => replicas,
-        25: lanes::busy::BusiestLanes => replicas,
-        26: lanes::purge::Purge => replicas,
-        27: lanes::browse::Browse => replicas,
-        28: lanes::browse::DescribeMessages => replicas,
+        24: lanes::reports::lag::DescribeGroups => replicas,
+        25: lanes::reports::busy::BusiestLanes => replicas,
+        26: lanes::dead_letters::purge::Purge => replicas,
+        27: lanes::reports::browse::Browse => replicas,
+        28: lanes::reports::browse::DescribeMessages => replicas,
         29: lanes::transact::TransactPart => replicas,
         30: lanes::fetch::Fetch => replicas,
-        31: lanes::written::ListLanes => replicas,
+        31: lanes::reports::written::ListLanes => replicas,
         32: lanes::traces::HasLane => replicas,
         33: lanes::traces::FindTraces => replicas,
         34: lanes::traces::ListTraceNames => replicas,
@@ -95,16 +95,16 @@ verbs! {
         65: messages::peek_scan::Scan => replicas,
         66: messages::redrive::Estimate => replicas,
         67: messages::redrive::Progress => replicas,
-        68: messages::redrive_step::Step => messages,
-        69: messages::dispatch::Dispatch => messages,
-        70: messages::dispatch::Survey => replicas,
+        68: messages::redrive::step::Step => messages,
+        69: messages::jobs::dispatch::Dispatch => messages,
+        70: messages::jobs::dispatch::Survey => replicas,
         71: messages::lease::GrantedLease => replicas,
         72: messages::find::FindTag => replicas,
-        73: messages::scheduled::ChangeMessage => replicas,
-        74: messages::job_status::CountJobs => replicas,
-        75: messages::job_status::ExplainJobs => replicas,
+        73: messages::jobs::scheduled::ChangeMessage => replicas,
+        74: messages::jobs::status::CountJobs => replicas,
+        75: messages::jobs::status::ExplainJobs => replicas,
         80: registry::Revision => replicas,
-        100: lanes::backlog::MeasureBacklog => replicas,
+        100: lanes::reports::backlog::MeasureBacklog => replicas,
         101: dead_letters::search::SearchLetters<laneway_core::ids::QueueId> => dead_letters,
         102: dead_letters::lanes::ReadLetter => dead_letters,
         103: dead_letters::search::SearchLetters<dead_letters::messages::MessageHolder> => dead_letters,
@@ -133,12 +133,12 @@ verbs! {
         201: crate::quotas::measure::CountNewLanes => replicas,
         202: cluster::placement::CancelChange => cluster,
         210: dead_letters::listing::NewestIn => replicas,
-        212: lanes::lag::DescribeUnsettled => replicas,
-        213: lanes::backlog::MeasureUnsettled => replicas,
+        212: lanes::reports::lag::DescribeUnsettled => replicas,
+        213: lanes::reports::backlog::MeasureUnsettled => replicas,
         214: messages::counts::CountUnsettled => replicas,
         215: crate::quotas::usage::MeasureProjects => replicas,
-        220: messages::redrive_step::DeadLetterStep => messages,
-        221: messages::redrive_dry_run::DryRun => replicas,
+        220: messages::redrive::step::DeadLetterStep => messages,
+        221: messages::redrive::dry_run::DryRun => replicas,
         222: crate::inspect::stuck::list::ListHeads => replicas,
         223: crate::inspect::stuck::parked::GroupParked => replicas,
         224: crate::inspect::stuck::parked::ResumeParked => replicas,
@@ -155,7 +155,7 @@ verbs! {
         236: dead_letters::step::Step => dead_letters,
         237: dead_letters::messages::ReplayLetter => dead_letters,
         238: lanes::dead_letters::ReplayToGroup => lanes,
-        239: messages::redrive_coordinator::WaitingFor => messages,
+        239: messages::redrive::coordinator::WaitingFor => messages,
         240: lanes::state::leader::StateTransact => lanes,
         241: lanes::state::listing::ListRecords => replicas,
         242: lanes::state::listing::ListScopes => replicas,
@@ -168,7 +168,7 @@ verbs! {
     at_node {
         15: cluster::Founded => cluster.founded,
         21: cluster::Pong => cluster.ping,
-        22: cluster::condemned::Condemn => cluster.condemned_by,
+        22: cluster::corruption::MarkCorrupt => cluster.marked_corrupt_by,
         50: encryption::KeyIds => keyring.exchange,
         81: relay::Relay => relay.serve,
         106: crate::inspect::NodeUsage => inspector.report_usage,
@@ -214,9 +214,9 @@ impl GroupVerb for routing::catalog::AwaitCatalog {}
 impl GroupVerb for routing::memory::ReplicaFull {}
 
 // These use only the memory of the leader's node.
-impl GroupVerb for messages::dispatch::Dispatch {}
+impl GroupVerb for messages::jobs::dispatch::Dispatch {}
 impl GroupVerb for messages::peek::AdmitPeek {}
-impl GroupVerb for messages::redrive_coordinator::WaitingFor {}
+impl GroupVerb for messages::redrive::coordinator::WaitingFor {}
 impl GroupVerb for messages::subscriptions::retry::EndPause {}
 impl GroupVerb for messages::subscriptions::status::ReadStatuses {}
 
@@ -259,7 +259,7 @@ impl PeerService for NodeService {
 
     fn reverted(&self, raft_id: u64, reason: String) {
         if let Some(inner) = self.node.get().and_then(Weak::upgrade) {
-            tokio::spawn(Arc::clone(&inner.cluster).condemn_peer(raft_id, reason));
+            tokio::spawn(Arc::clone(&inner.cluster).report_rollback(raft_id, reason));
         }
     }
 }

@@ -102,7 +102,7 @@ impl Router {
             .iter()
             .flat_map(|members| members.voters.union(&members.learners));
         let mut nodes: BTreeSet<u16> = ids.copied().map(node_number).collect();
-        nodes.insert(self.standing.identity().node);
+        nodes.insert(self.local.identity().node);
         join_all(
             nodes
                 .into_iter()
@@ -112,7 +112,7 @@ impl Router {
     }
 
     async fn pin_at(&self, node: u16, level: FeatureLevel) -> Result<FeatureSupport, String> {
-        if node == self.standing.identity().node {
+        if node == self.local.identity().node {
             return self.pin(level).await;
         }
         let peers = self.peers.as_ref().ok_or("this node has no peers")?;
@@ -135,8 +135,8 @@ impl Router {
         if level > max {
             return Err(format!("it supports feature levels up to {max}"));
         }
-        let standing = Arc::clone(&self.standing);
-        let min = run_blocking(&*self.replicas.vfs, move || standing.pin_level(level))
+        let local = Arc::clone(&self.local);
+        let min = run_blocking(&*self.replicas.vfs, move || local.pin_level(level))
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("cannot store the feature level: {error}"))?;

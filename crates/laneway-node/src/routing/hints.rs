@@ -76,7 +76,7 @@ impl Router {
             assignment
                 .voters
                 .iter()
-                .for_each(|node| self.pulses.ping_trigger(*node).notify_one());
+                .for_each(|node| self.liveness.ping_trigger(*node).notify_one());
         }
     }
 }

@@ -174,7 +174,7 @@ impl Router {
     /// Whether a replica here can be expected to keep up with the partition. Otherwise its leader must be asked.
     pub(crate) fn is_local(&self, partition: PartitionId) -> bool {
         self.layout().is_none_or(|layout| {
-            let us = self.standing.identity();
+            let us = self.local.identity();
             !layout.excludes(partition, us.node)
                 && self
                     .replicas

@@ -129,7 +129,7 @@ impl Router {
             if let Some(why) = self.apart() {
                 return Some(format!("{name} is not served here: {why}"));
             }
-            let us = self.standing.identity();
+            let us = self.local.identity();
             let is_member = view.group.as_ref().is_some_and(|group| {
                 let members = group.members();
                 members.voters.contains(&us.raft_id()) || members.learners.contains(&us.raft_id())
@@ -159,7 +159,7 @@ impl Router {
         if self.raft_id_of(leader).is_none() {
             return Some(format!("{name} is led by node {leader}, which cannot be reached"));
         }
-        (!self.pulses.answers(leader))
+        (!self.liveness.answers(leader))
             .then(|| format!("{name} is led by node {leader}, which does not respond"))
     }
 
@@ -434,7 +434,7 @@ impl Router {
         let silent = async {
             // A node that has only just connected has not responded to a ping yet.
             tokio::time::sleep(LIVENESS_CHECK_INTERVAL * 5).await;
-            while self.pulses.answers(node) {
+            while self.liveness.answers(node) {
                 tokio::time::sleep(LIVENESS_CHECK_INTERVAL).await;
             }
         };

@@ -10,8 +10,8 @@ use crate::api::{ErrorClass, ErrorCode, RequestError};
 
 /// Why this node is a member of no group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outside {
-    /// It was one, by what its data says.
+pub(crate) enum NonMember {
+    /// Its data shows that it was a member.
     Removed,
     /// It has yet to be added.
     NotAdded,
@@ -21,7 +21,7 @@ pub(crate) enum Outside {
     Duplicate(u16),
 }
 
-impl Outside {
+impl NonMember {
     pub(crate) fn told(self, node: u16) -> String {
         match self {
             Self::Removed => format!(
@@ -40,27 +40,27 @@ impl Outside {
     }
 }
 
-/// What part this node has in the cluster.
+/// Whether this node is a member of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Part {
-    /// Nobody who knows was reached since this process started.
+pub(crate) enum Membership {
+    /// No leader was reached since this process started.
     #[default]
     Unknown,
-    /// A group counts on it.
+    /// It is a member of some group.
     Member,
-    /// None.
-    Outside(Outside),
+    /// It is a member of no group.
+    NonMember(NonMember),
 }
 
 impl Router {
     /// Why this node has no part in the cluster, if it has none.
     pub(crate) fn apart(&self) -> Option<String> {
-        let us = self.standing.identity();
+        let us = self.local.identity();
         if us.cluster_id != 0 {
-            return match self.pulses.part() {
-                Part::Outside(outside) => Some(outside.told(us.node)),
+            return match self.liveness.membership() {
+                Membership::NonMember(non_member) => Some(non_member.told(us.node)),
                 // Without peers there is nobody who could know better.
-                Part::Unknown if self.peers.is_some() => {
+                Membership::Unknown if self.peers.is_some() => {
                     let refused = self.refusals().map(|refused| format!("; {refused}"));
                     Some(format!(
                         "node {} is waiting for a leader to confirm its membership{}",
@@ -68,7 +68,7 @@ impl Router {
                         refused.unwrap_or_default()
                     ))
                 }
-                Part::Unknown | Part::Member => None,
+                Membership::Unknown | Membership::Member => None,
             };
         }
         if let Some(refused) = self.refusals() {
@@ -86,14 +86,14 @@ impl Router {
     /// The error of a request that came to a node without any part in the cluster: no wait will help.
     pub(crate) fn outsider_refusal(&self) -> Option<RequestError> {
         let fenced_by = self.peers.as_ref().and_then(Peers::fenced_by);
-        let reason = match self.pulses.part() {
+        let reason = match self.liveness.membership() {
             _ if fenced_by.is_some() => lost_reason(fenced_by?),
-            Part::Outside(outside) => outside.told(self.standing.identity().node),
+            Membership::NonMember(non_member) => non_member.told(self.local.identity().node),
             // A node without data that its peers reject cannot even ask them.
-            Part::Unknown => self
+            Membership::Unknown => self
                 .refusals()
-                .filter(|_| self.standing.identity().cluster_id == 0)?,
-            Part::Member => return None,
+                .filter(|_| self.local.identity().cluster_id == 0)?,
+            Membership::Member => return None,
         };
         let message = format!("{reason}; send requests to the other nodes");
         Some(RequestError::of(
@@ -115,7 +115,7 @@ impl Router {
 
     /// It is of a cluster, and nobody was reached who knows whether it still is: there may be no leader at all.
     pub(crate) fn awaits_word(&self) -> bool {
-        self.standing.identity().cluster_id != 0 && self.pulses.part() == Part::Unknown
+        self.local.identity().cluster_id != 0 && self.liveness.membership() == Membership::Unknown
     }
 
     fn silent_peers(&self) -> Vec<u16> {
@@ -126,8 +126,10 @@ impl Router {
     /// Why a node does not count as connected.
     pub(crate) fn trouble_with(&self, node: u16) -> Option<String> {
         let peers = self.peers.as_ref()?;
-        if let (true, Part::Outside(outside)) = (node == self.standing.identity().node, self.pulses.part()) {
-            return Some(outside.told(node));
+        if let (true, Membership::NonMember(non_member)) =
+            (node == self.local.identity().node, self.liveness.membership())
+        {
+            return Some(non_member.told(node));
         }
         let view = peers.view(node)?.borrow().clone();
         if let Some(refusal) = view.refusal {
@@ -140,7 +142,7 @@ impl Router {
             let why = "runs with new data, which replaces its earlier data after generation_takeover_ms";
             return Some(why.to_owned());
         }
-        let silent = !self.pulses.answers(node);
+        let silent = !self.liveness.answers(node);
         silent.then(|| "is connected and does not respond".to_owned())
     }
 
@@ -235,8 +237,8 @@ mod tests {
 
     #[test]
     fn outsider_is_told_what_to_do() {
-        let removed = Outside::Removed.told(3);
+        let removed = NonMember::Removed.told(3);
         assert!(removed.contains("was removed: stop it") && removed.contains("add-node 3"));
-        assert!(Outside::NotAdded.told(4).contains("add-node 4 at another node"));
+        assert!(NonMember::NotAdded.told(4).contains("add-node 4 at another node"));
     }
 }

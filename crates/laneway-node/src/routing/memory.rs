@@ -45,7 +45,7 @@ impl Router {
                 .map(|partition| partition.id);
             let groups = partitions.chain([PartitionId::CATALOG]);
             let report = |group| {
-                let node = self.standing.identity().node;
+                let node = self.local.identity().node;
                 timeout(
                     REPORT_EVERY,
                     self.at_group_by(Instant::now(), group, ReplicaFull { node }),

@@ -135,7 +135,7 @@ impl Router {
 
     /// Whether at most half of the group's voters respond to this node. False if they are not known here.
     fn lacks_quorum(&self, group: PartitionId) -> bool {
-        let us = self.standing.identity().node;
+        let us = self.local.identity().node;
         let is_minority_up = |voters: &BTreeSet<u16>| {
             let up = voters.iter().filter(|node| **node == us || self.responds(**node));
             !voters.is_empty() && up.count() <= voters.len() / 2
@@ -153,7 +153,7 @@ impl Router {
 
     /// Whether a peer is connected and has responded to a recent ping.
     fn responds(&self, peer: u16) -> bool {
-        self.raft_id_of(peer).is_some() && self.pulses.answers(peer)
+        self.raft_id_of(peer).is_some() && self.liveness.answers(peer)
     }
 
     /// The peers that respond.

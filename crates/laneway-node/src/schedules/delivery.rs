@@ -20,7 +20,7 @@ use super::{Content, Schedules, Stored, invalid, wall_time};
 use crate::api::{ErrorClass, PushItem, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::annotations::Annotations;
-use crate::messages::job::{Job, Unique};
+use crate::messages::jobs::job::{Job, Unique};
 use crate::messages::{self, Attribute, ErrorCode, NewMessage, Queue, QueueKey, QueueRef};
 use crate::routing::unreadable;
 

@@ -71,7 +71,7 @@ impl Waiters {
             queries.dedup();
             if !queries.is_empty() {
                 let request = Subscribe {
-                    node: self.router.standing.identity().node,
+                    node: self.router.local.identity().node,
                     queries: std::mem::take(&mut queries),
                 };
                 for (key, count) in self

@@ -29,12 +29,21 @@ const CRATES: &[(&str, Layers)] = &[
     (
         "crates/laneway-node/src",
         &[
-            &["api"],
-            &["background"],
+            &["hash", "identity", "memory", "options", "triage"],
+            &["api", "level_file"],
+            &["background", "local_node", "process"],
             &["routing"],
-            &["waiting"],
-            &["cluster", "lanes", "messages"],
+            &[
+                "budget", "cluster", "pacing", "registry", "relay", "stuck", "waiting",
+            ],
+            &["backup", "growth", "quotas"],
+            &["access"],
+            &["encryption"],
+            &["lanes", "messages"],
+            &["dead_letters", "schedules"],
+            &["controls", "inspect"],
             &["node"],
+            &["internal"],
         ],
     ),
     (

@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Asks a joining node to open a partition that a split created. Its catalog may not list that partition yet.
     pub(crate) async fn announce_partition(&self, node: u16, partition: PartitionId) {
-        let initial = self.router.standing.identity().partitions;
+        let initial = self.router.local.identity().partitions;
         if partition.0 >= initial {
             let is_member = true;
             self.open_at(node, OpenReplica { partition, is_member }).await;
@@ -73,7 +73,7 @@ impl Cluster {
 
     pub(crate) async fn open_replica(&self, _from: u16, body: &[u8]) -> Result<Vec<Bytes>, String> {
         let OpenReplica { partition, is_member } = codec::decode(body).map_err(|error| error.to_string())?;
-        let us = self.router.standing.identity().node;
+        let us = self.router.local.identity().node;
         let is_assigned = self
             .router
             .refresh_layout()
@@ -115,7 +115,7 @@ impl Cluster {
 
     /// Whether `child` comes from a replica here that has moved away, and has no leader to update or delete it.
     async fn cannot_apply_split(&self, child: PartitionId) -> bool {
-        let us = self.router.standing.identity().node;
+        let us = self.router.local.identity().node;
         let is_hosted = |id| self.replicas.partition(id).is_some();
         let Some(layout) = self.router.layout().filter(|_| !is_hosted(child)) else {
             return false;
@@ -132,7 +132,7 @@ impl Cluster {
     /// A node that missed a split is a voter of the new partition without knowing it, and the election may need its vote.
     /// The layout cannot tell it so, because that may already assign the partition elsewhere.
     pub(super) async fn open_missing_voters(&self) {
-        let us = self.router.standing.identity().raft_id();
+        let us = self.router.local.identity().raft_id();
         loop {
             tokio::time::sleep(ROUND).await;
             for partition in self.hosted_groups() {
@@ -143,7 +143,13 @@ impl Cluster {
                 if voters.remove(&us) && self.router.why_unavailable(partition).is_some() {
                     let is_member = true;
                     let open = |voter| self.open_at(node_number(voter), OpenReplica { partition, is_member });
-                    join_all(voters.into_iter().filter(|voter| self.is_heard(*voter)).map(open)).await;
+                    join_all(
+                        voters
+                            .into_iter()
+                            .filter(|voter| self.is_responding(*voter))
+                            .map(open),
+                    )
+                    .await;
                 }
             }
         }
@@ -151,7 +157,7 @@ impl Cluster {
 
     /// Runs until aborted.
     pub(super) async fn drop_moved_replicas(&self) {
-        let us = self.router.standing.identity();
+        let us = self.router.local.identity();
         loop {
             tokio::time::sleep(ROUND).await;
             for partition in self.replicas.partitions() {

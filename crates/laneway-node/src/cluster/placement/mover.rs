@@ -28,7 +28,7 @@ pub(in crate::cluster) struct Mover {
 impl Mover {
     pub(in crate::cluster) async fn round(&mut self, cluster: &Cluster, layout: &Layout, alive: &Alive) {
         let before = std::mem::take(&mut self.committed);
-        let us = cluster.router.standing.identity().raft_id();
+        let us = cluster.router.local.identity().raft_id();
         let mut steps = Vec::new();
         for id in cluster.hosted_groups().filter(|id| cluster.router.serves(*id)) {
             let Some(group) = cluster.replicas.group(id) else {

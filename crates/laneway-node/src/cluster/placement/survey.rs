@@ -114,7 +114,7 @@ impl Cluster {
         let alive: Vec<_> = peers
             .into_iter()
             .flat_map(Peers::nodes)
-            .filter(|node| self.router.pulses.answers(*node))
+            .filter(|node| self.router.liveness.answers(*node))
             .collect();
         let reports = join_all(alive.into_iter().map(ask)).await;
         let mut survey = Survey::default();
@@ -169,7 +169,7 @@ impl Cluster {
         };
         let led = self.router.group_ids().filter(|id| self.router.serves(*id));
         NodeReport {
-            raft_id: self.router.standing.identity().raft_id(),
+            raft_id: self.router.local.identity().raft_id(),
             zone: self.replicas.settings.zone.clone(),
             free_bytes,
             spare_bytes: free_bytes.saturating_sub(self.replicas.limits.disk_free_bytes_min),

@@ -55,12 +55,12 @@ pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> io::Result<BTreeSet<u64>> {
     Ok(raft_ids)
 }
 
-/// Condemns this node's data once a peer rejects it as lost. Runs until then, or until aborted.
+/// Marks this node's data as corrupt once a peer rejects it as lost, and then ends.
 pub(in crate::cluster) async fn watch(cluster: Arc<Cluster>, peers: Peers, runner: Runner) {
-    while cluster.condemned.get().is_none() {
+    while cluster.corruption.get().is_none() {
         tokio::time::sleep(ROUND).await;
         if let Some(by) = peers.fenced_by() {
-            cluster.condemn(lost_reason(by)).await;
+            cluster.mark_corrupt(lost_reason(by)).await;
         } else {
             let shared = Box::pin(cluster.share_fence(&peers)).await;
             runner.record(Task::Fencing, shared);
@@ -72,8 +72,8 @@ impl Cluster {
     /// Durably rejects these Raft ids. The caller holds the recovery token's lock.
     pub(super) async fn fence(&self, peers: &Peers, raft_ids: &BTreeSet<u64>) -> io::Result<()> {
         let fenced = &peers.fenced() | raft_ids;
-        let (standing, text) = (Arc::clone(&self.router.standing), encode(&fenced));
-        let write = move || standing.write_beside(FILE, text.as_bytes(), failpoint::VOTERS);
+        let (local, text) = (Arc::clone(&self.router.local), encode(&fenced));
+        let write = move || local.write_beside(FILE, text.as_bytes(), failpoint::VOTERS);
         run_blocking(&*self.replicas.vfs, write)
             .await
             .map_err(io::Error::other)??;

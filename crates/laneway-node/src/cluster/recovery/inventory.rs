@@ -97,9 +97,9 @@ impl Cluster {
             .partition_ids()
             .filter_map(|id| self.replicas.handle(id));
         let responds =
-            |node: &u16| self.router.pulses.answers(*node) && self.router.raft_id_of(*node).is_some();
+            |node: &u16| self.router.liveness.answers(*node) && self.router.raft_id_of(*node).is_some();
         let mut inventory = Inventory {
-            raft_id: self.router.standing.identity().raft_id(),
+            raft_id: self.router.local.identity().raft_id(),
             token,
             responding: peers.nodes().filter(responds).collect(),
             term_max,

@@ -58,7 +58,7 @@ impl Cluster {
         node: u16,
         request: Request,
     ) -> Result<Response, CallError> {
-        let is_remote = node != self.router.standing.identity().node;
+        let is_remote = node != self.router.local.identity().node;
         let Some(peers) = self.router.peers.as_ref().filter(|_| is_remote) else {
             return self.run_to_end(request).await.map_err(CallError::Failed);
         };

@@ -120,7 +120,7 @@ impl Cluster {
         self: &Arc<Self>,
         lost_nodes: &BTreeSet<u16>,
     ) -> Result<Survivors, RequestError> {
-        let us = self.router.standing.identity();
+        let us = self.router.local.identity();
         let pings = join_all(lost_nodes.iter().map(|node| self.responds(*node))).await;
         if let Some((node, _)) = lost_nodes.iter().zip(pings).find(|(_, responds)| *responds) {
             return Err(still_responds(*node, us.node));
@@ -179,7 +179,7 @@ impl Cluster {
             return false;
         };
         let ping = vec![Bytes::from_static(&[Pong::NUMBER])];
-        node == self.router.standing.identity().node
+        node == self.router.local.identity().node
             || matches!(
                 peers.call_small(node, SILENT_AFTER, ping).await,
                 Ok(_) | Err(PeerCallError::Refused { .. })
@@ -200,7 +200,7 @@ impl Cluster {
         };
         let taken = join_all(nodes.iter().copied().map(take)).await;
         let mut survivors = Survivors {
-            initial: self.router.standing.identity().partitions,
+            initial: self.router.local.identity().partitions,
             inventories: BTreeMap::new(),
         };
         let mut errors = Vec::new();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{LaneControls, Response};
 use crate::api::RequestError;
-use crate::lanes::read::as_wall;
+use crate::lanes::reports::read::as_wall;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, unreadable};
 

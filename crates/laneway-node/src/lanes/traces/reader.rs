@@ -4,7 +4,8 @@ use laneway_core::ids::{Offset, Slot};
 
 use super::FindTraces;
 use crate::api::{RequestError, TracePage};
-use crate::lanes::{Lanes, page};
+use crate::lanes::Lanes;
+use crate::lanes::reports::page;
 
 /// How many extra traces a later part asks for, in case new traces have shifted the page since the previous part.
 const SPARE_TRACES: usize = 64;

@@ -29,11 +29,11 @@ pub(super) const DATA: [&str; 13] = [
     "catalog",
     "rows",
     crate::level_file::LEVEL_FILE,
-    crate::cluster::regrow::FILE,
+    crate::cluster::pending_nodes::FILE,
     crate::cluster::recovery::fence::FILE,
     crate::cluster::restored::FILE,
     laneway_replica::journal::FOLDER,
-    super::condemned::FILE,
+    super::corruption::FILE,
     // Last: without them a start that finds the rest half moved would not know that the others have everything.
     VOTERS_FILE,
     OLD_VOTERS_FILE,

@@ -15,10 +15,10 @@ use laneway_replica::position::At;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
 use super::page::{Page, Row, candidates_for};
 use super::read::{LaneProgress, describe};
 use crate::api::{MessageFilter, MessageInfo, MessageStatus, RequestError};
+use crate::lanes::Lanes;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, unreadable};
 

@@ -1,4 +1,4 @@
-//! A node that has no part in the cluster, or not yet: how it finds out, and what it says.
+//! Finds out whether this node is a member of the cluster.
 
 use std::time::Duration;
 
@@ -7,69 +7,70 @@ use laneway_raft::Peers;
 
 use super::{Cluster, DescribeGroup, restored};
 use crate::routing::join::join_all;
-use crate::routing::membership::{Outside, Part};
+use crate::routing::membership::{Membership, NonMember};
 
-/// Between two looks at whether the others count on this node.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The pause between two checks.
+const POLL: Duration = Duration::from_millis(500);
 
-/// The same until the first answer: nobody is ready without it.
-const FIRST_LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The same until the first response, without which the node is not ready.
+const FIRST_POLL: Duration = Duration::from_millis(50);
 
-/// While nothing points to the contrary only every so many looks asks: who was removed still knows the leaders of that time.
-const CALM_LOOKS: u32 = 2;
+/// A node that seems to be a member skips this many checks. It must still ask, because a removed node
+/// remembers its leaders.
+const SKIPPED_POLLS: u32 = 2;
 
-/// Longest wait for a peer's word.
-const WORD_WAIT: Duration = Duration::from_millis(500);
+/// The longest wait for a peer's response.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the task is aborted.
 pub(super) async fn watch(cluster: &Cluster, peers: &Peers) {
-    let mut calm = 0;
+    let mut skipped = 0;
     loop {
-        let before = cluster.router.pulses.part();
-        let hears_of_all = cluster
+        let before = cluster.router.liveness.membership();
+        let knows_all_leaders = cluster
             .router
             .group_ids()
             .all(|group| cluster.router.knows_leader(group));
-        let cluster_id = cluster.router.standing.identity().cluster_id;
+        let cluster_id = cluster.router.local.identity().cluster_id;
         let now = if let Some(peer) = restored::serving_duplicate(peers, cluster_id).await {
-            Part::Outside(Outside::Duplicate(peer))
+            Membership::NonMember(NonMember::Duplicate(peer))
         } else if cluster
             .router
             .group_ids()
             .any(|group| cluster.replicas.leads(group))
         {
-            Part::Member
-        } else if before == Part::Member && hears_of_all && calm < CALM_LOOKS {
-            calm += 1;
+            Membership::Member
+        } else if before == Membership::Member && knows_all_leaders && skipped < SKIPPED_POLLS {
+            skipped += 1;
             before
         } else {
-            calm = 0;
-            // Where nobody knows, it is as it was.
+            skipped = 0;
+            // Without a response, nothing changes.
             ask(cluster, peers).await.unwrap_or(before)
         };
-        cluster.router.pulses.set_part(now);
+        cluster.router.liveness.set_membership(now);
         match now {
-            Part::Outside(outside) if now != before => {
-                let reason = outside.told(cluster.router.standing.identity().node);
+            Membership::NonMember(non_member) if now != before => {
+                let reason = non_member.told(cluster.router.local.identity().node);
                 tracing::warn!(reason, "this node is not a cluster member");
             }
-            Part::Member if matches!(before, Part::Outside(_)) => {
+            Membership::Member if matches!(before, Membership::NonMember(_)) => {
                 tracing::info!("this node is a cluster member");
             }
-            Part::Outside(_) | Part::Member | Part::Unknown => {}
+            Membership::NonMember(_) | Membership::Member | Membership::Unknown => {}
         }
-        let pause = if now == Part::Unknown {
-            FIRST_LOOK_EVERY
+        let pause = if now == Membership::Unknown {
+            FIRST_POLL
         } else {
-            LOOK_EVERY
+            POLL
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-/// What the leaders say; `None` when none was reached.
-async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
-    let us = cluster.router.standing.identity();
+/// Asks the leaders. `None` if none was reached.
+async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Membership> {
+    let us = cluster.router.local.identity();
     let generation = format!("{:012x}", us.generation);
     let (mut answered, mut is_rejoining) = (false, false);
     // With a layout, every member is in the catalog's group, and perhaps in no other.
@@ -81,11 +82,11 @@ async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
     {
         let asked = peers
             .nodes()
-            .map(|peer| cluster.router.ask_peer(peer, group, DescribeGroup, WORD_WAIT));
+            .map(|peer| cluster.router.ask_peer(peer, group, DescribeGroup, PEER_TIMEOUT));
         for described in join_all(asked).await.into_iter().flatten() {
             for member in described.members.iter().filter(|member| member.node == us.node) {
                 if member.generation == generation {
-                    return Some(Part::Member);
+                    return Some(Membership::Member);
                 }
                 is_rejoining = true;
             }
@@ -104,12 +105,12 @@ async fn ask(cluster: &Cluster, peers: &Peers) -> Option<Part> {
         .replicas
         .group(PartitionId::CATALOG)
         .is_some_and(|group| group.metrics().last_index.is_some());
-    let outside = if is_rejoining {
-        Outside::Rejoining
+    let non_member = if is_rejoining {
+        NonMember::Rejoining
     } else if has_log {
-        Outside::Removed
+        NonMember::Removed
     } else {
-        Outside::NotAdded
+        NonMember::NotAdded
     };
-    answered.then_some(Part::Outside(outside))
+    answered.then_some(Membership::NonMember(non_member))
 }

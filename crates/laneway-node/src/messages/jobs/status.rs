@@ -13,9 +13,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::job::Header;
-use super::leader::Leader;
-use super::{Error, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue, QueueRef, WallTime};
 use crate::api::RequestError;
+use crate::messages::leader::Leader;
+use crate::messages::{
+    Error, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue, QueueRef, WallTime,
+};
 use crate::routing::AtLeader;
 
 /// A saturated rate has a token now and then. It counts as reached if it had none this recently.
@@ -60,7 +62,7 @@ impl Wait {
     }
 
     /// The per-key limits that hold back a lane, or any lane of the queue.
-    pub(super) fn of_keys(
+    pub(in crate::messages) fn of_keys(
         tables: &MessageTables,
         queue: QueueId,
         at: Option<Position>,
@@ -284,14 +286,14 @@ impl Messages {
 
 /// For each queue and limit, when it was last seen to hold back messages, and for how long it has in all.
 #[derive(Debug, Default)]
-pub(super) struct Throttling(Mutex<BTreeMap<(QueueId, Wait), (Instant, Duration)>>);
+pub(in crate::messages) struct Throttling(Mutex<BTreeMap<(QueueId, Wait), (Instant, Duration)>>);
 
 impl Throttling {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(QueueId, Wait), (Instant, Duration)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn observe(&self, queue: QueueId, limit: Wait) {
+    pub(in crate::messages) fn observe(&self, queue: QueueId, limit: Wait) {
         let (mut all, now) = (self.lock(), Instant::now());
         let (last, total) = all.entry((queue, limit)).or_insert((now, Duration::ZERO));
         let gap = now - std::mem::replace(last, now);

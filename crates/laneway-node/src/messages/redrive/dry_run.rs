@@ -8,10 +8,10 @@ use laneway_replica::Replicas;
 use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 
-use super::leader::Leader;
-use super::payloads::skip_older;
-use super::{Error, Messages, Queue, QueueKey, RedriveCounts, WallTime};
 use crate::api::RequestError;
+use crate::messages::leader::Leader;
+use crate::messages::payloads::skip_older;
+use crate::messages::{Error, Messages, Queue, QueueKey, RedriveCounts, WallTime};
 use crate::routing::AtLeader;
 
 /// Messages visited in one turn of the partition's actor.
@@ -27,7 +27,7 @@ pub(crate) fn is_idle(message: MessageView<'_>) -> bool {
 
 impl Messages {
     /// The counts of a redrive that ran now, with what it would move as `remaining`.
-    pub(super) async fn dry_run(
+    pub(in crate::messages) async fn dry_run(
         &self,
         queue: &Queue,
         destination: Option<&QueueKey>,

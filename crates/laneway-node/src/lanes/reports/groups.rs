@@ -9,13 +9,13 @@ use laneway_core::settings::{GroupRow, GroupStart, HIDDEN_QUEUE, QueueRow};
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 
-use super::Lanes;
 use super::lag::{DescribeGroups, DescribeUnsettled};
+use crate::api::unsettled::Unsettled;
 use crate::api::{
     DeletedGroup, ErrorClass, ErrorCode, GroupDepth, GroupInfo, RequestError, SeekRequest, SeekTarget,
 };
+use crate::lanes::Lanes;
 use crate::routing::unexpected;
-use crate::unsettled::Unsettled;
 
 /// So far a client's clock may be ahead of the partitions', in µs.
 const AHEAD_MAX_US: u64 = 60_000_000;

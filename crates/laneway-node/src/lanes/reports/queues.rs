@@ -13,8 +13,8 @@ use laneway_replica::partition::{LaneVisitor, PartitionHandle, Running, Stores};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
 use crate::api::{Counts, LaneInfo, QueueInfo, QueueMetrics, RequestError};
+use crate::lanes::Lanes;
 use crate::routing::AtLeader;
 
 /// Lanes of one queue that are shown one by one.

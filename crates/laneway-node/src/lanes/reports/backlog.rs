@@ -12,10 +12,10 @@ use laneway_replica::Replicas;
 use laneway_replica::partition::{LaneVisitor, Running};
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
 use crate::api::RequestError;
+use crate::api::unsettled::Unsettled;
+use crate::lanes::Lanes;
 use crate::routing::{AtLeader, unreadable};
-use crate::unsettled::Unsettled;
 
 pub(crate) type Backlogs = Vec<(PartitionId, Backlog)>;
 

@@ -9,9 +9,9 @@ use laneway_replica::partition::Running;
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
-use super::dead_letters::delete_row;
+use super::delete_row;
 use crate::api::RequestError;
+use crate::lanes::Lanes;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError};
 

@@ -13,8 +13,8 @@ use laneway_raft::{NodeIntroduction, PeerView, Peers, run_blocking};
 use tokio::sync::watch;
 
 use super::Cluster;
+use crate::local_node::LocalNode;
 use crate::routing::Verb;
-use crate::standing::Standing;
 
 /// Between two looks at peers that have not answered.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -42,18 +42,18 @@ enum Chance {
 
 /// Runs once per start, until the node belongs to a cluster whose groups have a membership.
 pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
-    let standing = Arc::clone(&cluster.router.standing);
-    if standing.identity().cluster_id == 0 {
+    let local = Arc::clone(&cluster.router.local);
+    if local.identity().cluster_id == 0 {
         let Some((cluster_id, voters)) = wait_for_chance(&cluster, &peers).await else {
             // A peer has told it meanwhile.
             return;
         };
-        if let Err(error) = join(&standing, &peers, cluster_id, voters).await {
+        if let Err(error) = join(&local, &peers, cluster_id, voters).await {
             tracing::error!(%error, "the identity cannot be written: this node stays out of the cluster");
             return;
         }
     }
-    let identity = standing.identity();
+    let identity = local.identity();
     if identity.voters.is_empty() {
         return;
     }
@@ -79,7 +79,7 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
         .nodes()
         .filter_map(|peer| Some((peer, peers.view(peer)?)))
         .collect();
-    let standing = &cluster.router.standing;
+    let local = &cluster.router.local;
     let mut last_logged: Option<tokio::time::Instant> = None;
     let mut clocks_by: Option<tokio::time::Instant> = None;
     loop {
@@ -87,7 +87,7 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
             .iter()
             .map(|(peer, view)| (*peer, view.borrow().peer.clone()))
             .collect();
-        match chance(&standing.introduction(), &known) {
+        match chance(&local.introduction(), &known) {
             Chance::Join(cluster_id) => return Some((cluster_id, Vec::new())),
             Chance::Found(voters) => {
                 // The first stamps follow the clocks of all: one that is wrong must not be the first to lead.
@@ -114,7 +114,7 @@ async fn wait_for_chance(cluster: &Cluster, peers: &Peers) -> Option<(u64, Vec<u
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
-        if standing.identity().cluster_id != 0 {
+        if local.identity().cluster_id != 0 {
             return None;
         }
     }
@@ -162,14 +162,14 @@ fn chance(us: &NodeIntroduction, peers: &[(u16, Option<NodeIntroduction>)]) -> C
 }
 
 async fn join(
-    standing: &Arc<Standing>,
+    local: &Arc<LocalNode>,
     peers: &Peers,
     cluster_id: u64,
     voters: Vec<u64>,
 ) -> Result<(), String> {
-    let (standing, peers) = (Arc::clone(standing), peers.clone());
-    let vfs = Arc::clone(standing.vfs());
-    let joined = run_blocking(&*vfs, move || standing.join(&peers, cluster_id, voters)).await;
+    let (local, peers) = (Arc::clone(local), peers.clone());
+    let vfs = Arc::clone(local.vfs());
+    let joined = run_blocking(&*vfs, move || local.join(&peers, cluster_id, voters)).await;
     match joined {
         Ok(Ok(true)) => Ok(()),
         Ok(Ok(false)) => Err("this node belongs to another cluster".to_owned()),
@@ -213,7 +213,7 @@ impl Cluster {
         match u64::from_le_bytes(cluster_id) {
             0 => Err("0 is no cluster's id".to_owned()),
             cluster_id => {
-                join(&self.router.standing, peers, cluster_id, Vec::new()).await?;
+                join(&self.router.local, peers, cluster_id, Vec::new()).await?;
                 Ok(Vec::new())
             }
         }

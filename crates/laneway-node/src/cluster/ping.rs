@@ -1,4 +1,4 @@
-//! Which peers answer. A process that is frozen keeps its connections; only its silence tells.
+//! Pings the peers. A frozen process keeps its connections, so only missing responses reveal it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use laneway_storage::codec;
 use super::Cluster;
 use crate::routing::Verb;
 use crate::routing::hints::Led;
-use crate::routing::liveness::{Fitness, SILENT_AFTER};
+use crate::routing::liveness::{Health, SILENT_AFTER};
 
-/// Between two questions to a peer that answers.
-const ASK_EVERY: Duration = Duration::from_millis(300);
+/// The pause between two pings of a peer that responds.
+const PING_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The same to one that does not: its first answer is waited for.
-const TRY_EVERY: Duration = Duration::from_millis(50);
+/// The same for a peer that does not.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The same while a request waits for a leader hint.
-const TRIGGERED_EVERY: Duration = Duration::from_millis(20);
+const TRIGGERED_INTERVAL: Duration = Duration::from_millis(20);
 
 /// After this many unanswered pings in a row, about ten seconds, the peer's address is dialled again. A hung process keeps its
 /// connections, while its host name may lead to a replacement.
@@ -28,7 +28,7 @@ const UNANSWERED_MAX: u32 = 7;
 
 /// Pings a peer until the task is aborted.
 pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
-    let (trigger, mut led) = (cluster.router.pulses.ping_trigger(peer), Led::new());
+    let (trigger, mut led) = (cluster.router.liveness.ping_trigger(peer), Led::new());
     cluster.placement.mark_alive(peer);
     let clock = &cluster.replicas.clock;
     let mut unanswered = 0;
@@ -45,26 +45,26 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
             peers.reconnect(peer);
         }
         let Some(pong) = answered.ok().and_then(|answer| Pong::decode(&answer)) else {
-            tokio::time::sleep(TRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
         clock.heard(peer, pong.wall_us, asked);
-        cluster.router.pulses.heard(peer, pong.fitness);
+        cluster.router.liveness.heard(peer, pong.health);
         cluster.clock_guard.on_peer_time(pong.wall_us).await;
         cluster.placement.mark_alive(peer);
         cluster.router.record_hints(peer, &led, &pong.led);
         led = pong.led;
         cluster.fetch_layout(&peers, peer, pong.layout_revision).await;
-        tokio::time::sleep(TRIGGERED_EVERY).await;
-        let _ = tokio::time::timeout(ASK_EVERY - TRIGGERED_EVERY, trigger.notified()).await;
+        tokio::time::sleep(TRIGGERED_INTERVAL).await;
+        let _ = tokio::time::timeout(PING_INTERVAL - TRIGGERED_INTERVAL, trigger.notified()).await;
     }
 }
 
-/// The answer to a ping: `fitness u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
+/// The answer to a ping: `health u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pong {
-    fitness: Fitness,
-    /// What the machine believes.
+    health: Health,
+    /// The peer's own wall clock.
     wall_us: u64,
     layout_revision: u64,
     led: Led,
@@ -73,7 +73,7 @@ pub(crate) struct Pong {
 impl Cluster {
     pub(crate) async fn ping(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
         let pong = Pong {
-            fitness: self.fitness(),
+            health: self.health(),
             wall_us: self.replicas.clock.own_wall_us(),
             led: self.router.led_partitions(),
             layout_revision: self.router.known_layout.borrow().revision,
@@ -84,18 +84,18 @@ impl Cluster {
 
 impl Pong {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = vec![self.fitness as u8];
+        let mut bytes = vec![self.health as u8];
         bytes.extend_from_slice(&self.wall_us.to_le_bytes());
         bytes.extend(codec::encode(&(self.layout_revision, &self.led)));
         bytes.into()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (fitness, rest) = bytes.split_first()?;
+        let (health, rest) = bytes.split_first()?;
         let (wall_us, rest) = rest.split_first_chunk()?;
         let (layout_revision, led) = codec::decode(rest).ok()?;
         Some(Self {
-            fitness: Fitness::of(*fitness),
+            health: Health::of(*health),
             wall_us: u64::from_le_bytes(*wall_us),
             layout_revision,
             led,
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn pong_is_golden_and_cut_ones_are_refused() {
         let pong = Pong {
-            fitness: Fitness::Impaired,
+            health: Health::Impaired,
             wall_us: 0x0102_0304_0506_0708,
             layout_revision: 9,
             led: vec![(laneway_core::ids::PartitionId(3), 4)],
@@ -125,10 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn fitness_is_read_back_and_unknown_ones_are_impaired() {
-        for fitness in [Fitness::Whole, Fitness::Impaired, Fitness::Slow] {
-            assert_eq!(Fitness::of(fitness as u8), fitness);
+    fn health_is_read_back_and_unknown_values_are_impaired() {
+        for health in [Health::Healthy, Health::Impaired, Health::Slow] {
+            assert_eq!(Health::of(health as u8), health);
         }
-        assert_eq!(Fitness::of(3), Fitness::Impaired);
+        assert_eq!(Health::of(3), Health::Impaired);
     }
 }

@@ -9,10 +9,10 @@ use laneway_core::messages::{AdminAction, QueueAction};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::redrive::Task;
-use super::redrive_step::{DeadLetterStep, Step, Stepped};
-use super::{Error, Messages, REDRIVE_RATE_DEFAULT, RedriveCounts, ResourceId};
+use super::Task;
+use super::step::{DeadLetterStep, Step, Stepped};
 use crate::api::RequestError;
+use crate::messages::{Error, Messages, REDRIVE_RATE_DEFAULT, RedriveCounts, ResourceId};
 use crate::pacing::{self, POLL, Pass};
 use crate::routing::{AtLeader, Route};
 
@@ -20,7 +20,7 @@ const BATCHES_PER_SECOND: u32 = 10;
 
 /// What the redrives that this node coordinates wait for.
 #[derive(Debug, Default)]
-pub(super) struct Waits(Mutex<BTreeMap<ResourceId, Option<String>>>);
+pub(in crate::messages) struct Waits(Mutex<BTreeMap<ResourceId, Option<String>>>);
 
 impl Waits {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Option<String>>> {
@@ -30,7 +30,7 @@ impl Waits {
 
 /// Asks the catalog's leader what a redrive waits for. Needs feature level 3.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct WaitingFor(pub(super) ResourceId);
+pub(crate) struct WaitingFor(pub(in crate::messages) ResourceId);
 
 impl AtLeader<Messages> for WaitingFor {
     const WRITES: bool = false;
@@ -43,7 +43,7 @@ impl AtLeader<Messages> for WaitingFor {
 
 impl Messages {
     /// Runs until the task is aborted.
-    pub(super) async fn coordinate_redrives(self) {
+    pub(in crate::messages) async fn coordinate_redrives(self) {
         let unfinished = || {
             self.catalog(|catalog| {
                 let queues = catalog.redriving();

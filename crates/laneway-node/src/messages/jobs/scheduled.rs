@@ -11,11 +11,11 @@ use laneway_replica::partition::PartitionHandle;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::leader::Leader;
-use super::payloads::{MOVE_BYTES_MAX, Stored};
-use super::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
 use crate::api::RequestError;
 use crate::background::Next;
+use crate::messages::leader::Leader;
+use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
+use crate::messages::{Error, MessageId, Messages, Queue, QueueRef, WallTime};
 use crate::routing::{AtLeader, unreadable};
 
 /// Messages of one queue, and queues, that a round releases.
@@ -33,7 +33,10 @@ const SLEEP_MAX: Duration = Duration::from_secs(5);
 const SEARCHES_MAX: usize = 4;
 
 /// Releases and expires a partition's messages on time.
-pub(super) async fn round(replicas: &Replicas, partition: &PartitionHandle) -> Result<Next, RequestError> {
+pub(in crate::messages) async fn round(
+    replicas: &Replicas,
+    partition: &PartitionHandle,
+) -> Result<Next, RequestError> {
     let next = partition.next_message_due.subscribe();
     if next.borrow().is_none() {
         return Ok(Next::on_change(next));

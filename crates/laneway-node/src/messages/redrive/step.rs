@@ -16,13 +16,13 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use serde::{Deserialize, Serialize};
 
-use super::idempotency::hash64;
-use super::job::tenant_hash;
-use super::leader::{Apply, Leader};
-use super::payloads::{MOVE_BYTES_MAX, Stored};
-use super::redrive::Task;
-use super::{Error, Messages, Queue, RedriveCounts, WallTime};
+use super::Task;
 use crate::api::RequestError;
+use crate::messages::idempotency::hash64;
+use crate::messages::jobs::job::tenant_hash;
+use crate::messages::leader::{Apply, Leader};
+use crate::messages::payloads::{MOVE_BYTES_MAX, Stored};
+use crate::messages::{Error, Messages, Queue, RedriveCounts, WallTime};
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError, unreadable};
 
@@ -32,15 +32,15 @@ const RENEW_AHEAD_SECONDS: u64 = 10;
 /// Completes the held batch, or else holds and completes the next one.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Step {
-    pub(super) task: Task,
-    pub(super) messages_max: u32,
+    pub(in crate::messages) task: Task,
+    pub(in crate::messages) messages_max: u32,
 }
 
 /// A [`Step`] of a redrive that moves only dead letters and has an expiry policy.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct DeadLetterStep {
-    pub(super) step: Step,
-    pub(super) on_expired: OnExpired,
+    pub(in crate::messages) step: Step,
+    pub(in crate::messages) on_expired: OnExpired,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -245,7 +245,7 @@ impl Step {
                 }),
             )
             .await?;
-        super::spans::record(&owner.replicas, spans);
+        crate::messages::spans::record(&owner.replicas, spans);
         Ok(moved)
     }
 }

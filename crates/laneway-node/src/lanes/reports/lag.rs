@@ -13,9 +13,9 @@ use laneway_replica::position::At;
 use laneway_storage::payload::PayloadStore;
 use serde::{Deserialize, Serialize};
 
+use crate::api::unsettled::Unsettled;
 use crate::api::{GroupDepth, GroupInfo, GroupLane, RequestError};
 use crate::routing::{AtLeader, unreadable};
-use crate::unsettled::Unsettled;
 
 /// (Lane, group) rows that one partition lists. Totals cover all lanes.
 const ROWS_LISTED_MAX: usize = 10_000;
@@ -23,9 +23,9 @@ const ROWS_LISTED_MAX: usize = 10_000;
 /// Requests the groups of all queues or of one, optionally only those with one name.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct DescribeGroups {
-    pub(super) queue: Option<QueueId>,
-    pub(super) group: Option<Arc<str>>,
-    pub(super) with_lanes: bool,
+    pub(in crate::lanes) queue: Option<QueueId>,
+    pub(in crate::lanes) group: Option<Arc<str>>,
+    pub(in crate::lanes) with_lanes: bool,
 }
 
 /// The response. Groups without a lane in the partition are left out.
@@ -54,7 +54,7 @@ struct GroupLag {
 }
 
 impl GroupLags {
-    pub(super) fn add_to(mut self, infos: &mut BTreeMap<(QueueId, String), GroupInfo>) {
+    pub(in crate::lanes) fn add_to(mut self, infos: &mut BTreeMap<(QueueId, String), GroupInfo>) {
         for (key, info) in infos {
             info.now = info.now.max(self.now);
             let Some(&index) = self.by_name.get(key) else {
@@ -111,7 +111,7 @@ impl AtLeader for DescribeGroups {
 
 /// [`DescribeGroups`] with each group's [`Unsettled`] figures, from the same scan. Needs feature level 3.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DescribeUnsettled(pub(super) DescribeGroups);
+pub(crate) struct DescribeUnsettled(pub(in crate::lanes) DescribeGroups);
 
 impl AtLeader for DescribeUnsettled {
     const WRITES: bool = false;

@@ -13,8 +13,8 @@ use laneway_replica::partition::{LaneVisitor, Running};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
 use crate::api::{BusyLane, RequestError};
+use crate::lanes::Lanes;
 use crate::routing::{AtLeader, unreadable};
 
 impl Lanes {

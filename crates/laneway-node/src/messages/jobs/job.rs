@@ -9,16 +9,16 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout_at;
 
-use super::idempotency::hash64;
-use super::leader::Apply;
-use super::{Attribute, Error, Messages, NewMessage, Queue, QueuePatch, WallTime, validate};
 use crate::api::{ErrorClass, RequestError};
+use crate::messages::idempotency::hash64;
+use crate::messages::leader::Apply;
+use crate::messages::{Attribute, Error, Messages, NewMessage, Queue, QueuePatch, WallTime, validate};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
 
 /// The name of the attribute that holds a message's [`Header`]. No client can send it, and none is shown it.
-pub(super) const HEADER_NAME: &str = "\0";
+pub(in crate::messages) const HEADER_NAME: &str = "\0";
 
 /// The job controls of a message to send. All need feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -53,18 +53,18 @@ enum Tag {
 /// What a move or a peek needs to know of a stored message's job controls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(super) priority: u8,
+    pub(in crate::messages) priority: u8,
     /// Its hash is the seed of the message's id.
-    pub(super) unique_key: Option<String>,
+    pub(in crate::messages) unique_key: Option<String>,
     /// It may have replaced a message, whose id it then has.
-    pub(super) replaces: bool,
+    pub(in crate::messages) replaces: bool,
     /// Its tenant is a key of per-key limits.
-    pub(super) is_keyed: bool,
+    pub(in crate::messages) is_keyed: bool,
 }
 
 impl Header {
     /// `None` for a message without job controls.
-    pub(super) fn to_attribute(&self) -> Option<Attribute> {
+    pub(in crate::messages) fn to_attribute(&self) -> Option<Attribute> {
         let tags = [
             (self.priority > 0).then_some(Tag::Priority(self.priority)),
             self.unique_key.clone().map(Tag::UniqueKey),
@@ -79,7 +79,7 @@ impl Header {
         })
     }
 
-    pub(super) fn read(attributes: &[Attribute]) -> Self {
+    pub(in crate::messages) fn read(attributes: &[Attribute]) -> Self {
         let stored = attributes.last().filter(|last| last.name == HEADER_NAME);
         let tags: Option<Vec<Tag>> = stored.and_then(|stored| codec::decode(&stored.value).ok());
         let mut header = Self::default();
@@ -95,7 +95,7 @@ impl Header {
     }
 
     /// Reads the header and removes it, before a client sees the attributes.
-    pub(super) fn take(attributes: &mut Vec<Attribute>) -> Self {
+    pub(in crate::messages) fn take(attributes: &mut Vec<Attribute>) -> Self {
         let header = Self::read(attributes);
         attributes.pop_if(|last| last.name == HEADER_NAME);
         header
@@ -103,7 +103,7 @@ impl Header {
 }
 
 /// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
-pub(super) fn tenant_hash(tenant: &str) -> u64 {
+pub(in crate::messages) fn tenant_hash(tenant: &str) -> u64 {
     hash64(&(tenant, 0_u64))
 }
 
@@ -115,7 +115,12 @@ impl Messages {
         validate::message(queue, message, self.attribute_prefix())
     }
 
-    pub(super) fn check_controls(&self, queue: &Queue, message: &NewMessage, job: &Job) -> Result<(), Error> {
+    pub(in crate::messages) fn check_controls(
+        &self,
+        queue: &Queue,
+        message: &NewMessage,
+        job: &Job,
+    ) -> Result<(), Error> {
         validate::range("priority", u32::from(job.priority), 0..=PRIORITY_MAX.into())?;
         let ttl_seconds = job
             .ttl_ms
@@ -135,7 +140,7 @@ impl Messages {
         validate::text("uniqueKey", Some(&unique.key), validate::ID_CHARS_MAX)
     }
 
-    pub(super) fn check_due(&self, due: Due) -> Result<(), Error> {
+    pub(in crate::messages) fn check_due(&self, due: Due) -> Result<(), Error> {
         match due {
             Due::AfterSeconds(seconds) => validate::range("delay", seconds, 0..=DELAY_SECONDS_MAX),
             Due::At(time) if time > self.now().plus_seconds(DELAY_SECONDS_MAX.into()) => {
@@ -163,7 +168,7 @@ impl Messages {
     }
 
     /// [`Self::require_jobs`] for the errors of message queues, which have no code for a conflict.
-    pub(super) async fn check_level(&self, feature: &str) -> Result<(), Error> {
+    pub(in crate::messages) async fn check_level(&self, feature: &str) -> Result<(), Error> {
         self.require_jobs(feature)
             .await
             .map_err(|error| match error.class {
@@ -173,7 +178,7 @@ impl Messages {
     }
 
     /// Makes receives compare the priorities of all partitions. If this fails, the partitions' upkeep repeats it.
-    pub(super) async fn enable_priorities(&self, queue: QueueId) {
+    pub(in crate::messages) async fn enable_priorities(&self, queue: QueueId) {
         // Each change of the queue makes the sends that are under way start again.
         let dispatcher = self.dispatcher(queue);
         let turn = timeout_at(self.router.leader_deadline(), dispatcher.enabling.lock()).await;

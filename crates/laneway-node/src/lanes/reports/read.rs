@@ -11,10 +11,10 @@ use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
-use super::dead_letters::read_some;
-use super::resolve::resolve;
 use crate::api::{MessageGroup, MessageInfo, MessageStatus, QUEUE_MODE_GROUP, RequestError};
+use crate::lanes::Lanes;
+use crate::lanes::dead_letters::read_some;
+use crate::lanes::resolve::resolve;
 use crate::routing::AtLeader;
 
 impl Lanes {
@@ -76,7 +76,7 @@ impl AtLeader for FindMessage {
 }
 
 /// Describes the messages in `[from, to)` that are still retained.
-pub(super) async fn describe(
+pub(in crate::lanes) async fn describe(
     partition: &Arc<PartitionHandle>,
     lane: LaneId,
     from: Offset,
@@ -148,23 +148,23 @@ fn message_state(running: &Running, lane: LaneId, offset: Offset) -> Option<Mess
 }
 
 /// Converts a deadline in lease time to wall-clock time.
-pub(super) fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
+pub(in crate::lanes) fn as_wall(now: Stamps, deadline: LeaseTime) -> WallTime {
     WallTime(now.wall.0.saturating_add(deadline.0.saturating_sub(now.lease.0)))
 }
 
 /// The progress of all groups on one lane, from which the status of each of its messages follows.
-pub(super) struct LaneProgress {
+pub(in crate::lanes) struct LaneProgress {
     /// The lowest cursor of the named groups, or queue mode's cursor if there are none. `None` if no group has state on the
     /// lane.
     settled: Option<Offset>,
     /// The batches under a live lease.
-    pub(super) leased: Vec<Range<Offset>>,
+    pub(in crate::lanes) leased: Vec<Range<Offset>>,
     /// How many groups were examined, as a measure of the work done.
-    pub(super) groups: usize,
+    pub(in crate::lanes) groups: usize,
 }
 
 impl LaneProgress {
-    pub(super) fn of(running: &Running, lane: LaneId) -> Self {
+    pub(in crate::lanes) fn of(running: &Running, lane: LaneId) -> Self {
         let now = running.now().lease;
         let (mut named, mut queue_mode): (Option<Offset>, Option<Offset>) = (None, None);
         let mut progress = Self {
@@ -189,7 +189,7 @@ impl LaneProgress {
     }
 
     /// The status of the message at `offset`. A dead letter counts as such even if every group has moved past it.
-    pub(super) fn status(&self, running: &Running, lane: LaneId, offset: Offset) -> MessageStatus {
+    pub(in crate::lanes) fn status(&self, running: &Running, lane: LaneId, offset: Offset) -> MessageStatus {
         let mut dead_letters = running.machine.dead_letters_of_message(lane, offset);
         if dead_letters.next().is_some() {
             MessageStatus::DeadLetter

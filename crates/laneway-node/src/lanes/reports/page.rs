@@ -5,9 +5,9 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-use super::Lanes;
 use crate::api::RequestError;
 use crate::budget::{self, Grant};
+use crate::lanes::Lanes;
 
 /// What a [`Page`] lists.
 pub(crate) trait Row: Sized + Send + 'static {
@@ -31,7 +31,7 @@ pub(crate) fn candidates_for(limit: usize) -> usize {
 }
 
 /// The state of a page between two parts.
-pub(super) trait Reader<T>: Send {
+pub(in crate::lanes) trait Reader<T>: Send {
     /// Reads rows until they have about `bytes_max` bytes, and returns their size too. An error leaves the state as it was.
     fn read(&mut self, bytes_max: u64) -> BoxFuture<'_, Result<(Vec<T>, u64), RequestError>>;
 
@@ -84,7 +84,7 @@ impl<T> fmt::Debug for Page<T> {
 }
 
 /// Reserves memory for one part, and returns its size.
-pub(super) async fn reserve(bytes_max: u64) -> Result<(Grant, u64), RequestError> {
+pub(in crate::lanes) async fn reserve(bytes_max: u64) -> Result<(Grant, u64), RequestError> {
     let grant = budget::reserve_for_payloads().await?;
     let bytes = grant.bytes().min(bytes_max);
     Ok((grant, bytes))

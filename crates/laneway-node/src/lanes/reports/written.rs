@@ -12,8 +12,8 @@ use laneway_replica::partition::{Ask, LaneVisitor, PartitionHandle, Running};
 use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
-use super::Lanes;
 use crate::api::{LaneListing, LanePage, RequestError, WrittenLane, WrittenLanes};
+use crate::lanes::Lanes;
 use crate::routing::AtLeader;
 
 /// The most lanes that one partition returns for a request.

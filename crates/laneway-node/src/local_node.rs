@@ -1,4 +1,4 @@
-//! What this data directory is to the cluster: kept in the identity file, told to peers.
+//! This node's identity in the cluster. It is stored in the identity file, and sent to peers.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,21 +9,21 @@ use laneway_storage::vfs::Vfs;
 
 use crate::identity::{Identity, IdentityError, write_whole};
 
-/// The identity, which gets its cluster once.
+/// The identity, and the files beside it. Its cluster id is set once.
 #[derive(Debug)]
-pub(crate) struct Standing {
+pub(crate) struct LocalNode {
     identity: Mutex<Identity>,
     /// Serializes writes of the feature level.
     pinning: Mutex<()>,
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     fingerprint: u64,
-    /// Drawn at each start.
+    /// Random for each start.
     process: u64,
     has_data_aside: bool,
 }
 
-impl Standing {
+impl LocalNode {
     pub(crate) fn new(
         identity: Identity,
         vfs: Arc<dyn Vfs>,
@@ -42,7 +42,7 @@ impl Standing {
         }
     }
 
-    /// Where it is written.
+    /// The file system of the data directory.
     pub(crate) fn vfs(&self) -> &Arc<dyn Vfs> {
         &self.vfs
     }
@@ -75,7 +75,7 @@ impl Standing {
         bytes: &[u8],
         steps: failpoint::Steps,
     ) -> std::io::Result<()> {
-        // One at a time: two leaders may condemn the data at once.
+        // Two leaders may mark the data as corrupt at the same time.
         let _writing = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         write_whole(&*self.vfs, &self.dir, &self.dir.join(file), bytes, steps)
     }
@@ -86,8 +86,8 @@ impl Standing {
         crate::level_file::raise(&*self.vfs, &self.dir, level)
     }
 
-    /// Belongs to `cluster_id` from now on, durably; as its founder with these voters. False: it belongs to another.
-    /// Blocking.
+    /// Durably joins `cluster_id`. Only a founder gives `voters`. Returns false if the node belongs to
+    /// another cluster. Blocking.
     pub(crate) fn join(
         &self,
         peers: &Peers,

@@ -24,15 +24,15 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::ledger::{Ledger, Question, Status, Verdict, Wanted};
-use super::job_status::Wait;
-use super::leader::Leader;
-use super::lease::{GrantedLease, Lease};
-use super::{Error, ErrorCode, Messages, Queue, ReceivedMessage};
+use super::status::Wait;
 use crate::api::{ErrorClass, RequestError};
+use crate::messages::leader::Leader;
+use crate::messages::lease::{GrantedLease, Lease};
+use crate::messages::{Error, ErrorCode, Messages, Queue, ReceivedMessage};
 use crate::routing::{AtLeader, Route, RouteTable};
 
 /// The longest that one call waits for a limit. A long poll then calls again.
-pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
+pub(in crate::messages) const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Well below the 100 ms after which a higher priority must be noticed.
 const SURVEY_AGE_MAX: Duration = Duration::from_millis(25);
@@ -58,14 +58,14 @@ pub(crate) enum Outcome {
 }
 
 /// `None` if nothing was leased.
-pub(super) type Dispatched = (Option<Vec<ReceivedMessage>>, Outcome);
+pub(in crate::messages) type Dispatched = (Option<Vec<ReceivedMessage>>, Outcome);
 
 #[derive(Debug, Default)]
-pub(super) struct Dispatchers(Mutex<BTreeMap<QueueId, Arc<Dispatcher>>>);
+pub(in crate::messages) struct Dispatchers(Mutex<BTreeMap<QueueId, Arc<Dispatcher>>>);
 
 /// This node's state for one queue.
 #[derive(Debug)]
-pub(super) struct Dispatcher {
+pub(in crate::messages) struct Dispatcher {
     /// Held while a receive waits for its grant, so that receives get theirs in order and share surveys.
     turn: tokio::sync::Mutex<()>,
     /// The holder of the turn waits for a limit.
@@ -75,9 +75,9 @@ pub(super) struct Dispatcher {
     /// A receive has arrived or a grant has ended, which may have made room.
     poke: Notify,
     ledger: Mutex<Option<Ledger>>,
-    pub(super) waiting: Semaphore,
+    pub(in crate::messages) waiting: Semaphore,
     /// Held while the queue's first priority is recorded in the catalog.
-    pub(super) enabling: tokio::sync::Mutex<()>,
+    pub(in crate::messages) enabling: tokio::sync::Mutex<()>,
 }
 
 impl Dispatcher {
@@ -121,7 +121,7 @@ fn retry(message: impl std::fmt::Display) -> Error {
 }
 
 impl Messages {
-    pub(super) fn dispatcher(&self, queue: QueueId) -> Arc<Dispatcher> {
+    pub(in crate::messages) fn dispatcher(&self, queue: QueueId) -> Arc<Dispatcher> {
         let mut all = self.dispatchers.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.contains_key(&queue) {
             self.catalog(|catalog| all.retain(|id, _| catalog.queue(*id).is_some()));
@@ -139,7 +139,7 @@ impl Messages {
     }
 
     /// Leases through the queue's dispatcher, which waits up to `wait` while a limit is reached.
-    pub(super) async fn dispatch(
+    pub(in crate::messages) async fn dispatch(
         &self,
         queue: &Queue,
         lease: Lease,

@@ -29,9 +29,9 @@ const BYTES_PER_MS_MIN: u64 = 5_000;
 
 /// What is known of the disk.
 #[derive(Debug, Default)]
-pub(crate) struct DiskPace(AtomicBool);
+pub(crate) struct DiskLatency(AtomicBool);
 
-impl DiskPace {
+impl DiskLatency {
     /// Whether others should lead.
     pub(crate) fn is_slow(&self) -> bool {
         self.0.load(Ordering::Relaxed)
@@ -154,7 +154,7 @@ mod tests {
                 kind: 1,
                 body: vec![0; megabytes << 20].into(),
             };
-            let pace = DiskPace::default();
+            let pace = DiskLatency::default();
             let write = async {
                 tokio::time::sleep(PROBE_EVERY * 2).await;
                 wal.append(laneway_core::ids::PartitionId(0), vec![entry], Box::new(drop))

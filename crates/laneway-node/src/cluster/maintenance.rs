@@ -1,5 +1,5 @@
-//! What nodes do of their own accord: put new data of a node in the place of its old one, spread the lead over the nodes, give damaged
-//! data up.
+//! A node's periodic work on its groups: it replaces members that lost their data, balances leadership, and
+//! discards damaged data.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,87 +13,87 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::change::Change;
-use super::mend::Mender;
 use super::placement::Mover;
+use super::repair::Repair;
 use crate::identity::write_whole;
 use crate::routing::join::join_all;
-use crate::routing::liveness::Fitness;
+use crate::routing::liveness::Health;
 
-/// Between two rounds.
+/// The pause between two rounds.
 const ROUND: Duration = Duration::from_millis(300);
 
-/// A node gets the lead back when it has been there, and the lead has been here, for so long.
-const SPREAD_AFTER: Duration = Duration::from_secs(5);
+/// Leadership moves only after both the leader and its successor have been up this long.
+const REBALANCE_AFTER: Duration = Duration::from_secs(5);
 
-/// After a failed change of a group's members or lead.
+/// The pause after a failed change of members or leader.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// Longest wait for the lead to pass on when the node stops.
+/// The longest wait for a leadership transfer at shutdown.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(2);
 
-/// Between two looks at whether the others still run, while the lead passes on.
-const OTHERS_LOOK: Duration = Duration::from_millis(20);
+/// How often that transfer checks that the other nodes still run.
+const QUORUM_POLL: Duration = Duration::from_millis(20);
 
-/// What a node remembers of its groups and peers from round to round.
-struct Tender {
+/// What is kept between rounds.
+struct Maintenance {
     cluster: Arc<Cluster>,
     takeover: Duration,
-    /// Since when which data runs as each node.
+    /// The Raft id of each responding peer, and since when it has responded.
     seen: HashMap<u16, (u64, Instant)>,
     /// Since when this node leads each group.
     led: HashMap<PartitionId, Instant>,
     not_before: HashMap<PartitionId, Instant>,
     vfs: Arc<dyn Vfs>,
-    /// Fewest voters of any group, as last noted on disk.
-    voters_noted: Option<usize>,
+    /// The smallest voter count of any group, as last saved.
+    saved_voter_count: Option<usize>,
 }
 
 /// Runs until the task is aborted.
-pub(crate) async fn tend(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn Vfs>) {
-    let mut tender = Tender {
+pub(crate) async fn run(cluster: Arc<Cluster>, takeover: Duration, vfs: Arc<dyn Vfs>) {
+    let mut maintenance = Maintenance {
         cluster,
         takeover,
         seen: HashMap::new(),
         led: HashMap::new(),
         not_before: HashMap::new(),
         vfs,
-        voters_noted: None,
+        saved_voter_count: None,
     };
-    let mut mender = Mender::default();
+    let mut repair = Repair::default();
     let mut mover = Mover::default();
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        tender.look_at_peers();
-        tender.note_voters().await;
-        mender.look(&tender.cluster).await;
-        let layout = tender.cluster.router.refresh_layout().layout;
+        maintenance.observe_peers();
+        maintenance.save_voter_count().await;
+        repair.check(&maintenance.cluster).await;
+        let layout = maintenance.cluster.router.refresh_layout().layout;
         if let Some(layout) = &layout {
-            mover.round(&tender.cluster, layout, &tender.seen).await;
+            mover.round(&maintenance.cluster, layout, &maintenance.seen).await;
         }
-        let groups: Vec<PartitionId> = tender.cluster.router.group_ids().collect();
-        let fitness = tender.cluster.fitness();
+        let groups: Vec<PartitionId> = maintenance.cluster.router.group_ids().collect();
+        let health = maintenance.cluster.health();
         for id in groups {
             if layout.is_none()
                 && id != PartitionId::CATALOG
-                && let Err(error) = tender.cluster.replicas.open_empty(id).await
+                && let Err(error) = maintenance.cluster.replicas.open_empty(id).await
             {
                 tracing::debug!(partition = %id, %error, "cannot open a replica yet");
             }
-            tender.tend_group(id, fitness).await;
+            maintenance.maintain_group(id, health).await;
         }
     }
 }
 
-impl Tender {
-    fn look_at_peers(&mut self) {
+impl Maintenance {
+    fn observe_peers(&mut self) {
         let Some(peers) = &self.cluster.router.peers else {
             return;
         };
         for peer in peers.nodes() {
-            // A process that was frozen kept its connections, but not up with the others.
-            let answers = self.cluster.router.pulses.answers(peer);
+            // A frozen process keeps its connections, but falls behind.
+            let answers = self.cluster.router.liveness.answers(peer);
             match self.cluster.router.raft_id_of(peer).filter(|_| answers) {
                 None => drop(self.seen.remove(&peer)),
                 Some(raft_id) => {
@@ -106,8 +106,8 @@ impl Tender {
         }
     }
 
-    async fn note_voters(&mut self) {
-        let us = self.cluster.router.standing.identity().raft_id();
+    async fn save_voter_count(&mut self) {
+        let us = self.cluster.router.local.identity().raft_id();
         let members = self
             .cluster
             .hosted_groups()
@@ -131,20 +131,20 @@ impl Tender {
             }
         };
         let fewest = members.iter().map(votes_in).min().unwrap_or(0);
-        if self.voters_noted == Some(fewest) {
+        if self.saved_voter_count == Some(fewest) {
             return;
         }
         let (cluster, vfs) = (self.cluster.clone(), Arc::clone(&self.vfs));
         let noting = Arc::clone(&vfs);
-        let noted = run_blocking(&*vfs, move || cluster.note_voters(&*noting, fewest)).await;
+        let noted = run_blocking(&*vfs, move || cluster.save_voter_count(&*noting, fewest)).await;
         match noted.map_err(std::io::Error::other).and_then(|noted| noted) {
-            Ok(()) => self.voters_noted = Some(fewest),
+            Ok(()) => self.saved_voter_count = Some(fewest),
             // A full disk: it is tried again in the next round.
             Err(error) => tracing::debug!(%error, "cannot save the voter count"),
         }
     }
 
-    async fn tend_group(&mut self, id: PartitionId, fitness: Fitness) {
+    async fn maintain_group(&mut self, id: PartitionId, health: Health) {
         let group = self.cluster.replicas.group(id);
         let serves =
             |group: &Group| group.leadership().is_self && self.cluster.router.why_unavailable(id).is_none();
@@ -160,10 +160,10 @@ impl Tender {
             Some(_) => Ok(()),
             None => self.replace(id, &group).await,
         };
-        if outcome.is_ok() && fitness != Fitness::Whole {
-            outcome = self.give_away(id, &group, fitness).await;
+        if outcome.is_ok() && health != Health::Healthy {
+            outcome = self.transfer_to_healthier(id, &group, health).await;
         } else if outcome.is_ok() {
-            outcome = self.spread(id, &group).await;
+            outcome = self.rebalance(id, &group).await;
         }
         if let Err(why) = outcome {
             tracing::info!(partition = %id, why, "membership or leadership change failed, will retry");
@@ -171,13 +171,13 @@ impl Tender {
         }
     }
 
-    /// New data of a member's node: first it learns, then it votes in the place of the old one. A change that was cut short
-    /// is finished before that.
+    /// Replaces a voter whose node has a new data directory: first as a learner, then as a voter. An
+    /// interrupted change is finished first.
     async fn replace(&self, id: PartitionId, group: &Group) -> Result<(), String> {
         let members = group.members();
         if members.joint {
             return match group.finish_change().await {
-                // In progress: somebody is about it.
+                // Another task is already finishing it.
                 Ok(_) | Err(ChangeError::InProgress) => Ok(()),
                 Err(error) => Err(error.to_string()),
             };
@@ -218,17 +218,17 @@ impl Tender {
         Ok(())
     }
 
-    fn is_whole(&self, voter: u64) -> bool {
-        self.cluster.router.pulses.fitness(node_number(voter)) == Some(Fitness::Whole)
+    fn is_healthy(&self, voter: u64) -> bool {
+        self.cluster.router.liveness.health(node_number(voter)) == Some(Health::Healthy)
             && self.cluster.may_lead(node_number(voter))
     }
 
-    /// Another node leads, if there is one that can do better.
-    async fn give_away(&self, id: PartitionId, group: &Group, why: Fitness) -> Result<(), String> {
+    /// Transfers leadership to a healthy voter, if there is one.
+    async fn transfer_to_healthier(&self, id: PartitionId, group: &Group, why: Health) -> Result<(), String> {
         let mut voters = group.members().voters;
-        voters.retain(|voter| self.is_whole(*voter));
-        // Votes are synced before they count: of voters with slow disks nobody is elected, while the one who leads goes on.
-        let too_few = why == Fitness::Slow && voters.len() * 2 <= group.members().voters.len();
+        voters.retain(|voter| self.is_healthy(*voter));
+        // Votes are synced to disk, so a majority of slow disks could not elect a successor.
+        let too_few = why == Health::Slow && voters.len() * 2 <= group.members().voters.len();
         if voters.is_empty() || too_few {
             return Ok(());
         }
@@ -241,12 +241,12 @@ impl Tender {
         change.hand_over(&voters).await.map_err(|error| error.message)
     }
 
-    /// The groups' leads go round the voters in the order of their numbers, unless the layout assigns them.
-    async fn spread(&self, id: PartitionId, group: &Group) -> Result<(), String> {
+    /// Assigns leaders round-robin by node number, unless the layout assigns them.
+    async fn rebalance(&self, id: PartitionId, group: &Group) -> Result<(), String> {
         let long_led = self
             .led
             .get(&id)
-            .is_some_and(|since| since.elapsed() >= SPREAD_AFTER);
+            .is_some_and(|since| since.elapsed() >= REBALANCE_AFTER);
         if !long_led {
             return Ok(());
         }
@@ -272,16 +272,16 @@ impl Tender {
         let Some(wanted) = wanted else {
             return Ok(());
         };
-        let long_there = self
+        let is_stable = self
             .seen
             .get(&node_number(*wanted))
-            .is_some_and(|(now, since)| now == wanted && since.elapsed() >= SPREAD_AFTER);
+            .is_some_and(|(now, since)| now == wanted && since.elapsed() >= REBALANCE_AFTER);
         let change = Change {
             cluster: &self.cluster,
             id,
             group,
         };
-        if !long_there || !self.is_whole(*wanted) || members.joint || !change.is_caught_up(*wanted) {
+        if !is_stable || !self.is_healthy(*wanted) || members.joint || !change.is_caught_up(*wanted) {
             return Ok(());
         }
         tracing::info!(partition = %id, to = node_number(*wanted), "rebalancing leadership");
@@ -293,9 +293,9 @@ impl Tender {
 }
 
 impl Cluster {
-    /// Notes for the next start how many voters each group has at least, if this node is one of them: whether damaged data
-    /// can come from the others. Blocking.
-    fn note_voters(&self, vfs: &dyn Vfs, voters: usize) -> std::io::Result<()> {
+    /// Saves the smallest voter count, which tells the next start whether peers can replace damaged data.
+    /// Blocking.
+    fn save_voter_count(&self, vfs: &dyn Vfs, voters: usize) -> std::io::Result<()> {
         let file = self.replicas.data_dir.join(super::VOTERS_FILE);
         let text = format!("{voters}\n");
         write_whole(
@@ -307,31 +307,30 @@ impl Cluster {
         )
     }
 
-    /// How requests that come here are served: with a low disk pushes are refused, with damaged files whatever needs them, and with a
-    /// slow disk all of them late. A node that its peers cannot reach gets none of their requests.
-    pub(crate) fn fitness(&self) -> Fitness {
+    /// The health that this node reports to its peers.
+    pub(crate) fn health(&self) -> Health {
         if self.replicas.damaged_files().next().is_some()
             || self.replicas.has_unreadable_payloads()
             || self.replicas.disk.is_low()
             || self.is_unreachable()
         {
-            Fitness::Impaired
-        } else if self.disk_pace.is_slow() {
-            Fitness::Slow
+            Health::Impaired
+        } else if self.disk_latency.is_slow() {
+            Health::Slow
         } else {
-            Fitness::Whole
+            Health::Healthy
         }
     }
 
     /// Whether this node reaches peers and none reaches it, as after `replace-node` gave its number to another address.
     fn is_unreachable(&self) -> bool {
         self.router.peers.as_ref().is_some_and(|peers| {
-            !peers.has_callers() && peers.nodes().any(|peer| self.router.pulses.answers(peer))
+            !peers.has_callers() && peers.nodes().any(|peer| self.router.liveness.answers(peer))
         })
     }
 
-    /// Hands the lead of every group to another node that is there, so that nobody has to notice that this one stops. Returns
-    /// within seconds, whatever comes of it; at once when too few others run for any of them to lead.
+    /// Transfers the leadership of every group before a shutdown. Returns within seconds, and at once if the
+    /// other nodes have no quorum.
     pub(crate) async fn hand_over(&self) {
         let handing = self.router.group_ids().filter_map(|id| {
             let group = self
@@ -351,10 +350,10 @@ impl Cluster {
             group: &group,
         };
         let handing = tokio::time::timeout(HAND_OVER_WAIT, change.hand_over(&voters));
-        // Looked at first, and on and on: they may be stopping, too.
+        // The others may be stopping too.
         let others_are_gone = async {
             while self.others_can_lead(&voters) {
-                tokio::time::sleep(OTHERS_LOOK).await;
+                tokio::time::sleep(QUORUM_POLL).await;
             }
         };
         tokio::select! {
@@ -377,9 +376,9 @@ impl Cluster {
         }
     }
 
-    /// Whether the voters but this one would be a quorum, as far as it is connected to them.
+    /// Whether the other connected voters are a quorum.
     fn others_can_lead(&self, voters: &BTreeSet<u64>) -> bool {
-        let us = self.router.standing.identity().raft_id();
+        let us = self.router.local.identity().raft_id();
         let others = voters
             .iter()
             .filter(|id| **id != us && self.router.raft_id_of(node_number(**id)) == Some(**id));
