@@ -1,5 +1,7 @@
 //! Reading and writing JSON bodies. A parse error names the path of the bad value.
 
+use std::collections::BTreeMap;
+
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
@@ -8,6 +10,7 @@ use laneway_wire::input::{NOT_SUPPORTED, with_item_limit};
 use laneway_wire::limits::ITEMS_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::error::Category;
+use serde_json::value::RawValue;
 
 use crate::error::ApiError;
 
@@ -55,6 +58,20 @@ pub(crate) fn or_empty_object(mut body: Bytes) -> Bytes {
 /// Reads a body, which is an object.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, ApiError> {
     parse_limited(body, ITEMS_MAX, ApiError::too_many_items)
+}
+
+/// Parses settings. Release 0.3 let these fields be repeated and took the last value, so that still works.
+pub(crate) fn parse_settings<T>(body: &[u8], parse: fn(&[u8]) -> Result<T, ApiError>) -> Result<T, ApiError> {
+    const REPEATABLE: [&str; 4] = ["onExhausted", "limits", "deadLetterOnExpiry", "encryptionEnabled"];
+    parse(body).or_else(|error| {
+        let message = error.failure().message;
+        let is_repeated = |name: &&str| message.contains(&format!("duplicate field `{name}`"));
+        if !REPEATABLE.iter().any(is_repeated) {
+            return Err(error);
+        }
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| error)?;
+        parse(&serde_json::to_vec(&fields).expect("plain data is written to memory"))
+    })
 }
 
 /// As [`parse`], but fails with `too_many` as soon as the lists of the body exceed `items_max` items.

@@ -121,7 +121,10 @@ pub(super) async fn read<T: DeserializeOwned>(
             "this route takes its options in a JSON body, not in the query; nothing was done",
         ));
     }
-    Ok((queue?, json::parse(&received.bytes)?))
+    Ok((
+        queue?,
+        json::parse_settings(&received.bytes, |body| json::parse(body))?,
+    ))
 }
 
 pub(super) fn within<T: TryFrom<i64> + PartialOrd + Display>(

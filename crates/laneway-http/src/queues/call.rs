@@ -71,7 +71,7 @@ impl Call {
     }
 
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
-        parse(&self.body.bytes)
+        json::parse_settings(&self.body.bytes, parse)
     }
 
     /// The queue in the path, if the caller may use it.

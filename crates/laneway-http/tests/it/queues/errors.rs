@@ -175,3 +175,17 @@ async fn any_node_serves_until_the_quorum_is_lost() {
         "no_leader",
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_limits_take_the_last_value_as_in_release_0_3() {
+    let (broker, _) = start_with(tempfile::tempdir().unwrap(), NodeSettings::default()).await;
+    let body = r#"{"name":"q","limits":{"maxInFlight":1},"limits":{"maxInFlight":2}}"#;
+    let queue = broker
+        .request("POST", "/v1/queues", body)
+        .await
+        .expect(201)
+        .json();
+    assert_eq!(queue["limits"]["maxInFlight"], 2);
+    let body = r#"{"name":"q","name":"r"}"#;
+    broker.request("POST", "/v1/queues", body).await.expect(400);
+}
