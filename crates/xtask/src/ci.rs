@@ -52,6 +52,11 @@ const STEPS: &[Step] = &[
         Xtask("sim 12 --seed 1 --seconds 20 --overlap --skip-regressions"),
     ),
     Step::new(
+        "topics",
+        Background,
+        Xtask("sim 6 --seed 1 --seconds 20 --topics --skip-regressions"),
+    ),
+    Step::new(
         "determinism",
         Background,
         Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),
