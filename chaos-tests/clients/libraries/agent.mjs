@@ -39,6 +39,7 @@ async function handle({ id, attempt, signal, data }) {
     print({ event: 'cancelled', lane, n });
     throw error;
   }
+  if (data.do === 'crash') process.exit(3);
   if (data.do === 'fail') throw new Error('poison');
   if (data.do === 'deadLetter') throw new DeadLetter('rejected');
   if (data.do === 'retryOnce' && !retried.has(id)) {
@@ -53,7 +54,8 @@ try {
     await Promise.all(Array.from({ length: job.lanes }, (_, index) => produce(`l${index}`)));
   } else {
     const group = job.kind === 'lane' ? { group: job.group } : {};
-    await queue.work(handle, { ...group, concurrency: job.concurrency, leaseSeconds: job.leaseSeconds });
+    const { concurrency, prefetch, leaseSeconds } = job;
+    await queue.work(handle, { ...group, concurrency, prefetch, leaseSeconds });
   }
 } catch (error) {
   if (!(error instanceof LanewayError)) throw error;

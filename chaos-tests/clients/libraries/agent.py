@@ -27,6 +27,8 @@ def report_on(event: str, message: laneway.Message, **fields: object) -> None:
 
 def finish(message: laneway.Message) -> None:
     action, key = message.data.get("do"), (message.data["lane"], message.data["n"])
+    if action == "crash":
+        os._exit(3)
     if action == "fail":
         raise RuntimeError("poison")
     if action == "deadLetter":
@@ -51,6 +53,7 @@ def send_options(lane: str) -> dict[str, Any]:
 
 def work_options() -> dict[str, Any]:
     options = {"concurrency": job["concurrency"], "lease_seconds": job["leaseSeconds"]}
+    options["prefetch"] = job.get("prefetch")
     return {**options, "group": job["group"]} if is_lane_queue else options
 
 

@@ -28,6 +28,7 @@ struct Task {
     pause_ms: u64,
     group: Option<String>,
     concurrency: Option<usize>,
+    prefetch: Option<usize>,
     lease_seconds: Option<u64>,
 }
 
@@ -70,6 +71,9 @@ async fn run() -> Result<(), LanewayError> {
     let mut worker = queue.worker().concurrency(task.concurrency.unwrap_or(1));
     if let Some(group) = task.group.as_deref().filter(|_| task.kind == "lane") {
         worker = worker.group(group);
+    }
+    if let Some(messages) = task.prefetch {
+        worker = worker.prefetch(messages);
     }
     worker
         .lease(Duration::from_secs(task.lease_seconds.unwrap_or(30)))
@@ -129,6 +133,7 @@ async fn handle(message: Message) -> Result<(), Failure> {
         std::mem::forget(sleeping);
     }
     match payload.action.as_deref() {
+        Some("crash") => std::process::exit(3),
         Some("fail") => Err("poison".into()),
         Some("deadLetter") => Err(Failure::DeadLetter("rejected".to_owned())),
         Some("retryOnce") if is_first() => Err(Failure::RetryAfter(Duration::from_secs(1))),

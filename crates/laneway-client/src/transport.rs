@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER};
+use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER};
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
@@ -35,6 +35,8 @@ pub struct Client {
     answer_wait: Duration,
     /// Set if listings may be partial.
     pub(crate) missing: Option<MissingPartitions>,
+    /// Set for the receives of a worker.
+    pub(crate) wants_hints: bool,
 }
 
 /// Leaves out the token.
@@ -72,6 +74,7 @@ impl Client {
             project: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
             missing: None,
+            wants_hints: false,
         })
     }
 
@@ -223,6 +226,9 @@ impl Client {
         let mut request = self.with_credentials(self.http.request(method, format!("{}{path}", self.base)));
         if requires_complete {
             request = request.header(REQUIRE_COMPLETE_HEADER, "1");
+        }
+        if self.wants_hints {
+            request = request.header(WANT_HINTS_HEADER, "1");
         }
         request = request.timeout(self.answer_wait + extra);
         if let Some(id) = &self.request_id {

@@ -19,6 +19,7 @@ pub use message::{Failure, Message};
 pub use transaction::Transaction;
 
 const CONCURRENCY_MAX: usize = 10_000;
+const PREFETCH_MAX: usize = 10_000;
 
 /// The longest visibility timeout, and the longest delay of a retry.
 const SECONDS_MAX: u32 = 12 * 3600;
@@ -33,6 +34,7 @@ pub struct Worker {
     group: Option<String>,
     start: Start,
     concurrency: usize,
+    prefetch: Option<usize>,
     lease_seconds: u32,
     shutdown_timeout: Duration,
 }
@@ -45,6 +47,7 @@ impl Queue {
             group: None,
             start: Start::All,
             concurrency: 1,
+            prefetch: None,
             lease_seconds: 30,
             shutdown_timeout: Duration::from_secs(25),
         }
@@ -67,6 +70,13 @@ impl Worker {
     /// Sets how many handlers run at once, from 1 to 10,000. The default is 1.
     pub fn concurrency(mut self, handlers: usize) -> Self {
         self.concurrency = handlers;
+        self
+    }
+
+    /// Sets how many messages the worker receives beyond its concurrency, from 0 to 10,000. The broker counts them as
+    /// running. By default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+    pub fn prefetch(mut self, messages: usize) -> Self {
+        self.prefetch = Some(messages);
         self
     }
 
@@ -117,6 +127,8 @@ impl Worker {
     fn validate(&self) -> Result<(), LanewayError> {
         let problem = if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
             "concurrency must be between 1 and 10,000"
+        } else if self.prefetch.is_some_and(|messages| messages > PREFETCH_MAX) {
+            "prefetch must be at most 10,000"
         } else if !(1..=SECONDS_MAX).contains(&self.lease_seconds) {
             "the lease must be between 1 s and 12 h"
         } else if self.queue.kind == Kind::Message && self.group.is_some() {

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use self::body::{BodyReader, Received};
 use self::counts::Counts;
 use self::failure_log::FailureLog;
+use self::hints::LaneHints;
 use self::shedding::Shedder;
 use crate::error::ApiError;
 use crate::options::{HttpOptions, HttpSettings};
@@ -24,6 +25,7 @@ use crate::options::{HttpOptions, HttpSettings};
 pub(crate) mod body;
 pub(crate) mod counts;
 mod failure_log;
+mod hints;
 mod shedding;
 
 /// Marks a request of this machine that came to another address of it than a loopback one.
@@ -64,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) responses: ResponseBudget,
     pub(crate) counts: Counts,
     pub(crate) failures: FailureLog,
+    hints: LaneHints,
     closing: watch::Receiver<bool>,
 }
 
@@ -88,6 +91,7 @@ impl Gateway {
             Arc::new(Shared {
                 bodies: BodyReader::new(&options, node.memory()),
                 sends: Shedder::new(Instant::now()),
+                hints: LaneHints::default(),
                 responses: settings
                     .shared_responses
                     .clone()

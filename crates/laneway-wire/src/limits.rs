@@ -18,6 +18,9 @@ pub const PROJECT_HEADER: &str = "laneway-project";
 /// Request header that asks for [`POSITION_HEADER`]; its only value is `1`.
 pub const WANT_POSITION_HEADER: &str = "x-laneway-want-position";
 
+/// With this header, a pop or receive that returns messages also returns `hints`.
+pub const WANT_HINTS_HEADER: &str = "x-laneway-want-hints";
+
 /// Response header with the entries of the log that the answer rests on: `partition/term/index`, separated by commas.
 pub const POSITION_HEADER: &str = "x-laneway-position";
 

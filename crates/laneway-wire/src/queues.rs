@@ -58,7 +58,7 @@ pub use jobs::{
 pub use limits::{JobCounts, KeyLimits, PriorityCounts, QueueLimits};
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
-    ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult,
+    ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult, WorkerHints,
 };
 pub use queue::{
     Backoff, DedupScope, OnExhausted, PurgeResponse, QueueCounts, QueueInfo, QueueInfoPage, QueueSettings,

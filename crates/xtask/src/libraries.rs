@@ -1,6 +1,7 @@
 //! Laneway's own client libraries: one list of scenarios for every language, and each package's checks.
 
 mod cluster;
+mod controls;
 mod faults;
 mod handlers;
 mod packages;
@@ -24,6 +25,11 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("slow-handler", EachQueue(handlers::slow_handler)),
     ("lost-lease", EachQueue(handlers::lost_lease)),
     ("revoked-key", EachQueue(handlers::revoked_key)),
+    ("crash", EachQueue(controls::crash)),
+    ("rate", EachQueue(controls::rate)),
+    ("priority", EachQueue(controls::priority)),
+    ("max-in-flight", EachQueue(controls::max_in_flight)),
+    ("hoarding", EachQueue(controls::hoarding)),
     ("kills", WholeCluster(faults::kills)),
     ("hung-node", WholeCluster(faults::hung_node)),
     ("split", WholeCluster(faults::split)),

@@ -137,6 +137,9 @@ class Queue:
         if kind == "lane":
             self.api = client.lane_queue(name)
             self.api.create(retry_limit=attempts - 1, dedup_window=0)
+        elif attempts is None:
+            self.api = client.message_queue(name)
+            self.api.create(fifo=kind == "fifo")
         else:
             self.api = client.message_queue(name)
             self.api.create(fifo=kind == "fifo", dead_letter_queue=f"{name}-dead", max_receives=attempts)

@@ -68,7 +68,7 @@ def test_deep_lanes_run_in_parallel_up_to_the_concurrency(client, kind, name):
 
 
 def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, proxied, name):
-    queue, done = Queue(proxied, "standard", name), []
+    queue, done = Queue(proxied, "standard", name, attempts=None), []
     queue.fill(range(300))
 
     def receives():
@@ -76,13 +76,21 @@ def test_slow_handlers_prefetch_nothing_and_quick_ones_ack_with_receives(proxy, 
 
     with queue.working(lambda message: done.append(time.sleep(1)), concurrency=2):
         wait_until(lambda: len(done) >= 4)
-    assert max(receive["maxMessages"] for receive in receives()) == 2
+    assert max(receive["maxMessages"] for receive in receives()) <= 2
     assert len(queue.take(300 - len(done))) == 300 - len(done)
     assert max(len(receive.get("ack", [])) for receive in receives()) > 2
 
 
+def test_nothing_is_prefetched_from_a_broker_without_hints(proxy, proxied, name):
+    queue = Queue(proxied, "standard", name, attempts=None)
+    queue.fill(range(30))
+    proxy.respond = lambda request: forward(request.url, request.method, request.path, request.body)
+    queue.take(30)
+    assert {each.json["maxMessages"] for each in proxy.requests if each.path.endswith("/receive")} == {1}
+
+
 def test_prefetched_messages_go_to_other_workers_when_a_handler_turns_slow(client, name):
-    queue, seen, gate = Queue(client, "standard", name, attempts=1), [], threading.Event()
+    queue, seen, gate = Queue(client, "standard", name, attempts=None), [], threading.Event()
     queue.fill(range(100))
 
     def handle(message):

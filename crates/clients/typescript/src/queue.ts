@@ -16,11 +16,16 @@ const PAGE_SIZE = 100;
 const TASK_POLL_MS = 100;
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
 /** @internal */
-export const WORK_OPTIONS = ['concurrency', 'leaseSeconds', 'shutdownTimeoutMs'] as const;
+export const WORK_OPTIONS = ['concurrency', 'prefetch', 'leaseSeconds', 'shutdownTimeoutMs'] as const;
 
 export interface WorkOptions {
   /** How many handlers run at once. The default is 1. */
   concurrency?: number;
+  /**
+   * How many messages the worker receives beyond its concurrency. The broker counts them as running. By default the number
+   * adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+   */
+  prefetch?: number;
   /** How long the messages of a worker that has died stay with it. The worker renews leases by itself. The default is 30. */
   leaseSeconds?: number;
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
@@ -87,10 +92,13 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
     if (types.isGeneratorFunction(handler)) throw invalid('the handler must not be a generator, which would never run');
     const { transport, warn, workers } = this.#context;
     const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
+    const prefetch =
+      options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
     const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
     const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
     const source = this.source(leaseSeconds, options);
-    const worker = new QueueWorker(transport, source, handler as Handler, { concurrency, shutdownTimeoutMs, warn });
+    const settings = { concurrency, prefetch, shutdownTimeoutMs, warn };
+    const worker = new QueueWorker(transport, source, handler as Handler, settings);
     let running: Promise<void> | undefined;
     return {
       run: () => {

@@ -1464,6 +1464,7 @@ export interface components {
     };
     ReceiveResponse: {
       acks?: components['schemas']['SettleResult'][];
+      hints?: components['schemas']['WorkerHints'] | null;
       messages: components['schemas']['ReceivedMessage'][];
     };
     ReceivedMessage: {
@@ -2378,6 +2379,10 @@ export interface components {
       parkedPops: number;
       rssBytes: number;
       workerId: number;
+    };
+    WorkerHints: {
+      mayPrefetch: boolean;
+      needsBackoff: boolean;
     };
     WorkerMetrics: {
       bucketMinutes: number;
@@ -4257,6 +4262,7 @@ export type VisibilityChange = components['schemas']['VisibilityChange'];
 export type VisibilityRequest = components['schemas']['VisibilityRequest'];
 export type WaitingFor = components['schemas']['WaitingFor'];
 export type WorkerFigures = components['schemas']['WorkerFigures'];
+export type WorkerHints = components['schemas']['WorkerHints'];
 export type WorkerMetrics = components['schemas']['WorkerMetrics'];
 export type WorkerPoint = components['schemas']['WorkerPoint'];
 export type WorkerSummary = components['schemas']['WorkerSummary'];

@@ -11,7 +11,7 @@ import { type Transport, backoffMs } from './transport.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
-import { type Batch, type Ending, type Source, toBatches } from './worker/source.js';
+import { type Batch, type Ending, type Received, type Source, toBatches } from './worker/source.js';
 
 const LONG_POLL_MS = 10_000;
 const RECEIVES_MAX = 4;
@@ -39,6 +39,7 @@ export interface Worker {
 
 export interface WorkerSettings {
   readonly concurrency: number;
+  readonly prefetch: number | undefined;
   readonly shutdownTimeoutMs: number;
   readonly warn: (text: string) => void;
 }
@@ -60,6 +61,9 @@ export class QueueWorker<R> implements Worker {
   readonly #requested: number[] = [];
   #lastReceive: 'full' | 'short' | 'empty' = 'short';
   #poll: AbortController | undefined;
+  /** Counts the calls of the handler that have ended. */
+  #handled = 0;
+  #stallTimer: NodeJS.Timeout | undefined;
   #receiveFailures = 0;
   #receiveAt = 0;
   #turnAt = 0;
@@ -76,7 +80,7 @@ export class QueueWorker<R> implements Worker {
     this.#source = source;
     this.#handler = handler;
     this.#settings = settings;
-    this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax);
+    this.#prefetch = new Prefetch(settings.concurrency, source.receiveMax, settings.prefetch);
     const lost = (batch: Batch<R>): void => this.#cancel(batch, 'lease_lost', 'the lease has ended');
     const failed = (error: unknown): boolean => this.#noteError(error);
     this.#leases = new Leases(transport, source, { lost, failed });
@@ -97,6 +101,7 @@ export class QueueWorker<R> implements Worker {
     });
     this.#finish = undefined;
     clearInterval(timer);
+    clearTimeout(this.#stallTimer);
     this.#settler.close();
     if (this.#fatal) throw this.#fatal;
   }
@@ -165,18 +170,19 @@ export class QueueWorker<R> implements Worker {
     const requestedAt = performance.now();
     this.#requested.push(limit);
     try {
-      const { deliveries, bytes, verdicts } = await this.#source.receive({
+      const received = await this.#source.receive({
         limit,
         acks,
         waitMs: poll ? LONG_POLL_MS : 0,
         signal: poll?.signal,
       });
+      const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
       this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
-      if (deliveries.length > 0) this.#accept(deliveries, bytes, requestedAt);
+      if (deliveries.length > 0) this.#accept(received, requestedAt);
     } catch (error) {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
@@ -188,9 +194,9 @@ export class QueueWorker<R> implements Worker {
     this.#schedule();
   }
 
-  #accept(deliveries: Delivery<R>[], bytes: number, requestedAt: number): void {
+  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries);
-    this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined);
+    this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
     this.#leases.add(batches, requestedAt);
     this.#unfinished += deliveries.length;
     for (const batch of batches) {
@@ -199,6 +205,22 @@ export class QueueWorker<R> implements Worker {
     }
     this.#turnAt = performance.now();
     for (let batch = this.#claim(); batch; batch = this.#claim()) void this.#occupySlot(batch);
+    this.#watchForStall();
+  }
+
+  /** When quick jobs are followed by slow ones, the waiting messages go back, so that idle workers can have them. */
+  #watchForStall(): void {
+    if (this.#stallTimer || this.#ready.size === 0 || this.#settings.prefetch !== undefined) return;
+    const handled = this.#handled;
+    this.#stallTimer = setTimeout(() => {
+      this.#stallTimer = undefined;
+      if (this.#handled === handled && this.#running.size >= this.#settings.concurrency) {
+        this.#prefetch.reset();
+        for (const batch of this.#ready) this.#giveBack(batch);
+        this.#schedule();
+      }
+      this.#watchForStall();
+    }, this.#prefetch.stallMs);
   }
 
   /** Moves the next batch that can start from `ready` to `running`. */
@@ -262,12 +284,13 @@ export class QueueWorker<R> implements Worker {
       this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
       return delivery.transaction === 'committed' ? undefined : { action: 'fail', error };
     } finally {
+      this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);
     }
   }
 
   #isOverdue(batch: Batch<R>, now: number): boolean {
-    if (now - batch.receivedAt <= HOLD_MS_MAX) return false;
+    if (now - batch.receivedAt <= HOLD_MS_MAX || this.#settings.prefetch !== undefined) return false;
     this.#prefetch.reset();
     return true;
   }

@@ -104,7 +104,9 @@ for (const kind of ['lane', 'fifo', 'standard']) {
     );
     const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), kind);
     await Promise.all(range(500).map((n) => send(n)));
-    assert.deepEqual(sorted(await contents(queue)), range(500));
+    const seen = [];
+    await drain(queue, ({ data }) => seen.push(data), { prefetch: 50 });
+    assert.deepEqual(sorted(seen), range(500));
     assert(proxy.requests.some((request) => hasAcks(request) && /pop|receive/.test(request.path)));
     assert(acks < 250, `${acks} requests with acks`);
   });
@@ -121,7 +123,7 @@ for (const kind of ['lane', 'fifo', 'standard']) {
         }
         seen.push(data);
       },
-      { ...groupFor(queue), leaseSeconds: 600 },
+      { ...groupFor(queue), leaseSeconds: 600, prefetch: 30 },
     );
     await worker.run();
     assert.deepEqual(await counts(queue), { pending: 99, inFlight: 0, deadLetters: 0 });
@@ -148,8 +150,9 @@ for (const kind of ['lane', 'fifo', 'standard']) {
 }
 
 test('prefetched messages go back when the handler turns slow', async (t) => {
-  const { queue, send } = await createQueue(connect(t), 'standard');
-  await Promise.all(range(500).map((n) => send(n)));
+  const queue = connect(t).messageQueue('no-controls');
+  await queue.create();
+  await Promise.all(range(500).map((n) => queue.send(n)));
   let handled = 0;
   const worker = queue.worker(({ signal }) => (++handled > 200 ? once(signal, 'abort') : undefined), {
     shutdownTimeoutMs: 0,
@@ -158,6 +161,21 @@ test('prefetched messages go back when the handler turns slow', async (t) => {
   await until(async () => handled > 200 && (await counts(queue)).pending === 299);
   worker.stop();
   await running;
+});
+
+test('a worker prefetches only if the broker says that it may', async (t) => {
+  for (const hasHints of [true, false]) {
+    const proxy = await startProxy(t, ({ headers }) => void (hasHints || delete headers['x-laneway-want-hints']));
+    const queue = connect(t, { urls: proxy.url }).messageQueue(`hints-${hasHints}`);
+    await queue.create();
+    await Promise.all(range(50).map((n) => queue.send(n)));
+    await drain(queue, () => {});
+    const receives = proxy.requests.filter(({ path }) => path.endsWith('/receive'));
+    assert.equal(
+      receives.some(({ body }) => JSON.parse(body).maxMessages > 1),
+      hasHints,
+    );
+  }
 });
 
 test('a lease that the broker has ended cancels the handler', async (t) => {

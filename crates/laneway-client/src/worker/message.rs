@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use laneway_wire::queues::Attributes;
+use laneway_wire::queues::{Attributes, WorkerHints};
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -32,6 +32,8 @@ pub(super) struct Content {
 pub(super) struct Lease {
     pub(super) worker: Arc<Worker>,
     pub(super) lane: Option<String>,
+    /// Those of its response. A broker before 0.4 sends none, and the default is safe for every queue.
+    pub(super) hints: WorkerHints,
     /// Empty in a message queue, like `id`.
     pub(super) lane_id: String,
     pub(super) id: String,
@@ -48,10 +50,11 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub(super) fn new(worker: Arc<Worker>, lane: Option<String>) -> Self {
+    pub(super) fn new(worker: Arc<Worker>, lane: Option<String>, hints: WorkerHints) -> Self {
         Self {
             worker,
             lane,
+            hints,
             lane_id: String::new(),
             id: String::new(),
             receipts: Vec::new(),

@@ -1,9 +1,15 @@
-//! How many messages to ask for, from the measured time of the handler.
+//! How many messages to ask for, from the broker's hints and the measured time of the handler.
 
 use std::time::Duration;
 
-/// A handler is given at most this much work in advance.
-const HORIZON: Duration = Duration::from_millis(500);
+/// A handler is given at most this much work in advance. It is short, because an urgent message may arrive.
+const HORIZON: Duration = Duration::from_millis(25);
+
+/// The same for lanes and FIFO groups, which have no priorities.
+const ORDERED_HORIZON: Duration = Duration::from_millis(500);
+
+/// Handlers have stalled if none finishes in this time plus twice their usual time.
+const STALL: Duration = Duration::from_millis(25);
 
 /// Messages in advance for each handler, however fast it is.
 const DEPTH_MAX: usize = 1_000;
@@ -25,6 +31,9 @@ pub(super) struct Usage {
 pub(super) struct Prefetch {
     concurrency: usize,
     batch_max: usize,
+    /// The user's setting, which overrides hints and measurements.
+    fixed: Option<usize>,
+    may_prefetch: bool,
     /// The queue has no lanes or FIFO groups, so a batch spreads over all handlers.
     is_unordered: bool,
     runs: usize,
@@ -37,23 +46,22 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    pub(super) fn new(concurrency: usize, batch_max: usize) -> Self {
+    pub(super) fn new(concurrency: usize, batch_max: usize, fixed: Option<usize>) -> Self {
         Self {
             concurrency,
             batch_max,
+            fixed,
             ..Self::default()
         }
     }
 
     /// The size of the next receive, if one is due. It counts as asked for until [`Self::received`].
     pub(super) fn reserve(&mut self) -> Option<usize> {
-        let by_time = HORIZON.as_nanos() / self.handler_time.as_nanos().max(1);
-        // A few fast messages say little about the next thousand.
-        let depth = usize::try_from(by_time)
-            .unwrap_or(usize::MAX)
-            .min(self.handled)
-            .clamp(1, DEPTH_MAX);
-        let capacity = (self.concurrency * depth).min(MESSAGES_MAX);
+        let (depth, capacity) = match self.fixed {
+            Some(extra) => (extra + 1, self.concurrency + extra),
+            None => (self.depth(), self.concurrency * self.depth()),
+        };
+        let capacity = capacity.min(MESSAGES_MAX);
         // An ordered batch may be all of one lane, and so go to one handler.
         let full = if self.is_unordered { capacity } else { depth }.min(self.batch_max);
         let room = capacity.saturating_sub(self.messages);
@@ -61,7 +69,13 @@ impl Prefetch {
             0
         } else if self.runs + self.receives < self.concurrency {
             // A handler is idle, however much waits in the lanes of the others.
-            if self.is_unordered { room.min(full) } else { full }
+            if self.is_unordered {
+                room.min(full)
+            } else if self.fixed.is_some() {
+                room.clamp(1, full)
+            } else {
+                full
+            }
         } else if room >= full.div_ceil(2) {
             room.min(full)
         } else {
@@ -72,14 +86,37 @@ impl Prefetch {
         (count > 0).then_some(count)
     }
 
+    /// How many messages to hold for each handler, with the one that it runs.
+    fn depth(&self) -> usize {
+        if !self.may_prefetch {
+            return 1;
+        }
+        let horizon = if self.is_unordered {
+            HORIZON
+        } else {
+            ORDERED_HORIZON
+        };
+        let by_time = horizon.as_nanos() / self.handler_time.as_nanos().max(1);
+        // A few fast messages say little about the next thousand.
+        usize::try_from(by_time)
+            .unwrap_or(usize::MAX)
+            .min(self.handled)
+            .clamp(1, DEPTH_MAX)
+    }
+
+    /// If no handler finishes for this long, waiting messages go back. Those that the user asked for never do.
+    pub(super) fn stall_timeout(&self) -> Option<Duration> {
+        self.fixed.is_none().then(|| STALL + self.handler_time * 2)
+    }
+
     /// Ends a receive of `asked` messages, however it went.
     pub(super) fn received(&mut self, asked: usize) {
         self.receives -= 1;
         self.messages -= asked;
     }
 
-    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool) {
-        self.is_unordered = !is_ordered;
+    pub(super) fn run_started(&mut self, usage: Usage, is_ordered: bool, may_prefetch: bool) {
+        (self.is_unordered, self.may_prefetch) = (!is_ordered, may_prefetch);
         self.runs += 1;
         self.messages += usage.messages;
         self.bytes += usage.bytes;
@@ -93,6 +130,9 @@ impl Prefetch {
             self.handled = self.handled.saturating_add(usage.handled as usize);
             // A slowdown counts at once, and a speedup gradually.
             self.handler_time = sample.max((self.handler_time * 3 + sample) / 4);
+        } else {
+            // The run never got a handler, so the measurements were too optimistic.
+            self.handled = 0;
         }
     }
 }
@@ -103,20 +143,24 @@ mod tests {
 
     /// All that a worker with four idle handlers asks for, after 1,000 messages that each took `each_ms`.
     fn asked(is_ordered: bool, each_ms: u64) -> Vec<usize> {
-        let mut prefetch = Prefetch::new(4, 100);
+        asked_with(None, true, is_ordered, each_ms)
+    }
+
+    fn asked_with(fixed: Option<usize>, may_prefetch: bool, is_ordered: bool, each_ms: u64) -> Vec<usize> {
+        let mut prefetch = Prefetch::new(4, 100, fixed);
         let usage = Usage {
             handled: 1_000,
             busy: Duration::from_secs(each_ms),
             ..Usage::default()
         };
-        prefetch.run_started(usage, is_ordered);
+        prefetch.run_started(usage, is_ordered, may_prefetch);
         prefetch.run_ended(usage);
         std::iter::from_fn(|| prefetch.reserve()).collect()
     }
 
     #[test]
     fn prefetch_follows_the_handler_time() {
-        let mut unmeasured = Prefetch::new(4, 100);
+        let mut unmeasured = Prefetch::new(4, 100, None);
         assert_eq!(
             Vec::from_iter(std::iter::from_fn(|| unmeasured.reserve())),
             [1; 4]
@@ -124,7 +168,17 @@ mod tests {
         assert_eq!(asked(true, 2_000), [1; 4]);
         assert_eq!(asked(false, 2_000), [4]);
         assert_eq!(asked(true, 50), [10; 4]);
-        assert_eq!(asked(false, 50), [40]);
+        assert_eq!(asked(false, 20), [4]);
+        assert_eq!(asked(false, 5), [20]);
         assert_eq!(asked(false, 0), [100; 40]);
+    }
+
+    #[test]
+    fn controls_stop_prefetch_unless_the_user_sets_it() {
+        assert_eq!(asked_with(None, false, true, 0), [1; 4]);
+        assert_eq!(asked_with(None, false, false, 0), [4]);
+        assert_eq!(asked_with(Some(0), true, false, 0), [4]);
+        assert_eq!(asked_with(Some(6), false, false, 2_000), [10]);
+        assert_eq!(asked_with(Some(6), false, true, 2_000), [7, 3, 1, 1]);
     }
 }

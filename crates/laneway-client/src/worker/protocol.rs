@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use laneway_wire::limits::LANES_PER_POP_MAX;
-use laneway_wire::queues::{ReceiveOptions, ReceiveResults, SettleResponse, SettleResult};
+use laneway_wire::queues::{ReceiveOptions, ReceiveResults, SettleResponse, SettleResult, WorkerHints};
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
 use serde::Deserialize;
 use serde_json::json;
@@ -55,10 +55,11 @@ impl Worker {
     /// Receives up to `count` messages, and returns a verdict for each of `acks`. Without acks it is a long poll.
     pub(super) async fn receive(
         self: &Arc<Self>,
-        client: Client,
+        mut client: Client,
         count: usize,
         acks: &[Ack],
     ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
+        client.wants_hints = true;
         let count = u32::try_from(count).expect("at most one batch");
         let wait_seconds = if acks.is_empty() { LONG_POLL_SECONDS } else { 0 };
         let wait = Duration::from_secs(wait_seconds.into());
@@ -79,7 +80,7 @@ impl Worker {
                     attempt: message.receive_count,
                     attributes: message.attributes,
                 };
-                self.run_of(&mut runs, message.group_id)
+                self.run_of(&mut runs, message.group_id, response.hints)
                     .add(message.receipt, content);
             }
             return Ok((runs, verdicts_by_ack(acks, response.acks)));
@@ -100,7 +101,7 @@ impl Worker {
         };
         let mut runs = Vec::new();
         for message in popped.messages {
-            let run = self.run_of(&mut runs, Some(message.partition));
+            let run = self.run_of(&mut runs, Some(message.partition), popped.hints);
             (run.lease.lane_id, run.lease.id) = (message.partition_id, message.lease_id);
             let content = Content {
                 id: message.id,
@@ -259,14 +260,19 @@ impl Worker {
     }
 
     /// The run of `lane`, which is added if it is new. A message without a lane has its own.
-    fn run_of<'a>(self: &Arc<Self>, runs: &'a mut Vec<Run>, lane: Option<String>) -> &'a mut Run {
+    fn run_of<'a>(
+        self: &Arc<Self>,
+        runs: &'a mut Vec<Run>,
+        lane: Option<String>,
+        hints: Option<WorkerHints>,
+    ) -> &'a mut Run {
         let known = lane
             .as_ref()
             .and_then(|_| runs.iter().rposition(|run| run.lease.lane == lane));
         let index = known.unwrap_or(runs.len());
         if known.is_none() {
             runs.push(Run {
-                lease: Lease::new(Arc::clone(self), lane),
+                lease: Lease::new(Arc::clone(self), lane, hints.unwrap_or_default()),
                 messages: Vec::new(),
             });
         }
@@ -287,6 +293,7 @@ struct Popped {
     messages: Vec<PoppedMessage>,
     #[serde(default)]
     acks: Vec<AckResult<'static>>,
+    hints: Option<WorkerHints>,
 }
 
 #[derive(Deserialize)]

@@ -3,7 +3,8 @@
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -47,6 +48,8 @@ pub(super) struct Shared {
     pub(super) worker: Arc<Worker>,
     pub(super) handler: Handler,
     pub(super) handlers: Semaphore,
+    /// Counts the calls of the handler that have ended.
+    pub(super) finished: AtomicUsize,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) progress: mpsc::UnboundedSender<Progress>,
 }
@@ -63,7 +66,11 @@ impl Run {
 
 impl Shared {
     /// Handles the runs of one response, and renews their leases until all are settled.
-    pub(super) async fn process(self: Arc<Self>, runs: Vec<Run>) -> Result<(), LanewayError> {
+    pub(super) async fn process(
+        self: Arc<Self>,
+        runs: Vec<Run>,
+        stall_timeout: Option<Duration>,
+    ) -> Result<(), LanewayError> {
         let (mut tasks, mut leases, received) = (JoinSet::new(), Vec::new(), Instant::now());
         for run in runs {
             let runner = Runner {
@@ -71,6 +78,7 @@ impl Shared {
                 usage: run.usage(),
                 lease: Arc::new(run.lease),
                 give_up_at: received + WAIT_MAX,
+                stall_timeout,
                 handled: 0,
                 acked: 0,
                 acks: Vec::new(),
@@ -129,6 +137,8 @@ struct Runner {
     lease: Arc<Lease>,
     usage: Usage,
     give_up_at: Instant,
+    /// `None` if the run waits however long it takes, also beyond `give_up_at`.
+    stall_timeout: Option<Duration>,
     /// How many messages were handled with success, and how many of those are acknowledged or in `acks`.
     handled: usize,
     acked: usize,
@@ -159,7 +169,20 @@ impl Runner {
             biased;
             handler = shared.handlers.acquire() => handler.ok(),
             () = shared.reaches(Phase::Stopping) => None,
-            () = sleep_until(self.give_up_at) => None,
+            () = self.has_waited_too_long() => None,
+        }
+    }
+
+    async fn has_waited_too_long(&self) {
+        let Some(timeout) = self.stall_timeout else {
+            return std::future::pending().await;
+        };
+        while Instant::now() < self.give_up_at {
+            let finished = self.shared.finished.load(Relaxed);
+            sleep_until(self.give_up_at.min(Instant::now() + timeout)).await;
+            if self.shared.finished.load(Relaxed) == finished {
+                return;
+            }
         }
     }
 
@@ -170,7 +193,8 @@ impl Runner {
         let mut ack_due = pin!(sleep_until(started + ACK_INTERVAL));
         let mut cancelling = pin!(shared.reaches(Phase::Cancelling));
         for (index, content) in messages.into_iter().enumerate() {
-            let is_late = index > 0 && started + self.usage.busy > self.give_up_at;
+            let is_late =
+                index > 0 && self.stall_timeout.is_some() && started + self.usage.busy > self.give_up_at;
             if is_late || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
                 break;
             }
@@ -200,6 +224,7 @@ impl Runner {
                 }
             };
             (self.usage.handled, self.usage.busy) = (self.usage.handled + 1, started.elapsed());
+            shared.finished.fetch_add(1, Relaxed);
             lease.in_transaction.store(false, SeqCst);
             let is_cancelled = result.is_none();
             match result {

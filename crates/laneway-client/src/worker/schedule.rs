@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -98,11 +99,12 @@ impl Scheduler {
             Kind::Message => BATCH_MAX,
         };
         Self {
-            prefetch: Prefetch::new(worker.concurrency, batch_max),
+            prefetch: Prefetch::new(worker.concurrency, batch_max, worker.prefetch),
             shared: Arc::new(Shared {
                 handlers: Semaphore::new(worker.concurrency),
                 worker: Arc::new(worker),
                 handler,
+                finished: AtomicUsize::new(0),
                 phase: watch::Sender::new(Phase::Running),
                 progress,
             }),
@@ -144,10 +146,14 @@ impl Scheduler {
             self.prefetch.received(asked);
         }
         for run in &runs {
-            self.prefetch.run_started(run.usage(), run.lease.lane.is_some());
+            self.prefetch.run_started(
+                run.usage(),
+                run.lease.lane.is_some(),
+                run.lease.hints.may_prefetch,
+            );
         }
         if !runs.is_empty() {
-            let settled = Arc::clone(&self.shared).process(runs);
+            let settled = Arc::clone(&self.shared).process(runs, self.prefetch.stall_timeout());
             self.tasks.spawn(async { settled.await.map(|()| Event::Settled) });
         }
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -16,7 +17,7 @@ use laneway_node::{Conflation, POP_LANES_MAX, PopLanes, PopReply, PopRequest, Po
 use laneway_wire::input::is_empty_value;
 use laneway_wire::limits::{
     BATCH_DEFAULT, BATCH_MAX, GROUP_DEFAULT, LANE_DEFAULT, LANES_PER_POP_MAX, LEASE_SECONDS_MAX,
-    WAIT_MS_DEFAULT, WAIT_MS_MAX,
+    WAIT_MS_DEFAULT, WAIT_MS_MAX, WANT_HINTS_HEADER,
 };
 
 use crate::error::ApiError;
@@ -43,7 +44,7 @@ const POP_AGAIN_AUTO_ACK: &str =
 /// All lanes of one queue.
 pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let source = queue_source(request.uri().path());
-    answer(&gateway, request.method(), request.uri(), source)
+    answer(&gateway, &request.into_parts().0, source)
         .await
         .map_err(ApiError::on_pop)
 }
@@ -51,7 +52,7 @@ pub(crate) async fn queue(gateway: Gateway, request: Request) -> Result<Response
 /// One lane; the empty name means the default one, as on a push.
 pub(crate) async fn lane(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let source = lane_source(request.uri().path());
-    answer(&gateway, request.method(), request.uri(), source)
+    answer(&gateway, &request.into_parts().0, source)
         .await
         .map_err(ApiError::on_pop)
 }
@@ -59,7 +60,7 @@ pub(crate) async fn lane(gateway: Gateway, request: Request) -> Result<Response,
 /// All queues of a namespace or task.
 pub(crate) async fn discover(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let source = discovery(request.uri().query().unwrap_or_default());
-    answer(&gateway, request.method(), request.uri(), source)
+    answer(&gateway, &request.into_parts().0, source)
         .await
         .map_err(ApiError::on_pop)
 }
@@ -89,11 +90,11 @@ pub(crate) fn discovery(raw_query: &str) -> Result<PopSource, ApiError> {
 
 async fn answer(
     gateway: &Gateway,
-    method: &Method,
-    uri: &Uri,
+    request: &Parts,
     source: Result<PopSource, ApiError>,
 ) -> Result<Response, ApiError> {
-    if *method != Method::GET {
+    let uri = &request.uri;
+    if request.method != Method::GET {
         // HEAD would claim messages that its answer has no room for.
         return Err(ApiError::wrong_method(uri.path()));
     }
@@ -127,10 +128,27 @@ async fn answer(
     };
     let format = if framed && !has_headers() {
         Format::Frames
+    } else if let Some(hints) = hints_field(gateway, request, &queue, &group, reply.lanes.len()).await {
+        Format::JsonEndingIn(format!("{hints}}}").into())
     } else {
         Format::Json
     };
     Ok(respond(gateway, &queue, &group, reply, format))
+}
+
+/// The text `,"hints":{…}`, if the request wants it.
+async fn hints_field(
+    gateway: &Gateway,
+    request: &Parts,
+    queue: &Arc<str>,
+    group: &Arc<str>,
+    lanes: usize,
+) -> Option<String> {
+    if lanes == 0 || queue.is_empty() || !request.headers.contains_key(WANT_HINTS_HEADER) {
+        return None;
+    }
+    let hints = serde_json::to_string(&gateway.lane_hints(queue, group).await?).ok()?;
+    Some(format!(r#","hints":{hints}"#))
 }
 
 fn queue_name(source: &PopSource) -> Arc<str> {

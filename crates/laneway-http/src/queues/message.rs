@@ -7,10 +7,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
 use laneway_node::internal::{Due, Job, JobState, Unchanged, Unique};
 use laneway_node::messages::{
-    Attribute, Message, MessageId, MessageState, NewMessage, PeekedMessage, ReceiveRequest, ReceivedMessage,
-    WallTime,
+    Attribute, Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, ReceiveRequest,
+    ReceivedMessage, WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
+use laneway_wire::limits::WANT_HINTS_HEADER;
 use laneway_wire::queues as wire;
 
 use super::call::{Call, NoFields};
@@ -61,6 +62,7 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
 }
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let wants_hints = request.headers().contains_key(WANT_HINTS_HEADER);
     let call = Call::read(gateway, request, &[]).await?;
     let body: wire::ReceiveOptions = call.body()?;
     let queue = call.queue().await?;
@@ -89,6 +91,10 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         response.acks = settle::results(&call, echoes, outcomes);
         received
     };
+    if wants_hints && !received.is_empty() {
+        let row = Box::pin(call.messages().resolve(&queue)).await;
+        response.hints = row.ok().map(|row| hints(&row));
+    }
     let prefix = call.messages().attribute_prefix();
     response.messages = received
         .into_iter()
@@ -100,6 +106,14 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         .map(|message| message.body.len() + MESSAGE_OVERHEAD_BYTES)
         .sum();
     Ok(json::response_of_size(StatusCode::OK, &response, bytes))
+}
+
+fn hints(queue: &Queue) -> wire::WorkerHints {
+    let limits_receives = queue.settings.dead_letter.is_some();
+    let mut hints = wire::WorkerHints::default();
+    hints.may_prefetch = !(limits_receives || queue.needs_grants() || queue.key_limit().is_set());
+    hints.needs_backoff = queue.settings.retry.is_none();
+    hints
 }
 
 pub(crate) async fn peek(gateway: Gateway, request: Request) -> Result<Response, ApiError> {

@@ -136,6 +136,20 @@ pub struct ReceiveResults {
     /// One result per receipt in `ack`, in request order. Absent without acks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acks: Vec<SettleResult>,
+    /// Only with messages, and if the request has the header `x-laneway-want-hints`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hints: Option<WorkerHints>,
+}
+
+/// What a worker needs to know of its queue's settings, which its key may not be allowed to read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WorkerHints {
+    /// No control counts or orders deliveries, so a worker may receive messages before it can start them.
+    pub may_prefetch: bool,
+    /// The queue sets no backoff, so a failed message comes again at once unless the worker delays it.
+    pub needs_backoff: bool,
 }
 
 /// One delivery of a message.

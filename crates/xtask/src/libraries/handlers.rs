@@ -1,13 +1,19 @@
 //! Scenarios about one worker and its handlers, on a healthy cluster.
 
 use anyhow::{Result, ensure};
-use laneway_rig::{Signal, WAIT_MAX};
+use laneway_rig::{Process, Signal, WAIT_MAX};
 use serde_json::json;
 
 use super::subject::{Kind, Subject, expect_exit};
 
 /// Outlasts every wait, so a message that comes again was returned by its worker.
-const ENDLESS_LEASE_SECONDS: u32 = 900;
+pub(super) const ENDLESS_LEASE_SECONDS: u32 = 900;
+
+/// By default, a worker would not prefetch from a message queue that limits attempts.
+fn prefetching_worker(subject: &Subject, concurrency: u32, lease_seconds: u32) -> Result<Process> {
+    let options = json!({ "concurrency": concurrency, "leaseSeconds": lease_seconds, "prefetch": 15 });
+    subject.worker_with(&subject.api.agent_token, options)
+}
 
 /// A failing message uses exactly its own attempts, and the messages behind it wait their turn.
 pub(super) fn poison(subject: &Subject) -> Result<()> {
@@ -20,10 +26,9 @@ pub(super) fn poison(subject: &Subject) -> Result<()> {
             json!({ "do": action })
         }
     };
-    // The quick messages in front let the worker prefetch the others as one batch.
     let payloads: Vec<_> = [""; 10].into_iter().chain(actions).map(payload).collect();
     subject.send(0, &payloads)?;
-    let mut worker = subject.worker(&subject.api.agent_token, 2, ENDLESS_LEASE_SECONDS)?;
+    let mut worker = prefetching_worker(subject, 2, ENDLESS_LEASE_SECONDS)?;
     subject.wait_for_event("done", 15)?;
     subject.wait_until_drained()?;
     worker.stop(WAIT_MAX)?;
@@ -54,7 +59,7 @@ pub(super) fn sigterm(subject: &Subject) -> Result<()> {
         }
     };
     subject.send(0, &Vec::from_iter((0..40).map(payload)))?;
-    let mut worker = subject.worker(&subject.api.agent_token, 1, ENDLESS_LEASE_SECONDS)?;
+    let mut worker = prefetching_worker(subject, 1, ENDLESS_LEASE_SECONDS)?;
     subject.wait_for_event("start", SLOW)?;
     worker.stop(WAIT_MAX)?;
     for name in ["start", "done"] {
@@ -81,7 +86,7 @@ pub(super) fn slow_handler(subject: &Subject) -> Result<()> {
     };
     subject.send(0, &Vec::from_iter((0..20).map(payload)))?;
     // An expired message would go to the second handler.
-    let _worker = subject.worker(&subject.api.agent_token, 2, 6)?;
+    let _worker = prefetching_worker(subject, 2, 6)?;
     subject.wait_for_event("done", 10)?;
     subject.wait_until_drained()?;
     expect_each_once(subject, 20)

@@ -21,7 +21,7 @@ use super::{Language, word};
 
 /// The lane of the messages that the driver sends.
 pub(super) const LANE: &str = "l0";
-const GROUP: &str = "g";
+pub(super) const GROUP: &str = "g";
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Long enough for several timeouts and an expired lease on a busy machine.
@@ -96,18 +96,28 @@ impl Subject {
         self.api.post("/v1/queues", &body).map(drop)
     }
 
-    /// Sends one message for each payload to [`LANE`], numbered from `first`.
+    /// Creates the queue with no control, not even a limit on a message queue's attempts.
+    pub(super) fn create_plain(&self) -> Result<()> {
+        if self.kind == Kind::Lane {
+            return self.create(1000);
+        }
+        let body = json!({ "name": self.queue, "type": word(&self.kind) });
+        self.api.post("/v1/queues", &body).map(drop)
+    }
+
+    /// Sends one message for each payload to its `lane` or else [`LANE`], numbered from `first`.
     pub(super) fn send(&self, first: u64, payloads: &[Value]) -> Result<()> {
         let items = (first..).zip(payloads).map(|(n, payload)| {
             let mut payload = payload.clone();
-            payload["lane"] = LANE.into();
+            let lane = payload["lane"].as_str().unwrap_or(LANE).to_owned();
+            payload["lane"] = lane.as_str().into();
             payload["n"] = n.into();
             match self.kind {
                 Kind::Lane => json!({
-                    "queue": self.queue, "partition": LANE, "transactionId": n.to_string(), "payload": payload
+                    "queue": self.queue, "partition": lane, "transactionId": n.to_string(), "payload": payload
                 }),
-                Kind::Fifo => json!({ "body": payload.to_string(), "groupId": LANE }),
-                Kind::Standard => json!({ "body": payload.to_string() }),
+                Kind::Fifo => json!({ "body": payload.to_string(), "groupId": lane }),
+                Kind::Standard => json!({ "body": payload.to_string(), "priority": payload["priority"] }),
             }
         });
         let items: Vec<Value> = items.collect();
@@ -159,10 +169,16 @@ impl Subject {
     }
 
     pub(super) fn worker(&self, token: &str, concurrency: u32, lease_seconds: u32) -> Result<Process> {
-        let job = json!({
-            "role": "work", "group": GROUP, "concurrency": concurrency, "leaseSeconds": lease_seconds
-        });
-        self.spawn(token, job)
+        self.worker_with(
+            token,
+            json!({ "concurrency": concurrency, "leaseSeconds": lease_seconds }),
+        )
+    }
+
+    pub(super) fn worker_with(&self, token: &str, mut options: Value) -> Result<Process> {
+        options["role"] = "work".into();
+        options["group"] = GROUP.into();
+        self.spawn(token, options)
     }
 
     fn spawn(&self, token: &str, mut job: Value) -> Result<Process> {
@@ -234,6 +250,18 @@ impl Subject {
 
     pub(super) fn wait_for_event(&self, name: &str, n: u64) -> Result<()> {
         self.wait(&format!("{name} of {n}"), || Ok(self.numbers(name)?.contains(&n)))
+    }
+
+    /// How many messages the broker has handed out and not seen settled.
+    pub(super) fn in_flight(&self) -> Result<Option<u64>> {
+        let queue = &self.queue;
+        Ok(match self.kind {
+            Kind::Lane => {
+                let path = format!("/api/v1/resources/queues/{queue}/depth?group={GROUP}");
+                self.api.get(&path)?["processing"].as_u64()
+            }
+            _ => self.api.get(&format!("/v1/queues/{queue}"))?["approximate"]["inFlight"].as_u64(),
+        })
     }
 
     /// Waits until the broker has no unsettled message.

@@ -21,10 +21,14 @@ _log = logging.getLogger("laneway")
 StartHandler = Callable[[Message], "asyncio.Future[None]"]
 
 # A worker holds about as many messages as its handlers finish in this time.
-_PREFETCH_SECONDS = 1.0
+# It is short, because an urgent message may arrive. Lanes and FIFO groups have no priorities.
+_PREFETCH_SECONDS = 0.025
+_ORDERED_PREFETCH_SECONDS = 1.0
 _PREFETCH_MAX = 1000
 # If handlers turn slow, messages that have waited this long for one go back, so that other workers get them.
 _WAIT_SECONDS_MAX = 5.0
+# They all go back if no handler finishes in this time plus twice the usual time.
+_STALL_SECONDS = 0.025
 # Receiving pauses while this many messages wait in lanes whose retry is delayed.
 _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
@@ -53,11 +57,12 @@ class Dispatcher:
         source: Source,
         start: StartHandler,
         concurrency: int,
+        prefetch: int | None,
         settle: Callable[[Settlement], None],
         has_room: asyncio.Event,
     ) -> None:
         self._source, self._start, self._concurrency, self._settle = source, start, concurrency, settle
-        self._has_room = has_room
+        self._prefetch, self._has_room = prefetch, has_room
         self.running: dict[Batch, asyncio.Future[None]] = {}
         self._ready: deque[Batch] = deque()
         self._delayed: dict[Batch, tuple[asyncio.TimerHandle, Settlement]] = {}
@@ -65,9 +70,10 @@ class Dispatcher:
         self._lanes: dict[str, deque[Batch]] = {}
         self._held = self._held_in_delay = 0
         self._handled = 0
-        self._mean_seconds = _PREFETCH_SECONDS
+        self._mean_seconds = 0.0
         self._review: asyncio.TimerHandle | None = None
-        self._is_ordered = False
+        # Unknown until the first message.
+        self._is_ordered: bool | None = None
         self._is_stopping = False
 
     def wanted(self) -> int:
@@ -75,9 +81,17 @@ class Dispatcher:
         if self._held_in_delay >= _DELAYED_MAX:
             return 0
         idle = max(0, self._concurrency - len(self.running) - len(self._ready))
-        # It grows with the number of samples, so that one quick handler does not fetch a backlog.
-        per_handler = min(self._handled + 1, int(_PREFETCH_SECONDS / max(self._mean_seconds, 1e-6)))
-        room = min(per_handler * self._concurrency, _PREFETCH_MAX) - (self._held - self._held_in_delay)
+        if self._prefetch:
+            per_handler, capacity = self._prefetch + 1, self._concurrency + self._prefetch
+        elif self._prefetch is None and self._source.hints["mayPrefetch"]:
+            horizon = _ORDERED_PREFETCH_SECONDS if self._is_ordered else _PREFETCH_SECONDS
+            # It grows with the number of samples, so that one quick handler does not fetch a backlog.
+            per_handler = min(self._handled + 1, int(horizon / max(self._mean_seconds, 1e-6)))
+            capacity = min(per_handler * self._concurrency, _PREFETCH_MAX)
+        else:
+            # A second message might be of the same lane, and would then wait.
+            return min(idle, self._source.batch_max if self._is_ordered is False else 1)
+        room = capacity - (self._held - self._held_in_delay)
         if self._is_ordered:
             # All of a receive may be from one lane, and so for one handler.
             room = min(room, per_handler)
@@ -85,8 +99,8 @@ class Dispatcher:
 
     def add(self, batch: Batch) -> None:
         self._held += len(batch.messages)
+        self._is_ordered = self._is_ordered or batch.lane is not None
         if batch.lane is not None:
-            self._is_ordered = True
             batches = self._lanes.setdefault(batch.lane, deque())
             batches.append(batch)
             if len(batches) > 1:
@@ -119,14 +133,16 @@ class Dispatcher:
             else:
                 future = self.running[batch] = self._start(batch.messages[0])
                 future.add_done_callback(partial(self._finished, batch, monotonic()))
-        if self._ready and not self._review:
-            self._review = asyncio.get_running_loop().call_later(_PREFETCH_SECONDS, self._release_stale)
+        if self._ready and not self._review and self._prefetch is None:
+            seconds = min(_STALL_SECONDS + 2 * self._mean_seconds, _WAIT_SECONDS_MAX)
+            self._review = asyncio.get_running_loop().call_later(seconds, self._release_stale, self._handled)
 
-    def _release_stale(self) -> None:
+    def _release_stale(self, handled_before: int) -> None:
         self._review = None
-        while self._ready and monotonic() - self._ready[0].received >= _WAIT_SECONDS_MAX:
-            # The slow handlers have not finished, so the mean does not show them yet.
-            self._mean_seconds = max(self._mean_seconds, _PREFETCH_SECONDS)
+        has_stalled = self._handled == handled_before
+        while self._ready and (has_stalled or monotonic() - self._ready[0].received >= _WAIT_SECONDS_MAX):
+            # The slow handlers have not finished, so the mean does not show them yet. Measuring starts anew.
+            self._handled = 0
             self._close(self._ready.popleft())
         self._dispatch()
 

@@ -22,6 +22,10 @@ Rejections = Sequence[LanewayError | None]
 # The broker's limit.
 _LANES_PER_POP_MAX = 64
 
+_WANT_HINTS = {"x-laneway-want-hints": "1"}
+# For a broker before 0.4, which sends none. These are safe for every queue.
+_NO_HINTS: wire.WorkerHints = {"mayPrefetch": False, "needsBackoff": False}
+
 # An ack's error has no code. Any other text is from a partition that was unavailable while others were not.
 _UNKNOWN_ID = "transaction is unresolvable"
 _FINAL_ACK_ERRORS = (
@@ -50,6 +54,8 @@ class Source(Protocol):
     mixes_verbs: bool
     # Whether the broker can delay a retry.
     delays_retries: bool
+    # From the last response with messages.
+    hints: wire.WorkerHints
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
@@ -64,6 +70,7 @@ class LaneSource:
     batch_max = 500
     mixes_verbs = True
     delays_retries = False
+    hints = _NO_HINTS
 
     def __init__(self, transport: Transport, queue: str, group: str, start: str) -> None:
         if start not in ("oldest", "new"):
@@ -85,13 +92,15 @@ class LaneSource:
                 "consumerGroup": self._group,
             }
             path = path if count else "/api/v1/ack/batch"
-            response = await self._transport.request("POST", path, _json.encode(acks))
+            response = await self._transport.request("POST", path, _json.encode(acks), headers=_WANT_HINTS)
             results, popped = (response["acks"], response["messages"]) if count else (response, [])
         else:
             seconds = wait + self._transport.settings.timeout
             path += f"&wait=true&timeout={wait * 1000}"
-            response = await self._transport.request("GET", path, seconds=seconds)
+            response = await self._transport.request("GET", path, headers=_WANT_HINTS, seconds=seconds)
             popped = response["messages"] if response else []
+        if popped:
+            self.hints = response.get("hints") or _NO_HINTS
         return [_rejection(result) for result in results], [self._message(item) for item in popped]
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
@@ -172,6 +181,7 @@ class MessageSource:
     batch_max = 100
     mixes_verbs = False
     delays_retries = True
+    hints = _NO_HINTS
 
     def __init__(self, transport: Transport, queue: str) -> None:
         self.queue, self._transport = queue, transport
@@ -189,8 +199,10 @@ class MessageSource:
             body["waitTime"] = wait
         seconds = wait + self._transport.settings.timeout
         response: wire.ReceiveResponse = await self._transport.request(
-            "POST", f"{self._path}/receive", _json.encode(body), seconds=seconds
+            "POST", f"{self._path}/receive", _json.encode(body), headers=_WANT_HINTS, seconds=seconds
         )
+        if response["messages"]:
+            self.hints = response.get("hints") or _NO_HINTS
         return _rejections(response.get("acks") or []), [self._message(item) for item in response["messages"]]
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:

@@ -1786,6 +1786,11 @@ class WorkerFigures(TypedDict):
     workerId: int
 
 
+class WorkerHints(TypedDict):
+    mayPrefetch: bool
+    needsBackoff: bool
+
+
 class WorkerPoint(TypedDict):
     ackMessages: int
     ackPerSecond: float
@@ -2331,6 +2336,7 @@ class QuotaList(TypedDict):
 
 class ReceiveResponse(TypedDict):
     acks: NotRequired[list[SettleResult]]
+    hints: NotRequired[WorkerHints | None]
     messages: list[ReceivedMessage]
 
 

@@ -25,6 +25,7 @@ _log = logging.getLogger("laneway")
 AsyncHandler = Callable[[Message], Awaitable[object] | None]
 
 LEASE_SECONDS_MAX = 3600
+_PREFETCH_MAX = 10_000
 
 # Short, because a stopping worker waits for its poll. Cancelling it could drop a response that is under way,
 # whose messages would then wait for their lease to end, and lose an attempt.
@@ -39,6 +40,11 @@ _LOG_INTERVAL = 10.0
 class WorkerOptions(TypedDict, total=False):
     concurrency: int
     """Handlers that run at once. Default 1."""
+    prefetch: int | None
+    """Messages received beyond `concurrency`, which the broker counts as running.
+
+    By default the number adapts to the handler's speed, and is 0 if the queue's controls would be affected.
+    """
     lease_seconds: int | timedelta
     """How long a crashed worker keeps its messages. Default 30. The worker renews leases by itself."""
     shutdown_timeout: float | timedelta
@@ -74,6 +80,7 @@ class AsyncWorker:
         running: set[AsyncWorker],
         *,
         concurrency: int = 1,
+        prefetch: int | None = None,
         lease_seconds: int | timedelta = 30,
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
@@ -81,6 +88,8 @@ class AsyncWorker:
         shutdown_timeout = _durations.seconds(shutdown_timeout)
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError("concurrency must be an integer of at least 1")
+        if prefetch is not None and (not isinstance(prefetch, int) or not 0 <= prefetch <= _PREFETCH_MAX):
+            raise ValueError(f"prefetch must be an integer from 0 to {_PREFETCH_MAX}")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
             raise ValueError(f"lease_seconds must be an integer from 1 to {LEASE_SECONDS_MAX}")
         if not shutdown_timeout >= 0:
@@ -92,7 +101,7 @@ class AsyncWorker:
         self._outbox: list[Settlement] = []
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._dispatcher = Dispatcher(source, start, concurrency, self._enqueue, self._wake)
+        self._dispatcher = Dispatcher(source, start, concurrency, prefetch, self._enqueue, self._wake)
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
         self._failures = 0

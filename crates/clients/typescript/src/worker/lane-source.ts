@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { payloadTexts } from '../json.js';
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
-import type { AckRequest, AckResult, Message, Routes } from '../wire.js';
+import type { AckRequest, AckResult, Message, Routes, WorkerHints } from '../wire.js';
 import {
   type Batch,
   type Receive,
@@ -13,6 +13,7 @@ import {
   type Settlement,
   type Source,
   type Verdict,
+  WANT_HINTS,
   mergeVerdicts,
 } from './source.js';
 
@@ -25,6 +26,12 @@ const REJECTED =
 export type LaneReceipt = Pick<Message, 'transactionId' | 'partitionId' | 'leaseId' | 'consumerGroup'>;
 /** A node adds this field only with tracing on, and the OpenAPI document leaves it out. */
 type PoppedMessage = Message & { traceparent?: string | null };
+
+/** The OpenAPI document leaves `hints` out too. */
+interface Popped {
+  messages: PoppedMessage[];
+  hints?: WorkerHints;
+}
 
 export class LaneSource implements Source<LaneReceipt> {
   readonly queue: string;
@@ -51,14 +58,14 @@ export class LaneSource implements Source<LaneReceipt> {
   }
 
   async receive({ limit, acks, waitMs, signal }: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
-    const request = { parameter: this.queue, query: { ...this.#query, batch: limit } };
+    const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers: WANT_HINTS };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
       const { body, text } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {
         ...request,
         body: { acknowledgments },
       });
-      return { deliveries: this.#deliveries(body.messages, text), bytes: text.length, verdicts: judge(body.acks) };
+      return this.#received(body, text, judge(body.acks));
     }
     const query = waitMs > 0 ? { ...request.query, wait: true, timeout: waitMs } : request.query;
     const { body, text } = await this.#transport.exchange('GET /api/v1/pop/queue/{queue}', {
@@ -67,7 +74,7 @@ export class LaneSource implements Source<LaneReceipt> {
       waitMs,
       signal,
     });
-    return { deliveries: this.#deliveries(body?.messages ?? [], text), bytes: text.length, verdicts: [] };
+    return this.#received(body ?? { messages: [] }, text, []);
   }
 
   async settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
@@ -98,12 +105,13 @@ export class LaneSource implements Source<LaneReceipt> {
     });
   }
 
-  #deliveries(messages: PoppedMessage[], response: string): Delivery<LaneReceipt>[] {
+  #received({ messages, hints }: Popped, response: string, verdicts: Verdict[]): Received<LaneReceipt> {
     // Most handlers read only `data`, so the response is searched when the first one reads `body`.
     let bodies: string[] | undefined;
-    return messages.map((message, index) =>
+    const deliveries = messages.map((message, index) =>
       this.#delivery(message, () => (bodies ??= payloadTexts(response))[index] as string),
     );
+    return { deliveries, bytes: response.length, verdicts, hints };
   }
 
   #delivery(message: PoppedMessage, body: () => string): Delivery<LaneReceipt> {

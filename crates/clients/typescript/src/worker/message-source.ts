@@ -10,6 +10,7 @@ import {
   type Settlement,
   type Source,
   type Verdict,
+  WANT_HINTS,
   mergeVerdicts,
 } from './source.js';
 
@@ -64,6 +65,7 @@ export class MessageSource implements Source<string> {
         waitTime: waitMs / 1000,
         ack: ack.receipts.length > 0 ? ack.receipts : undefined,
       },
+      headers: WANT_HINTS,
       waitMs,
       signal,
     });
@@ -71,6 +73,7 @@ export class MessageSource implements Source<string> {
     return {
       deliveries,
       bytes: text.length,
+      hints: body.hints,
       verdicts: ack.judge(
         acks.map(() => 'ok'),
         body.acks,

@@ -1,7 +1,11 @@
-/** Decides how many messages a worker asks for, from the measured time of its handler. */
+/** Decides how many messages a worker asks for, from the broker's hints and the measured time of its handler. */
 
-/** A worker holds about as many messages as it can finish in this time. */
-const HORIZON_MS = 1_000;
+/** A worker holds about as many messages as it can finish in this time. It is short, because an urgent one may arrive. */
+const HORIZON_MS = 25;
+/** The same for lanes and FIFO groups, which have no priorities. */
+const ORDERED_HORIZON_MS = 1_000;
+/** Handlers have stalled if none finishes in this time plus twice their usual time. */
+const STALL_MS = 25;
 const HELD_MAX = 2_000;
 const HELD_BYTES_MAX = 64 << 20;
 /** The weight of a new measurement in the moving average. */
@@ -10,22 +14,31 @@ const SMOOTHING = 0.2;
 export class Prefetch {
   readonly #concurrency: number;
   readonly #receiveMax: number;
+  /** The user's setting, which overrides hints and measurements. */
+  readonly #fixed: number | undefined;
+  #mayPrefetch = false;
   #handlerMs = 0;
   #samples = 0;
   #messageBytes = 1;
   /** Whether a receive can return one lane only, which a single handler must work through. */
   #ordered = true;
 
-  constructor(concurrency: number, receiveMax: number) {
+  constructor(concurrency: number, receiveMax: number, fixed: number | undefined) {
     this.#concurrency = concurrency;
     this.#receiveMax = receiveMax;
+    this.#fixed = fixed;
+  }
+
+  get stallMs(): number {
+    return STALL_MS + 2 * this.#handlerMs;
   }
 
   noteHandled(ms: number): void {
     this.#handlerMs += (ms - this.#handlerMs) * (this.#samples++ === 0 ? 1 : SMOOTHING);
   }
 
-  noteReceived(messages: number, bytes: number, ordered: boolean): void {
+  noteReceived(messages: number, bytes: number, ordered: boolean, mayPrefetch: boolean): void {
+    this.#mayPrefetch = mayPrefetch;
     this.#messageBytes = bytes / messages;
     this.#ordered = ordered;
   }
@@ -40,11 +53,9 @@ export class Prefetch {
    * need a handler. `requested` has the sizes of the receives in flight.
    */
   next(messages: number, batches: number, requested: readonly number[]): number {
-    // A few quick messages prove little, so the estimate grows no faster than the evidence.
-    const perHandler = Math.max(1, Math.min(Math.floor(HORIZON_MS / Math.max(this.#handlerMs, 0.001)), this.#samples));
+    const perHandler = this.#perHandler();
     const capacity = Math.min(
-      this.#concurrency * perHandler,
-      HELD_MAX,
+      this.#fixed === undefined ? Math.min(this.#concurrency * perHandler, HELD_MAX) : this.#concurrency + this.#fixed,
       Math.floor(HELD_BYTES_MAX / this.#messageBytes),
     );
     const expected = requested.reduce((sum, size) => sum + size, 0);
@@ -54,5 +65,14 @@ export class Prefetch {
     // An idle handler gets work even if a slow lane has filled the capacity.
     if (idle > 0) return Math.min(most, Math.max(room, this.#ordered ? 1 : idle));
     return room > 0 && room >= Math.min(most, capacity / 2) ? Math.min(most, room) : 0;
+  }
+
+  /** The most messages to hold for one handler, with the one that it runs. */
+  #perHandler(): number {
+    if (this.#fixed !== undefined) return this.#fixed + 1;
+    if (!this.#mayPrefetch) return 1;
+    const byTime = (this.#ordered ? ORDERED_HORIZON_MS : HORIZON_MS) / Math.max(this.#handlerMs, 0.001);
+    // A few quick messages prove little, so the estimate grows no faster than the evidence.
+    return Math.max(1, Math.min(Math.floor(byTime), this.#samples));
   }
 }

@@ -1,6 +1,9 @@
 /** What a worker needs of a kind of queue. */
 
 import type { Delivery } from '../message.js';
+import type { WorkerHints } from '../wire.js';
+
+export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
@@ -64,6 +67,8 @@ export interface Received<R> {
   readonly deliveries: Delivery<R>[];
   readonly bytes: number;
   readonly verdicts: Verdict[];
+  /** A broker before 0.4 sends none. */
+  readonly hints?: WorkerHints | null;
 }
 
 /** Each method makes one attempt, and returns one verdict for each settlement or batch. */

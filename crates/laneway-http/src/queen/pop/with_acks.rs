@@ -7,7 +7,7 @@ use axum::response::Response;
 use laneway_node::PopSource;
 use laneway_node::access::Permission;
 
-use super::{Format, lane_source, parse, queue_name, queue_source, respond};
+use super::{Format, hints_field, lane_source, parse, queue_name, queue_source, respond};
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -56,6 +56,9 @@ async fn ack_and_pop(
     let mut end = br#","acks":"#.to_vec();
     serde_json::to_writer(&mut end, &ack::results(gateway, &ids, &replies)?)
         .expect("plain data is written to memory");
+    if let Some(hints) = hints_field(gateway, &parts, &queue, &group, popped.lanes.len()).await {
+        end.extend(hints.bytes());
+    }
     end.push(b'}');
     Ok(respond(
         gateway,
