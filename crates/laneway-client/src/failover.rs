@@ -224,12 +224,13 @@ impl Backoff {
     async fn wait(&mut self, error: &LanewayError) {
         tracing::warn!(%error, "request failed and will be retried");
         self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        sleep(
-            self.0
-                .mul_f64(0.5 + f64::from(random()) / f64::from(u16::MAX) / 2.0),
-        )
-        .await;
+        sleep(jittered(self.0)).await;
     }
+}
+
+/// Between half and all of `delay`.
+pub(crate) fn jittered(delay: Duration) -> Duration {
+    delay.mul_f64(0.5 + f64::from(random()) / f64::from(u16::MAX) / 2.0)
 }
 
 fn random() -> u16 {

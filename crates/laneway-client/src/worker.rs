@@ -36,6 +36,7 @@ pub struct Worker {
     concurrency: usize,
     prefetch: Option<usize>,
     lease_seconds: u32,
+    retry_delay: Duration,
     shutdown_timeout: Duration,
 }
 
@@ -49,6 +50,7 @@ impl Queue {
             concurrency: 1,
             prefetch: None,
             lease_seconds: 30,
+            retry_delay: Duration::from_secs(1),
             shutdown_timeout: Duration::from_secs(25),
         }
     }
@@ -84,6 +86,13 @@ impl Worker {
     /// It overrides the queue's setting. Leases are renewed, so a handler may take longer.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease_seconds = whole_seconds(lease);
+        self
+    }
+
+    /// Sets the delay after a first failure, for a queue that sets none. It doubles with each attempt, up to a minute, and
+    /// has jitter. The default is 1 s.
+    pub fn retry_delay(mut self, delay: Duration) -> Self {
+        self.retry_delay = delay;
         self
     }
 

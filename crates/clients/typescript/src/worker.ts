@@ -26,6 +26,7 @@ const POLL_GRACE_MS = 250;
 /** The time after the last handler, or after the shutdown timeout, for the last acks. */
 const FLUSH_MS = 10_000;
 const WARN_INTERVAL_MS = 10_000;
+const RETRY_DELAY_MS_MAX = 60_000;
 const ERROR_CHARS_MAX = 1_024;
 const RELEASE: Ending = { action: 'release' };
 
@@ -40,6 +41,7 @@ export interface Worker {
 export interface WorkerSettings {
   readonly concurrency: number;
   readonly prefetch: number | undefined;
+  readonly retryDelayMs: number;
   readonly shutdownTimeoutMs: number;
   readonly warn: (text: string) => void;
 }
@@ -64,6 +66,7 @@ export class QueueWorker<R> implements Worker {
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
   #stallTimer: NodeJS.Timeout | undefined;
+  #needsBackoff = false;
   #receiveFailures = 0;
   #receiveAt = 0;
   #turnAt = 0;
@@ -196,6 +199,7 @@ export class QueueWorker<R> implements Worker {
 
   #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries);
+    this.#needsBackoff = hints?.needsBackoff ?? false;
     this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
     this.#leases.add(batches, requestedAt);
     this.#unfinished += deliveries.length;
@@ -282,11 +286,20 @@ export class QueueWorker<R> implements Worker {
         if (thrown instanceof DeadLetter) return { action: 'deadLetter', error };
       }
       this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
-      return delivery.transaction === 'committed' ? undefined : { action: 'fail', error };
+      return delivery.transaction === 'committed'
+        ? undefined
+        : { action: 'fail', error, delayMs: this.#retryDelayMs(delivery) };
     } finally {
       this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);
     }
+  }
+
+  /** Returns nothing if the queue's own backoff applies. */
+  #retryDelayMs({ attempt }: Delivery<R>): number | undefined {
+    const first = this.#settings.retryDelayMs;
+    if (!this.#needsBackoff || first === 0) return undefined;
+    return Math.max(first, Math.min(first * 2 ** (attempt - 1), RETRY_DELAY_MS_MAX)) * (0.5 + Math.random() / 2);
   }
 
   #isOverdue(batch: Batch<R>, now: number): boolean {

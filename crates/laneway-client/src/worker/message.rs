@@ -119,7 +119,7 @@ impl Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The queue's retry policy applies. The text becomes the dead letter's reason.
+    /// The queue's retry policy applies, or else the worker's backoff. The text becomes the dead letter's reason.
     Error(String),
     /// Deliver it again after this time, at most 12 hours. Its lane or FIFO group waits too.
     RetryAfter(Duration),

@@ -132,6 +132,7 @@ impl Worker {
         lease: &Lease,
         index: usize,
         failure: Option<&Failure>,
+        delay: Option<Duration>,
     ) -> Result<(), LanewayError> {
         let rest = index + usize::from(failure.is_some());
         if self.queue.kind == Kind::Lane {
@@ -159,8 +160,8 @@ impl Worker {
         }
         let Some(failure) = failure else { return Ok(()) };
         let mut item = json!({"receipt": lease.receipts[index], "error": reason(failure)});
-        if let Failure::RetryAfter(delay) = failure {
-            item["delay"] = whole_seconds(*delay).min(SECONDS_MAX).into();
+        if let Some(delay) = delay {
+            item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
         }
         let verb = if matches!(failure, Failure::DeadLetter(_)) {
             "dead-letter"

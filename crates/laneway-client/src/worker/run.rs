@@ -17,6 +17,7 @@ use super::message::{Content, Lease};
 use super::prefetch::Usage;
 use super::protocol::{Ack, Run};
 use super::{Failure, Message, SECONDS_MAX, Worker};
+use crate::failover::jittered;
 use crate::handle::Kind;
 use crate::{Client, LanewayError};
 
@@ -25,6 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// While a run goes on, its finished messages are acknowledged at this interval.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
+
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
@@ -79,6 +82,7 @@ impl Shared {
                 lease: Arc::new(run.lease),
                 give_up_at: received + WAIT_MAX,
                 stall_timeout,
+                attempt: 0,
                 handled: 0,
                 acked: 0,
                 acks: Vec::new(),
@@ -139,6 +143,8 @@ struct Runner {
     give_up_at: Instant,
     /// `None` if the run waits however long it takes, also beyond `give_up_at`.
     stall_timeout: Option<Duration>,
+    /// That of the message that started last.
+    attempt: u32,
     /// How many messages were handled with success, and how many of those are acknowledged or in `acks`.
     handled: usize,
     acked: usize,
@@ -198,6 +204,7 @@ impl Runner {
             if is_late || *lost.borrow() || *shared.phase.borrow() > Phase::Running {
                 break;
             }
+            self.attempt = content.attempt;
             let message = Message {
                 content,
                 lease: Arc::clone(&lease),
@@ -263,22 +270,36 @@ impl Runner {
 
     async fn give_back(&self, failure: Option<Failure>) -> Result<(), LanewayError> {
         let (worker, lease) = (&self.shared.worker, &*self.lease);
-        match &failure {
-            // A lane's ack has no delay, so the worker keeps the lease for that long.
-            Some(Failure::RetryAfter(delay)) if worker.queue.kind == Kind::Lane => {
-                let mut lost = lease.lost.subscribe();
-                tokio::select! {
-                    () = sleep((*delay).min(Duration::from_secs(SECONDS_MAX.into()))) => {}
-                    () = self.shared.reaches(Phase::Stopping) => {}
-                    () = lost.wait_for(|lost| *lost).map(drop) => {}
-                }
-            }
-            Some(Failure::Error(error) | Failure::DeadLetter(error)) => {
-                tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
-            }
-            _ => {}
+        if let Some(Failure::Error(error) | Failure::DeadLetter(error)) = &failure {
+            tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
         }
-        let give_back = |client| worker.give_back(client, lease, self.handled, failure.as_ref());
+        let delay = match failure {
+            Some(Failure::RetryAfter(delay)) => Some(delay),
+            Some(Failure::Error(_)) if lease.hints.needs_backoff => {
+                Some(backoff(worker.retry_delay, self.attempt))
+            }
+            _ => None,
+        };
+        // A lane's ack has no delay, so the worker keeps the lease for that long.
+        if let Some(delay) = delay.filter(|_| worker.queue.kind == Kind::Lane) {
+            let mut lost = lease.lost.subscribe();
+            tokio::select! {
+                () = sleep(delay.min(Duration::from_secs(SECONDS_MAX.into()))) => {}
+                () = self.shared.reaches(Phase::Stopping) => {}
+                () = lost.wait_for(|lost| *lost).map(drop) => {}
+            }
+        }
+        let give_back = |client| worker.give_back(client, lease, self.handled, failure.as_ref(), delay);
         worker.queue.cluster.retry(None, None, give_back).await
     }
+}
+
+fn backoff(first: Duration, attempt: u32) -> Duration {
+    let doubled = first.saturating_mul(2u32.saturating_pow(attempt.saturating_sub(1)));
+    jittered(
+        doubled
+            .min(BACKOFF_MAX)
+            .max(first)
+            .min(Duration::from_secs(SECONDS_MAX.into())),
+    )
 }

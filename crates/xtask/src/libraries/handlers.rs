@@ -1,5 +1,7 @@
 //! Scenarios about one worker and its handlers, on a healthy cluster.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 use laneway_rig::{Process, Signal, WAIT_MAX};
 use serde_json::json;
@@ -42,6 +44,22 @@ pub(super) fn poison(subject: &Subject) -> Result<()> {
     ensure!(
         letters.keys().eq(&[11, 13]) && letters[&11].contains("poison") && letters[&13].contains("rejected"),
         "unexpected dead letters: {letters:?}"
+    );
+    Ok(())
+}
+
+/// On a queue without a backoff, the worker waits at least half a second before each retry.
+pub(super) fn backoff(subject: &Subject) -> Result<()> {
+    subject.create_plain()?;
+    subject.send(0, &[json!({ "do": "fail" })])?;
+    let started = Instant::now();
+    let _worker = subject.worker(&subject.api.agent_token, 1, ENDLESS_LEASE_SECONDS)?;
+    subject.wait("two retries", || Ok(subject.numbers("start")?.len() >= 3))?;
+    // A slow machine only lowers the count.
+    let (starts, elapsed) = (subject.numbers("start")?.len(), started.elapsed());
+    ensure!(
+        u128::try_from(starts)? <= 1 + elapsed.as_millis() / 500,
+        "{starts} starts in {elapsed:?}"
     );
     Ok(())
 }

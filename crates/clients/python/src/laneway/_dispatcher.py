@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -33,6 +34,7 @@ _STALL_SECONDS = 0.025
 _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
 _SMOOTHING = 0.2
+_RETRY_SECONDS_MAX = 60.0
 _ERROR_CHARS_MAX = 1024
 
 _NO_GENERATOR = "a handler must not be a generator, which would never run"
@@ -58,11 +60,12 @@ class Dispatcher:
         start: StartHandler,
         concurrency: int,
         prefetch: int | None,
+        retry_delay: float,
         settle: Callable[[Settlement], None],
         has_room: asyncio.Event,
     ) -> None:
         self._source, self._start, self._concurrency, self._settle = source, start, concurrency, settle
-        self._prefetch, self._has_room = prefetch, has_room
+        self._prefetch, self._retry_delay, self._has_room = prefetch, retry_delay, has_room
         self.running: dict[Batch, asyncio.Future[None]] = {}
         self._ready: deque[Batch] = deque()
         self._delayed: dict[Batch, tuple[asyncio.TimerHandle, Settlement]] = {}
@@ -168,8 +171,15 @@ class Dispatcher:
             else:
                 self._close(batch)
         else:
-            self._fail(batch, _failure(message, error))
+            self._fail(batch, _failure(message, error, self._backoff(message)))
         self._dispatch()
+
+    def _backoff(self, message: Message) -> float | None:
+        """`None` if the queue's own backoff applies."""
+        if not self._source.hints["needsBackoff"]:
+            return None
+        doubled = self._retry_delay * 2.0 ** min(message.attempt - 1, 32)
+        return max(self._retry_delay, min(doubled, _RETRY_SECONDS_MAX)) * random.uniform(0.5, 1)
 
     def _fail(self, batch: Batch, failure: Settlement) -> None:
         if failure.delay and not self._source.delays_retries and not self._is_stopping:
@@ -206,13 +216,13 @@ class Dispatcher:
                 del self._lanes[batch.lane]
 
 
-def _failure(message: Message, error: BaseException) -> Settlement:
+def _failure(message: Message, error: BaseException, backoff: float | None) -> Settlement:
     if isinstance(error, RetryAfter):
         return Settlement(message, "nack", _describe(error), error.delay)
     if isinstance(error, DeadLetter):
         return Settlement(message, "dead-letter", _describe(error))
     _log.error("the handler of %r failed", message, exc_info=error)
-    return Settlement(message, "nack", _describe(error, f"{type(error).__name__}: "))
+    return Settlement(message, "nack", _describe(error, f"{type(error).__name__}: "), backoff)
 
 
 def _describe(error: BaseException, prefix: str = "") -> str:

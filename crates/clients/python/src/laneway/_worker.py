@@ -13,7 +13,7 @@ from typing import TypedDict
 
 from . import _durations, _tracing
 from ._dispatcher import Dispatcher, StartHandler, check_handler, check_result
-from ._errors import LanewayError
+from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
 from ._message import Message
 from ._signals import is_from_signal_handler
@@ -47,6 +47,8 @@ class WorkerOptions(TypedDict, total=False):
     """
     lease_seconds: int | timedelta
     """How long a crashed worker keeps its messages. Default 30. The worker renews leases by itself."""
+    retry_delay: float | timedelta
+    """Seconds after a first failure, for a queue that sets none. Default 1. It doubles up to a minute."""
     shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
 
@@ -82,9 +84,11 @@ class AsyncWorker:
         concurrency: int = 1,
         prefetch: int | None = None,
         lease_seconds: int | timedelta = 30,
+        retry_delay: float | timedelta = 1.0,
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
         lease_seconds = _durations.whole_seconds(lease_seconds)
+        retry_delay = _durations.seconds(retry_delay)
         shutdown_timeout = _durations.seconds(shutdown_timeout)
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError("concurrency must be an integer of at least 1")
@@ -92,6 +96,8 @@ class AsyncWorker:
             raise ValueError(f"prefetch must be an integer from 0 to {_PREFETCH_MAX}")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
             raise ValueError(f"lease_seconds must be an integer from 1 to {LEASE_SECONDS_MAX}")
+        if not 0 <= retry_delay <= RETRY_DELAY_MAX:
+            raise ValueError(f"retry_delay must be 0 to {RETRY_DELAY_MAX} seconds")
         if not shutdown_timeout >= 0:
             raise ValueError("shutdown_timeout must not be negative")
         self._source, self._request_timeout, self._running = source, request_timeout, running
@@ -101,7 +107,9 @@ class AsyncWorker:
         self._outbox: list[Settlement] = []
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._dispatcher = Dispatcher(source, start, concurrency, prefetch, self._enqueue, self._wake)
+        self._dispatcher = Dispatcher(
+            source, start, concurrency, prefetch, retry_delay, self._enqueue, self._wake
+        )
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
         self._failures = 0
