@@ -55,7 +55,8 @@ try {
   } else {
     const group = job.kind === 'lane' ? { group: job.group } : {};
     const { concurrency, prefetch, leaseSeconds } = job;
-    await queue.work(handle, { ...group, concurrency, prefetch, leaseSeconds });
+    const timeoutMs = job.handlerSeconds && job.handlerSeconds * 1000;
+    await queue.work(handle, { ...group, concurrency, prefetch, leaseSeconds, timeoutMs });
   }
 } catch (error) {
   if (!(error instanceof LanewayError)) throw error;

@@ -54,6 +54,7 @@ def send_options(lane: str) -> dict[str, Any]:
 def work_options() -> dict[str, Any]:
     options = {"concurrency": job["concurrency"], "lease_seconds": job["leaseSeconds"]}
     options["prefetch"] = job.get("prefetch")
+    options["timeout"] = job.get("handlerSeconds")
     return {**options, "group": job["group"]} if is_lane_queue else options
 
 

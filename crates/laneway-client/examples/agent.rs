@@ -29,6 +29,7 @@ struct Task {
     group: Option<String>,
     concurrency: Option<usize>,
     prefetch: Option<usize>,
+    handler_seconds: Option<u64>,
     lease_seconds: Option<u64>,
 }
 
@@ -74,6 +75,9 @@ async fn run() -> Result<(), LanewayError> {
     }
     if let Some(messages) = task.prefetch {
         worker = worker.prefetch(messages);
+    }
+    if let Some(seconds) = task.handler_seconds {
+        worker = worker.timeout(Duration::from_secs(seconds));
     }
     worker
         .lease(Duration::from_secs(task.lease_seconds.unwrap_or(30)))

@@ -37,6 +37,7 @@ pub struct Worker {
     prefetch: Option<usize>,
     lease_seconds: u32,
     retry_delay: Duration,
+    timeout: Option<Duration>,
     shutdown_timeout: Duration,
 }
 
@@ -51,6 +52,7 @@ impl Queue {
             prefetch: None,
             lease_seconds: 30,
             retry_delay: Duration::from_secs(1),
+            timeout: None,
             shutdown_timeout: Duration::from_secs(25),
         }
     }
@@ -96,6 +98,13 @@ impl Worker {
         self
     }
 
+    /// Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. By default
+    /// there is no limit.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
+        self
+    }
+
     /// Sets how long running handlers may take after a stop, before they are cancelled. The default is 25 s.
     pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.shutdown_timeout = timeout;
@@ -138,6 +147,8 @@ impl Worker {
             "concurrency must be between 1 and 10,000"
         } else if self.prefetch.is_some_and(|messages| messages > PREFETCH_MAX) {
             "prefetch must be at most 10,000"
+        } else if self.timeout == Some(Duration::ZERO) {
+            "the timeout must be positive"
         } else if !(1..=SECONDS_MAX).contains(&self.lease_seconds) {
             "the lease must be between 1 s and 12 h"
         } else if self.queue.kind == Kind::Message && self.group.is_some() {

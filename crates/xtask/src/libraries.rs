@@ -22,6 +22,7 @@ use crate::repo::{self, say};
 const SCENARIOS: &[(&str, Scenario)] = &[
     ("poison", EachQueue(handlers::poison)),
     ("backoff", EachQueue(handlers::backoff)),
+    ("timeout", EachQueue(handlers::timeout)),
     ("sigterm", EachQueue(handlers::sigterm)),
     ("slow-handler", EachQueue(handlers::slow_handler)),
     ("lost-lease", EachQueue(handlers::lost_lease)),

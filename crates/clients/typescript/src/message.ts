@@ -14,7 +14,7 @@ export interface Message<T = unknown> {
   readonly attempt: number;
   /** A message of a lane queue has at most `traceparent`. */
   readonly attributes: Readonly<Record<string, string>>;
-  /** Aborts when the lease is lost or the shutdown timeout passes. The handler should then stop, because the message comes again. */
+  /** Aborts when the lease is lost or the handler's or the shutdown timeout passes. The handler should then stop, because the message comes again. */
   readonly signal: AbortSignal;
 }
 

@@ -16,7 +16,14 @@ const PAGE_SIZE = 100;
 const TASK_POLL_MS = 100;
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
 /** @internal */
-export const WORK_OPTIONS = ['concurrency', 'prefetch', 'leaseSeconds', 'retryDelayMs', 'shutdownTimeoutMs'] as const;
+export const WORK_OPTIONS = [
+  'concurrency',
+  'prefetch',
+  'leaseSeconds',
+  'retryDelayMs',
+  'timeoutMs',
+  'shutdownTimeoutMs',
+] as const;
 
 export interface WorkOptions {
   /** How many handlers run at once. The default is 1. */
@@ -30,6 +37,8 @@ export interface WorkOptions {
   leaseSeconds?: number;
   /** The delay after a first failure, for a queue that sets none. It doubles up to a minute, with jitter. The default is 1,000. */
   retryDelayMs?: number;
+  /** Cancels a handler and fails its message after this time, unless it has begun to commit a transaction. The default is no limit. */
+  timeoutMs?: number;
   /** How long a worker that stops waits for running handlers before it cancels them. The default is 25,000. */
   shutdownTimeoutMs?: number;
 }
@@ -98,9 +107,11 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
       options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
     const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
     const retryDelayMs = checkInteger('retryDelayMs', options?.retryDelayMs ?? 1_000, 0, 43_200_000);
+    const timeoutMs =
+      options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
     const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
     const source = this.source(leaseSeconds, options);
-    const settings = { concurrency, prefetch, retryDelayMs, shutdownTimeoutMs, warn };
+    const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, warn };
     const worker = new QueueWorker(transport, source, handler as Handler, settings);
     let running: Promise<void> | undefined;
     return {

@@ -42,6 +42,7 @@ export interface WorkerSettings {
   readonly concurrency: number;
   readonly prefetch: number | undefined;
   readonly retryDelayMs: number;
+  readonly timeoutMs: number | undefined;
   readonly shutdownTimeoutMs: number;
   readonly warn: (text: string) => void;
 }
@@ -273,7 +274,9 @@ export class QueueWorker<R> implements Worker {
     try {
       // In a scope of its own, what a handler stores with `AsyncLocalStorage.enterWith` reaches no other.
       const scope = this.#scope.runInAsyncScope(() => new AsyncResource('LanewayHandler'));
-      await scope.runInAsyncScope(callTraced, undefined, this.#handler, delivery);
+      const result = scope.runInAsyncScope(callTraced, undefined, this.#handler, delivery);
+      const { timeoutMs } = this.#settings;
+      await (timeoutMs === undefined ? result : withTimeout(result, delivery, timeoutMs));
       if (delivery.commit === 'missing') throw new Error('the handler returned without committing its transaction');
       // If the handler did not wait for its commit, an ack could overtake it and roll back its sends.
       if (delivery.transaction === 'committing') await delivery.commit;
@@ -367,4 +370,18 @@ export class QueueWorker<R> implements Worker {
   #warn(text: string): void {
     this.#settings.warn(`queue ${JSON.stringify(this.#source.queue)}: ${text}`);
   }
+}
+
+/** It does not wait for a handler that ignores its signal, which may never end. */
+function withTimeout<R>(result: unknown, delivery: Delivery<R>, ms: number): Promise<unknown> {
+  let timer: NodeJS.Timeout;
+  const timeout = new Promise((_, reject) => {
+    timer = setTimeout(() => {
+      if (delivery.transaction) return;
+      const error = new LanewayError(`the handler timed out after ${ms} ms`, { code: 'handler_timeout' });
+      reject(error);
+      delivery.cancel(error);
+    }, ms).unref();
+  });
+  return Promise.race([timeout, result]).finally(() => clearTimeout(timer));
 }

@@ -129,6 +129,18 @@ impl Shared {
         }
     }
 
+    async fn handle(&self, message: Message, lease: &Lease) -> Result<(), Failure> {
+        let mut handling = (self.handler)(message);
+        let Some(limit) = self.worker.timeout else {
+            return handling.await;
+        };
+        match tokio::time::timeout(limit, &mut handling).await {
+            Ok(result) => result,
+            Err(_) if lease.in_transaction.load(SeqCst) => handling.await,
+            Err(_) => Err(Failure::Error(format!("the handler timed out after {limit:?}"))),
+        }
+    }
+
     pub(super) async fn reaches(&self, phase: Phase) {
         // The sender is in `self`, so this cannot fail.
         drop(self.phase.subscribe().wait_for(|now| *now >= phase).await);
@@ -210,8 +222,7 @@ impl Runner {
                 lease: Arc::clone(&lease),
                 index,
             };
-            let mut handling =
-                pin!(AssertUnwindSafe(async { (shared.handler)(message).await }).catch_unwind());
+            let mut handling = pin!(AssertUnwindSafe(shared.handle(message, &lease)).catch_unwind());
             let mut may_cancel = true;
             let result = loop {
                 tokio::select! {

@@ -64,6 +64,23 @@ pub(super) fn backoff(subject: &Subject) -> Result<()> {
     Ok(())
 }
 
+/// A handler that outlasts its timeout is cancelled and uses an attempt, and the worker goes on.
+pub(super) fn timeout(subject: &Subject) -> Result<()> {
+    subject.create(1)?;
+    subject.send(0, &[json!({ "sleepMs": 900_000 }), json!({})])?;
+    let options = json!({ "concurrency": 1, "leaseSeconds": ENDLESS_LEASE_SECONDS, "handlerSeconds": 2 });
+    let _worker = subject.worker_with(&subject.api.agent_token, options)?;
+    subject.wait_for_event("cancelled", 0)?;
+    subject.wait_for_event("done", 1)?;
+    subject.wait("a dead letter", || Ok(subject.dead_letters()?.contains_key(&0)))?;
+    let letters = subject.dead_letters()?;
+    ensure!(
+        letters[&0].contains("timed out"),
+        "unexpected dead letters: {letters:?}"
+    );
+    subject.expect("start", &[0, 1])
+}
+
 /// The running handler finishes, no other starts, and the prefetched rest comes back without using an attempt.
 pub(super) fn sigterm(subject: &Subject) -> Result<()> {
     const SLOW: u64 = 20;

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import logging
 import random
+import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -61,11 +62,13 @@ class Dispatcher:
         concurrency: int,
         prefetch: int | None,
         retry_delay: float,
+        timeout: float | None,
         settle: Callable[[Settlement], None],
         has_room: asyncio.Event,
     ) -> None:
         self._source, self._start, self._concurrency, self._settle = source, start, concurrency, settle
         self._prefetch, self._retry_delay, self._has_room = prefetch, retry_delay, has_room
+        self._timeout = timeout
         self.running: dict[Batch, asyncio.Future[None]] = {}
         self._ready: deque[Batch] = deque()
         self._delayed: dict[Batch, tuple[asyncio.TimerHandle, Settlement]] = {}
@@ -134,11 +137,36 @@ class Dispatcher:
             if self._is_stopping or batch.lost.is_set():
                 self._close(batch)
             else:
-                future = self.running[batch] = self._start(batch.messages[0])
-                future.add_done_callback(partial(self._finished, batch, monotonic()))
+                self._run(batch)
         if self._ready and not self._review and self._prefetch is None:
             seconds = min(_STALL_SECONDS + 2 * self._mean_seconds, _WAIT_SECONDS_MAX)
             self._review = asyncio.get_running_loop().call_later(seconds, self._release_stale, self._handled)
+
+    def _run(self, batch: Batch) -> None:
+        future = self.running[batch] = self._start(batch.messages[0])
+        finished = partial(self._finished, batch, monotonic())
+        future.add_done_callback(finished)
+        if self._timeout is not None:
+            timer = future.get_loop().call_later(self._timeout, self._time_out, batch, finished)
+            future.add_done_callback(lambda _: timer.cancel())
+
+    def _time_out(self, batch: Batch, finished: Callable[[asyncio.Future[None]], None]) -> None:
+        """Fails the message without waiting for its handler, which may never end."""
+        future = self.running[batch]
+        if future.done() or batch.messages[0]._is_in_transaction:
+            return
+        future.remove_done_callback(finished)
+        # Otherwise asyncio logs that its exception was never retrieved.
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
+        if not batch.lost.is_set():
+            # The handler sees a lost lease, while the worker keeps the batch in order to fail it.
+            batch.lost.set()
+            batch.lost = threading.Event()
+        if isinstance(future, asyncio.Task):
+            future.cancel()
+        outcome: asyncio.Future[None] = future.get_loop().create_future()
+        outcome.set_exception(TimeoutError(f"the handler timed out after {self._timeout:g} s"))
+        finished(outcome)
 
     def _release_stale(self, handled_before: int) -> None:
         self._review = None

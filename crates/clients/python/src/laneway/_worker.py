@@ -49,6 +49,8 @@ class WorkerOptions(TypedDict, total=False):
     """How long a crashed worker keeps its messages. Default 30. The worker renews leases by itself."""
     retry_delay: float | timedelta
     """Seconds after a first failure, for a queue that sets none. Default 1. It doubles up to a minute."""
+    timeout: float | timedelta | None
+    """Seconds after which a handler is cancelled and its message fails, unless it has begun to commit."""
     shutdown_timeout: float | timedelta
     """Seconds that running handlers have to finish after a stop. Default 25."""
 
@@ -85,10 +87,12 @@ class AsyncWorker:
         prefetch: int | None = None,
         lease_seconds: int | timedelta = 30,
         retry_delay: float | timedelta = 1.0,
+        timeout: float | timedelta | None = None,
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
         lease_seconds = _durations.whole_seconds(lease_seconds)
         retry_delay = _durations.seconds(retry_delay)
+        timeout = None if timeout is None else _durations.seconds(timeout)
         shutdown_timeout = _durations.seconds(shutdown_timeout)
         if not isinstance(concurrency, int) or concurrency < 1:
             raise ValueError("concurrency must be an integer of at least 1")
@@ -98,6 +102,8 @@ class AsyncWorker:
             raise ValueError(f"lease_seconds must be an integer from 1 to {LEASE_SECONDS_MAX}")
         if not 0 <= retry_delay <= RETRY_DELAY_MAX:
             raise ValueError(f"retry_delay must be 0 to {RETRY_DELAY_MAX} seconds")
+        if timeout is not None and not timeout > 0:
+            raise ValueError("timeout must be positive")
         if not shutdown_timeout >= 0:
             raise ValueError("shutdown_timeout must not be negative")
         self._source, self._request_timeout, self._running = source, request_timeout, running
@@ -108,7 +114,7 @@ class AsyncWorker:
         self._poll: asyncio.Task[None] | None = None
         self._wake, self._stopping, self._stopped = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._dispatcher = Dispatcher(
-            source, start, concurrency, prefetch, retry_delay, self._enqueue, self._wake
+            source, start, concurrency, prefetch, retry_delay, timeout, self._enqueue, self._wake
         )
         self._has_run = self._are_handlers_done = False
         self._error: Exception | None = None
