@@ -2,7 +2,7 @@
 import { createRequire } from 'node:module';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const { Client, DeadLetter, LanewayError, RetryAfter } = createRequire(import.meta.url)('laneway');
+const { Client, DeadLetter, LanewayError, Postpone, RetryAfter } = createRequire(import.meta.url)('laneway');
 
 const BURST = 4;
 const job = JSON.parse(process.argv[2]);
@@ -45,6 +45,10 @@ async function handle({ id, attempt, signal, data }) {
   if (data.do === 'retryOnce' && !retried.has(id)) {
     retried.add(id);
     throw new RetryAfter(1000);
+  }
+  if (data.do === 'postponeOnce' && !retried.has(id)) {
+    retried.add(id);
+    throw new Postpone(1000);
   }
   print({ event: 'done', lane, n });
 }

@@ -36,6 +36,9 @@ def finish(message: laneway.Message) -> None:
     if action == "retryOnce" and key not in retried:
         retried.add(key)
         raise laneway.RetryAfter(1)
+    if action == "postponeOnce" and key not in retried:
+        retried.add(key)
+        raise laneway.Postpone(1)
     report_on("done", message)
 
 

@@ -141,6 +141,7 @@ async fn handle(message: Message) -> Result<(), Failure> {
         Some("fail") => Err("poison".into()),
         Some("deadLetter") => Err(Failure::DeadLetter("rejected".to_owned())),
         Some("retryOnce") if is_first() => Err(Failure::RetryAfter(Duration::from_secs(1))),
+        Some("postponeOnce") if is_first() => Err(Failure::Postpone(Duration::from_secs(1))),
         _ => {
             println!("{}", json!({"event": "done", "lane": lane, "n": n}));
             Ok(())

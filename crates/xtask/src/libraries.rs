@@ -23,6 +23,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("poison", EachQueue(handlers::poison)),
     ("backoff", EachQueue(handlers::backoff)),
     ("timeout", EachQueue(handlers::timeout)),
+    ("postpone", EachQueue(handlers::postpone)),
     ("sigterm", EachQueue(handlers::sigterm)),
     ("slow-handler", EachQueue(handlers::slow_handler)),
     ("lost-lease", EachQueue(handlers::lost_lease)),

@@ -94,6 +94,17 @@ export class RetryAfter extends Error {
   }
 }
 
+/** Thrown by a handler: the worker keeps the message for `delayMs`, up to an hour, and returns it without using an attempt. */
+export class Postpone extends Error {
+  override readonly name = 'Postpone';
+  readonly delayMs: number;
+
+  constructor(delayMs: number) {
+    super(`postponed for ${delayMs} ms`);
+    this.delayMs = checkInteger('delayMs', Math.ceil(delayMs), 0, 3_600_000);
+  }
+}
+
 /** Thrown by a handler: dead-letter the message now, with this reason. */
 export class DeadLetter extends Error {
   override readonly name = 'DeadLetter';

@@ -12,6 +12,7 @@ export {
   LockLostError,
   NotFoundError,
   OutcomeUnknownError,
+  Postpone,
   RetryAfter,
   SignatureError,
   TransactionError,

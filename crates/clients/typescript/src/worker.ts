@@ -4,7 +4,7 @@ import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { inspect } from 'node:util';
 
-import { AuthError, DeadLetter, LanewayError, RetryAfter, UnavailableError, textOf } from './errors.js';
+import { AuthError, DeadLetter, LanewayError, Postpone, RetryAfter, UnavailableError, textOf } from './errors.js';
 import type { Delivery, Handler } from './message.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
@@ -285,6 +285,7 @@ export class QueueWorker<R> implements Worker {
       const error = textOf(thrown).slice(0, ERROR_CHARS_MAX);
       if (delivery.transaction !== 'committed') {
         if (batch.cancelled) return RELEASE;
+        if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
         if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
         if (thrown instanceof DeadLetter) return { action: 'deadLetter', error };
       }
@@ -313,11 +314,12 @@ export class QueueWorker<R> implements Worker {
 
   #end(batch: Batch<R>, ending: Ending): void {
     this.#unfinished -= batch.deliveries.length - batch.completed;
-    const delayMs = ending.action === 'fail' && !this.#source.delaysRetries ? ending.delayMs : undefined;
+    const isLane = !this.#source.delaysRetries;
+    const delayMs = ending.action === 'release' || (ending.action === 'fail' && isLane) ? ending.delayMs : undefined;
     if (delayMs && this.#stoppedAt === undefined) {
       batch.postponed = { ending, until: performance.now() + delayMs };
       // Settling a lane needs only the failed message and the next, so the rest can leave memory.
-      batch.deliveries.splice(batch.completed + 2);
+      if (isLane) batch.deliveries.splice(batch.completed + 2);
     } else {
       batch.ending = ending;
     }

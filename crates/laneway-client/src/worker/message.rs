@@ -115,7 +115,7 @@ impl Message {
     }
 }
 
-/// Why a handler did not finish its message. `?` makes one from any error, and each uses an attempt.
+/// Why a handler did not finish its message. `?` makes one from any error, and each but `Postpone` uses an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
@@ -125,6 +125,9 @@ pub enum Failure {
     RetryAfter(Duration),
     /// Dead-letter it now, with this reason. In a message queue without a dead-letter queue it is an `Error`.
     DeadLetter(String),
+    /// The worker keeps it for this time, at most an hour, and then returns it without using an attempt. Its lane or FIFO
+    /// group waits too.
+    Postpone(Duration),
 }
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {

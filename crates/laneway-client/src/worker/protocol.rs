@@ -366,6 +366,6 @@ fn reason(failure: &Failure) -> &str {
         Failure::Error(text) | Failure::DeadLetter(text) => {
             &text[..text.floor_char_boundary(REASON_BYTES_MAX)]
         }
-        Failure::RetryAfter(_) => "the handler asked for a retry",
+        Failure::RetryAfter(_) | Failure::Postpone(_) => "the handler asked for a retry",
     }
 }

@@ -28,6 +28,7 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const POSTPONE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) type Handler = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
@@ -286,13 +287,15 @@ impl Runner {
         }
         let delay = match failure {
             Some(Failure::RetryAfter(delay)) => Some(delay),
+            Some(Failure::Postpone(delay)) => Some(delay.min(POSTPONE_MAX)),
             Some(Failure::Error(_)) if lease.hints.needs_backoff => {
                 Some(backoff(worker.retry_delay, self.attempt))
             }
             _ => None,
         };
-        // A lane's ack has no delay, so the worker keeps the lease for that long.
-        if let Some(delay) = delay.filter(|_| worker.queue.kind == Kind::Lane) {
+        let failure = failure.filter(|failure| !matches!(failure, Failure::Postpone(_)));
+        // Neither a release nor a lane's ack has a delay, so the worker keeps the lease for that long.
+        if let Some(delay) = delay.filter(|_| failure.is_none() || worker.queue.kind == Kind::Lane) {
             let mut lost = lease.lost.subscribe();
             tokio::select! {
                 () = sleep(delay.min(Duration::from_secs(SECONDS_MAX.into()))) => {}

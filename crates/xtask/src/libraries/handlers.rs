@@ -81,6 +81,25 @@ pub(super) fn timeout(subject: &Subject) -> Result<()> {
     subject.expect("start", &[0, 1])
 }
 
+/// A postponed message keeps its only attempt, and its place in the lane.
+pub(super) fn postpone(subject: &Subject) -> Result<()> {
+    subject.create(1)?;
+    subject.send(
+        0,
+        &[
+            json!({}),
+            json!({ "do": "postponeOnce" }),
+            json!({}),
+            json!({}),
+            json!({}),
+        ],
+    )?;
+    let _worker = prefetching_worker(subject, 1, ENDLESS_LEASE_SECONDS)?;
+    subject.wait("all messages", || Ok(subject.numbers("done")?.len() >= 5))?;
+    subject.wait_until_drained()?;
+    subject.expect("start", &[0, 1, 1, 2, 3, 4])
+}
+
 /// The running handler finishes, no other starts, and the prefetched rest comes back without using an attempt.
 pub(super) fn sigterm(subject: &Subject) -> Result<()> {
     const SLOW: u64 = 20;

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from time import monotonic
 
-from ._errors import DeadLetter, RetryAfter
+from ._errors import DeadLetter, Postpone, RetryAfter
 from ._leases import Batch
 from ._message import Message
 from ._sources import Settlement, Source
@@ -210,7 +210,8 @@ class Dispatcher:
         return max(self._retry_delay, min(doubled, _RETRY_SECONDS_MAX)) * random.uniform(0.5, 1)
 
     def _fail(self, batch: Batch, failure: Settlement) -> None:
-        if failure.delay and not self._source.delays_retries and not self._is_stopping:
+        broker_delays = failure.verb == "nack" and self._source.delays_retries
+        if failure.delay and not broker_delays and not self._is_stopping:
             timer = asyncio.get_running_loop().call_later(failure.delay, self._end_delay, batch)
             self._delayed[batch] = timer, failure
             self._held_in_delay += len(batch.messages)
@@ -245,6 +246,8 @@ class Dispatcher:
 
 
 def _failure(message: Message, error: BaseException, backoff: float | None) -> Settlement:
+    if isinstance(error, Postpone):
+        return Settlement(message, "release", delay=error.delay)
     if isinstance(error, RetryAfter):
         return Settlement(message, "nack", _describe(error), error.delay)
     if isinstance(error, DeadLetter):

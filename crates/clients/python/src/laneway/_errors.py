@@ -1,4 +1,4 @@
-"""Errors that the library raises, and the two exceptions that handlers raise."""
+"""Errors that the library raises, and the exceptions that handlers raise."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ if TYPE_CHECKING:
 
 
 RETRY_DELAY_MAX = 12 * 3600
+_POSTPONE_MAX = 3600
 
 
 class LanewayError(Exception):
@@ -81,6 +82,16 @@ class RetryAfter(Exception):
 
     def __str__(self) -> str:
         return f"retry after {self.delay:g} s"
+
+
+class Postpone(Exception):
+    """The worker keeps the message for `delay`, up to an hour, and returns it without using an attempt."""
+
+    def __init__(self, delay: float | timedelta) -> None:
+        self.delay = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        if not 0 <= self.delay <= _POSTPONE_MAX:
+            raise ValueError(f"the delay must be 0 to {_POSTPONE_MAX} seconds")
+        super().__init__(self.delay)
 
 
 class DeadLetter(Exception):

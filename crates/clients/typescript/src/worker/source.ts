@@ -7,7 +7,7 @@ export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
-  | { readonly action: 'release' }
+  | { readonly action: 'release'; readonly delayMs?: number }
   | { readonly action: 'fail'; readonly error: string; readonly delayMs?: number }
   | { readonly action: 'deadLetter'; readonly error: string };
 
@@ -21,7 +21,7 @@ export class Batch<R> {
   /** How many of those need no further acknowledgment. */
   confirmed = 0;
   ending: Ending | undefined;
-  /** A failure that waits for the delay of a `RetryAfter`. */
+  /** An ending whose delay the worker waits for. */
   postponed: { readonly ending: Ending; readonly until: number } | undefined;
   /** Whether a settlement is in flight or waits for a retry. */
   settling = false;
