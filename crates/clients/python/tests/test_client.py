@@ -127,11 +127,16 @@ def test_create_changes_only_the_given_settings(url, client, name):
     assert caught.value.code == "queue_exists"
 
     events.create(retry_limit=7, retry_delay=0.5)
-    events.create(completed_retention=60)
+    events.create(completed_retention=60, lease_expiry_limit=2, on_exhausted="park")
     options = events.info()["options"]
     assert (options["retryLimit"], options["retentionEnabled"]) == (7, True)
     controls = json.loads(forward(url, "GET", f"/api/v1/resources/queues/{name}/controls")[1])
     assert controls["retryBackoffMs"] == 500
+    assert (controls["leaseExpiryLimit"], controls["onExhausted"]) == (2, "park")
+
+    parking = client.message_queue(f"{name}-fifo")
+    parking.create(fifo=True, dead_letter_queue=f"{name}-fifo-dead", on_exhausted="park")
+    assert parking.info()["onExhausted"] == "park"
 
 
 @each_kind

@@ -36,6 +36,10 @@ export interface LaneQueueSettings {
   retryLimit?: number;
   /** The delay after a first failure, which doubles with each further one. The default is none. */
   retryDelayMs?: number;
+  /** How often a message's lease may expire, as when it kills its worker. The default of 0 allows any number. */
+  leaseExpiryLimit?: number;
+  /** With `park`, a message that has spent its attempts stops its lane until that is resumed. */
+  onExhausted?: 'deadLetter' | 'park';
   /** How long a lane remembers a `dedupId`. The default is an hour. */
   dedupWindowMs?: number;
   /** Deletes messages at this age once every group has handled them. By default they are kept for ever. */
@@ -68,6 +72,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     checkOptions("a lane queue's create", settings, [
       'retryLimit',
       'retryDelayMs',
+      'leaseExpiryLimit',
+      'onExhausted',
       'dedupWindowMs',
       'completedRetentionMs',
     ]);
@@ -79,10 +85,11 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       completedRetentionSeconds,
     };
     await this.transport.call('POST /api/v1/configure', { body: { queue: this.name, mode: 'merge', options } });
-    if (settings.retryDelayMs === undefined) return;
+    const { retryDelayMs: retryBackoffMs, leaseExpiryLimit, onExhausted } = settings;
+    if ((retryBackoffMs ?? leaseExpiryLimit ?? onExhausted) === undefined) return;
     await this.transport.call('PATCH /api/v1/resources/queues/{queue}/controls', {
       parameter: this.name,
-      body: { retryBackoffMs: settings.retryDelayMs },
+      body: { retryBackoffMs, leaseExpiryLimit, onExhausted },
     });
   }
 

@@ -47,6 +47,8 @@ export interface MessageQueueSettings {
   contentBasedDeduplication?: boolean;
   /** Replaces all limits. `null` removes them. */
   limits?: Limits | null;
+  /** With `park`, a message that has spent its attempts stops its FIFO group until that is resumed. */
+  onExhausted?: 'deadLetter' | 'park';
   /** Moves expired messages to the dead-letter queue. It needs `deadLetterQueue`. */
   deadLetterOnExpiry?: boolean;
   /** Encrypts the bodies that are sent from now on. The nodes need an encryption key. */
@@ -125,12 +127,13 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       'retentionMs',
       'contentBasedDeduplication',
       'limits',
+      'onExhausted',
       'deadLetterOnExpiry',
       'encryptionEnabled',
     ]);
     const { fifo, deadLetterQueue, maxReceives, retryDelayMs, retentionMs, contentBasedDeduplication } = settings;
     if (maxReceives !== undefined && !deadLetterQueue) throw invalid('maxReceives needs a deadLetterQueue');
-    const { limits, deadLetterOnExpiry, encryptionEnabled } = settings;
+    const { limits, onExhausted, deadLetterOnExpiry, encryptionEnabled } = settings;
     if (deadLetterOnExpiry && !deadLetterQueue) throw invalid('deadLetterOnExpiry needs a deadLetterQueue');
     const existing = await this.info().catch((error: unknown) => {
       if (error instanceof NotFoundError) return undefined;
@@ -150,6 +153,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
         : undefined,
       retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
       limits: limits && encodeLimits(limits),
+      onExhausted,
       deadLetterOnExpiry,
       encryptionEnabled,
     };

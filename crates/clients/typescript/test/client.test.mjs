@@ -92,11 +92,14 @@ test('create can be repeated, and changes only the given settings', async (t) =>
   assert.deepEqual([redrive.maxReceiveCount, retention], [3, 60]);
   await assert.rejects(client.messageQueue('jobs').create({ fifo: true }), { code: 'queue_exists' });
   await client.laneQueue('a/b c').create({ retryLimit: 7, retryDelayMs: 500 });
-  await client.laneQueue('a/b c').create({ completedRetentionMs: 60_000 });
+  await client.laneQueue('a/b c').create({ completedRetentionMs: 60_000, leaseExpiryLimit: 2, onExhausted: 'park' });
   const read = async (path) => (await fetch(`${url}/api/v1/resources/queues/a%2Fb%20c${path}`)).json();
   const { options } = await read('');
   assert.deepEqual([options.retryLimit, options.retentionEnabled, options.completedRetentionSeconds], [7, true, 60]);
-  assert.equal((await read('/controls')).retryBackoffMs, 500);
+  const { retryBackoffMs, leaseExpiryLimit, onExhausted } = await read('/controls');
+  assert.deepEqual([retryBackoffMs, leaseExpiryLimit, onExhausted], [500, 2, 'park']);
+  await client.messageQueue('parks').create({ fifo: true, deadLetterQueue: 'parks-dead', onExhausted: 'park' });
+  assert.equal((await client.messageQueue('parks').info()).onExhausted, 'park');
 });
 
 test('create keeps maxReceives and fifo unless they are given', async (t) => {

@@ -74,6 +74,10 @@ class LaneQueueSettings(TypedDict, total=False):
     """Failures allowed before the next makes a dead letter."""
     retry_delay: float | timedelta
     """Seconds after the first failure. It doubles with each further one."""
+    lease_expiry_limit: int
+    """How often a message's lease may expire, as when it kills its worker. 0 allows any number."""
+    on_exhausted: Literal["deadLetter", "park"]
+    """With `park`, a message that has spent its attempts stops its lane until that is resumed."""
     dedup_window: int | timedelta
     """Seconds."""
     completed_retention: int | timedelta
@@ -93,6 +97,8 @@ class MessageQueueSettings(TypedDict, total=False):
     content_based_deduplication: bool
     limits: Limits | None
     """Replaces all limits. `None` removes them."""
+    on_exhausted: Literal["deadLetter", "park"]
+    """With `park`, a message that has spent its attempts stops its FIFO group until that is resumed."""
     dead_letter_on_expiry: bool
     """Moves expired messages to `dead_letter_queue`."""
     encryption_enabled: bool
@@ -270,8 +276,12 @@ class AsyncLaneQueue:
         given = {name: value for name, value in options.items() if value is not None}
         body = {"queue": self.name, "mode": "merge", "options": given}
         await self._transport.call("POST", "/api/v1/configure", body)
+        controls = _json.given(
+            leaseExpiryLimit=settings.get("lease_expiry_limit"), onExhausted=settings.get("on_exhausted")
+        )
         if "retry_delay" in settings:
-            controls = {"retryBackoffMs": math.ceil(_durations.seconds(settings["retry_delay"]) * 1000)}
+            controls["retryBackoffMs"] = math.ceil(_durations.seconds(settings["retry_delay"]) * 1000)
+        if controls:
             await self._transport.call("PATCH", f"{self._path()}/controls", controls)
 
     async def info(self) -> dict[str, Any]:
@@ -382,6 +392,8 @@ class AsyncMessageQueue:
             }
         if "limits" in settings:
             body["limits"] = None if (limits := settings["limits"]) is None else _jobs.encode_limits(limits)
+        if "on_exhausted" in settings:
+            body["onExhausted"] = settings["on_exhausted"]
         if "dead_letter_on_expiry" in settings:
             body["deadLetterOnExpiry"] = settings["dead_letter_on_expiry"]
         if "encryption_enabled" in settings:
