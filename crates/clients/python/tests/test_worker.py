@@ -315,3 +315,20 @@ def test_only_the_lane_that_lost_its_lease_is_interrupted(url, client, name):
             assert [message for message in running if message.lease_lost] == [victim]
         finally:
             gate.set()
+
+
+def test_blocking_the_loop_beyond_the_lease_is_logged(url, client, name, caplog):
+    Queue(client, "standard", name).fill([1])
+
+    def block(message):
+        time.sleep(1.5)
+        workers[0].stop()
+
+    async def main():
+        async with laneway.AsyncClient(url) as other:
+            workers.append(other.message_queue(name).worker(block, lease_seconds=1))
+            await asyncio.wait_for(workers[0].run(), WAIT)
+
+    workers = []
+    asyncio.run(main())
+    assert "was blocked until a lease" in caplog.text

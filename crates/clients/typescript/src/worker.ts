@@ -71,6 +71,7 @@ export class QueueWorker<R> implements Worker {
   #receiveFailures = 0;
   #receiveAt = 0;
   #turnAt = 0;
+  #tickedAt = 0;
   #warnedAt = -Infinity;
   #scheduled = false;
   #stoppedAt: number | undefined;
@@ -98,6 +99,7 @@ export class QueueWorker<R> implements Worker {
 
   async run(): Promise<void> {
     this.#scope = new AsyncResource('LanewayWorker');
+    this.#tickedAt = performance.now();
     const timer = setInterval(() => this.#tick(), TICK_MS);
     await new Promise<void>((resolve) => {
       this.#finish = resolve;
@@ -137,6 +139,14 @@ export class QueueWorker<R> implements Worker {
 
   #tick(): void {
     const now = performance.now();
+    // A renewal is due after a third of the lease, so a longer block than the rest can end it.
+    if (now - this.#tickedAt > (this.#source.leaseMs * 2) / 3 && this.#leases.size > 0) {
+      this.#warn(
+        `the event loop was blocked for ${Math.round(now - this.#tickedAt)} ms, so leases may have ended and their messages ` +
+          'come again; use a worker thread or raise leaseSeconds',
+      );
+    }
+    this.#tickedAt = now;
     this.#leases.tick(now);
     for (const batch of this.#leases.batches()) {
       if (batch.postponed && now >= batch.postponed.until) this.#giveBack(batch);

@@ -358,3 +358,15 @@ test('close stops workers, and lets their last handlers send', async (t) => {
   assert.deepEqual(await contents(other.laneQueue('last')), ['bye']);
   assert.equal(process.listenerCount('SIGTERM'), 0);
 });
+
+test('blocking the event loop beyond the lease is logged', async (t) => {
+  const warnings = [];
+  const { queue, send } = await createQueue(
+    connect(t, { logger: { warn: (text) => warnings.push(text) } }),
+    'standard',
+    1,
+  );
+  await send(1);
+  await drain(queue, () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2100), { leaseSeconds: 2 });
+  assert.match(warnings.join('\n'), /event loop was blocked/);
+});

@@ -113,6 +113,12 @@ impl Shared {
         let cluster = cluster.with_request_timeout(timeout);
         loop {
             sleep_until(renewed + length / 3).await;
+            if renewed.elapsed() > length {
+                tracing::warn!(
+                    queue = %self.worker.queue.name,
+                    "the runtime was blocked until leases ended, so their messages come again; use spawn_blocking or a longer lease"
+                );
+            }
             let renew = |client: Client| async move {
                 let held = leases.iter().filter(|lease| !lease.is_settled.load(SeqCst));
                 let (held, started): (Vec<_>, _) = (held.map(Arc::as_ref).collect(), Instant::now());

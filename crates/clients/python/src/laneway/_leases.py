@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -13,6 +14,11 @@ from ._errors import LanewayError
 from ._message import Message
 from ._sources import Source
 from ._transport import backoff
+
+_log = logging.getLogger("laneway")
+
+# A timer that fires this late shows that the event loop was blocked.
+_BLOCKED_SECONDS = 0.1
 
 
 @dataclass(slots=True, eq=False)
@@ -70,6 +76,12 @@ class Lease:
             self._on_lost(message)
 
     def _expire(self) -> None:
+        if self._loop.time() - self._expiry.when() > _BLOCKED_SECONDS:
+            _log.warning(
+                "the event loop or the GIL was blocked until a lease of %r ended, so its messages come "
+                "again; move such work to another process or raise lease_seconds",
+                self._source.queue,
+            )
         for message in list(self._messages):
             self._lose(message)
 
