@@ -94,6 +94,8 @@ impl Client {
         Ok(match response.status {
             200..300 => Outcome::Ok(body),
             429 | 503 if code.is_some_and(is_definite_code) => Outcome::Rejected(response.brief()),
+            // A receive gets this if a limited queue's dispatcher is slow to follow a split or a failover.
+            429 if code == Some("rate_limited") => Outcome::Rejected(response.brief()),
             503 => Outcome::Unknown(response.brief()),
             _ => bail!("{path}: {}", response.brief()),
         })
