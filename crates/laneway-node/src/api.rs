@@ -5,7 +5,9 @@ mod features;
 mod lanes;
 mod observe;
 mod placement;
+pub(crate) mod stuck;
 mod traces;
+pub mod triage;
 pub(crate) mod unsettled;
 
 use std::sync::Arc;

@@ -24,13 +24,13 @@ use serde::{Deserialize, Serialize};
 
 use self::filter::Predicate;
 use self::task::Source;
+use crate::api::triage::{Letter, LetterId};
 use crate::api::{DeadLetterRef, Destination, ReplayReply, RequestError, RequestId};
 use crate::lanes::Lanes;
 use crate::lanes::dead_letters::Audience;
 use crate::messages::RealmFormat;
 use crate::messages::leader::Leader;
 use crate::routing::{AtLeader, RouteTable};
-use crate::triage::{Letter, LetterId};
 
 /// Where a scan starts.
 pub(crate) const START: LetterId = LetterId {

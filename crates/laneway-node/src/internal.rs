@@ -17,7 +17,6 @@ pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
 pub use crate::lanes::reports::page::Page;
-pub use crate::lanes::traces::TraceReader;
 pub use crate::messages::jobs::job::{Job, Unique};
 pub use crate::messages::jobs::status::{JobCounts, JobState, Wait};
 pub use crate::messages::subscriptions::realm::RealmSubscription;
@@ -26,6 +25,7 @@ pub use crate::node::routing::Routing;
 pub use crate::quotas::usage::QuotaUsage;
 pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
+pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 
 /// The consumer on which webhooks and topics deliver.
@@ -42,9 +42,9 @@ pub mod schedules {
 
 /// KV entries, locks, timers and streams.
 pub mod state {
-    pub use crate::lanes::state::listing::{Listing, Scope, StateSummary};
-    pub use crate::lanes::state::streams::{ClaimedLanes, Query, Registration};
-    pub use crate::lanes::state::{
+    pub use crate::state::listing::{Listing, Scope, StateSummary};
+    pub use crate::state::streams::{ClaimedLanes, Query, Registration};
+    pub use crate::state::{
         Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, StateStore, Transacted,
     };
 }

@@ -11,23 +11,19 @@ pub(crate) mod controls;
 pub(crate) mod dead_letters;
 mod fan_out;
 pub(crate) mod fetch;
-mod nack;
+pub(crate) mod nack;
 mod names;
-mod overdue;
 mod payloads;
 pub(crate) mod plain;
 pub(crate) mod pop;
-mod push;
+pub(crate) mod push;
 pub(crate) mod rates;
 pub(crate) mod reports;
-mod resolve;
+pub(crate) mod resolve;
 pub(crate) mod seek;
 pub(crate) mod spans;
-pub(crate) mod state;
 #[cfg(test)]
 mod tests;
-pub(crate) mod traces;
-pub(crate) mod transact;
 mod whole;
 
 pub use claim_guard::PopReply;
@@ -58,7 +54,6 @@ pub(crate) struct Lanes {
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) quotas: Arc<Quotas>,
     sources: Arc<pop::SourceCache>,
-    state: Arc<state::Shared>,
     rates: Arc<rates::Shared>,
 }
 
@@ -76,21 +71,13 @@ impl Lanes {
             keyring,
             quotas,
             sources: Arc::default(),
-            state: Arc::default(),
             rates: Arc::default(),
         }
     }
 
-    /// Starts the background tasks that finish abandoned transactions, fire timers and track leadership for rates.
+    /// Starts the background task that tracks leadership for rates.
     pub(crate) fn spawn_tasks(&self, runner: &Runner) {
-        let replicas = &self.replicas;
-        runner.on_partition_leaders(Task::Transactions, replicas, self, |lanes, partition| {
-            Box::pin(overdue::finish_overdue_transactions(lanes, partition))
-        });
-        runner.on_partition_leaders(Task::Timers, replicas, self, |lanes, partition| {
-            Box::pin(state::fire_timers(lanes, partition))
-        });
-        runner.spawn_per_partition(Task::Rates, replicas, self, Self::track_terms);
+        runner.spawn_per_partition(Task::Rates, &self.replicas, self, Self::track_terms);
     }
 
     /// The queue's row in the local catalog replica, which may lag. `None` also for an unlisted queue, which only a pop has
@@ -120,7 +107,7 @@ impl Lanes {
     }
 
     /// Registers a consumer group unless it exists, and waits until every partition knows it.
-    async fn ensure_group(
+    pub(crate) async fn ensure_group(
         &self,
         queue: &QueueRow,
         group: &str,

@@ -5,7 +5,8 @@
 //! - [`inspect`]: the operator's view across all kinds of queue.
 //! - [`controls`] and `schedules`: operators' actions on lanes, and messages that are sent at set times.
 //! - `dead_letters`: searches and bulk tasks on dead letters of every kind.
-//! - `lanes`: lane queues, transactions and the state store.
+//! - `state`: transactions, and the store for KV, locks, timers and streams.
+//! - `lanes`: lane queues.
 //! - [`messages`]: message queues.
 //! - `encryption` and [`access`]: payload keys; API keys and the audit trail.
 //! - `quotas`: limits per project.
@@ -54,8 +55,8 @@ pub mod registry;
 pub mod relay;
 mod routing;
 mod schedules;
+mod state;
 mod stuck;
-pub mod triage;
 mod waiting;
 
 pub use api::*;

@@ -34,7 +34,6 @@ use crate::growth::Growth;
 use crate::inspect::Inspector;
 use crate::lanes::Lanes;
 use crate::lanes::controls::LaneControls;
-use crate::lanes::state::StateStore;
 use crate::messages::Messages;
 use crate::node::history::{History, keep_history};
 use crate::options::{EncryptionKey, NodeOptions, NodeSettings};
@@ -42,6 +41,7 @@ use crate::registry::Registry;
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::schedules::Schedules;
+use crate::state::{State, StateStore};
 use crate::waiting::Waiters;
 
 pub use start::{Recovered, StartError};
@@ -59,6 +59,7 @@ pub(crate) struct Inner {
     pub(crate) waiters: Arc<Waiters>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) lanes: Arc<Lanes>,
+    state: Arc<State>,
     dead_letters: Arc<DeadLetters>,
     access: Access,
     relay: Relay,
@@ -139,7 +140,7 @@ impl Node {
     /// KV entries, locks, timers and streams.
     #[doc(hidden)]
     pub fn state(&self) -> StateStore<'_> {
-        StateStore(&self.inner.lanes)
+        StateStore(&self.inner.state)
     }
 
     /// Messages that are sent at set times.
@@ -191,6 +192,7 @@ impl Node {
     fn run_tasks(&self) {
         let inner = &self.inner;
         let runner = &inner.background;
+        inner.state.spawn_tasks(runner);
         inner.lanes.spawn_tasks(runner);
         self.lane_controls().spawn_tasks(runner);
         inner.messages.spawn_tasks(runner);

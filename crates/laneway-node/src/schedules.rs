@@ -36,10 +36,10 @@ pub use self::timing::check_cron;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
-use crate::lanes::state::StateStore;
 use crate::messages::{Messages, Page, PageRequest};
 use crate::registry::Registry;
 use crate::routing::join::join_all;
+use crate::state::{State, StateStore};
 
 // Every node holds all definitions in memory. Concurrent requests can exceed these limits by their own size.
 const PROJECT_SCHEDULES_MAX: usize = 10_000;
@@ -55,6 +55,7 @@ const HOLD_SECONDS: u64 = 60;
 #[derive(Clone, Debug)]
 pub struct Schedules {
     lanes: Arc<Lanes>,
+    state: Arc<State>,
     messages: Arc<Messages>,
     registry: Registry,
     counters: Arc<Counters>,
@@ -104,10 +105,12 @@ pub enum Change {
 
 /// A method with an `authorize` argument passes it the stored definition first, and fails with its error.
 impl Schedules {
-    pub(crate) fn new(lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
+    pub(crate) fn new(state: Arc<State>, messages: Arc<Messages>) -> Self {
+        let lanes = Arc::clone(&state.lanes);
         let router = Arc::clone(&lanes.router);
         Self {
             lanes,
+            state,
             messages,
             registry: Registry { router },
             counters: Arc::default(),
@@ -385,7 +388,7 @@ impl Schedules {
     }
 
     fn state(&self) -> StateStore<'_> {
-        StateStore(&self.lanes)
+        StateStore(&self.state)
     }
 
     fn now(&self) -> WallTime {

@@ -6,8 +6,8 @@ use laneway_core::ids::{DeadLetterId, PartitionId};
 use laneway_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
+use crate::api::triage::{self, LetterId};
 use crate::hash::content_hash;
-use crate::triage::{self, LetterId};
 
 /// A dead letter must match every condition that is set. Stored, so it never gains a field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

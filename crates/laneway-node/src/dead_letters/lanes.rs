@@ -12,12 +12,12 @@ use super::filter::Predicate;
 use super::listing::ReadDeadLetter;
 use super::step::Stepped;
 use super::{DeadLetters, Found, Page};
+use crate::api::triage::{Letter, LetterId, preview};
 use crate::api::{DeadLetterRef, ErrorClass, RequestError};
 use crate::lanes::Lanes;
 use crate::lanes::dead_letters::{Audience, delete_row, has_replayed, named, prepare_replay};
 use crate::routing::AtLeader;
 use crate::routing::join::{join_all, try_join_all};
-use crate::triage::{Letter, LetterId, preview};
 
 /// Work per turn of the partition's actor. A row costs [`ROW_COST`] plus the length of its error.
 const SCAN_BUDGET: usize = 500_000;

@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::filter::Predicate;
 use super::step::Stepped;
 use super::{DeadLetters, Found, Holder, Kind, Page};
+use crate::api::triage::{Action, Letter, LetterId, preview};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
 use crate::messages::{
     Error, MOVE_BYTES_MAX, Queue, RealmFormat, Stored, is_idle, is_sealed_body, message_bytes,
 };
 use crate::routing::{AtLeader, unexpected, unreadable};
-use crate::triage::{Action, Letter, LetterId, preview};
 
 /// Messages in one page of a scan. The minimum keeps a slow task with a narrow filter moving.
 const PAGE_ROWS_MIN: usize = 64;

@@ -16,9 +16,9 @@ use super::filter::{Predicate, error_group};
 use super::messages::MessageHolder;
 use super::{DeadLetters, Found, Holder, Kind, START};
 use crate::api::RequestError;
+use crate::api::triage::{ErrorGroup, Filter, LetterId, SortKey};
 use crate::messages::leader::Leader;
 use crate::routing::AtLeader;
-use crate::triage::{ErrorGroup, Filter, LetterId, SortKey};
 
 /// Limit on the error groups of one partition. Further dead letters are counted but not grouped.
 const GROUPS_MAX: usize = 1_000;

@@ -16,11 +16,11 @@ use super::search::has_dead_letters;
 use super::task::Action;
 use super::{DeadLetters, Holder, Kind, START, lanes};
 use crate::api::RequestError;
+use crate::api::triage::{self, LetterId};
 use crate::lanes::dead_letters::Audience;
 use crate::messages::DEFAULT_PROJECT;
 use crate::routing::join::try_join_all;
 use crate::routing::{AtLeader, Route, RouteError};
-use crate::triage::{self, LetterId};
 
 /// Pages that one [`Count`] scans, so that it responds in time.
 const COUNT_PAGES_MAX: usize = 16;

@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::filter::Filter;
 use super::step::{Extension, Job, Selection};
 use super::{DeadLetters, Kind};
+use crate::api::triage::LetterId;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::lanes::dead_letters::Audience;
 use crate::registry::{Registry, Write, WriteError};
 use crate::routing::{unexpected, unreadable};
-use crate::triage::LetterId;
 
 /// Limits on the tasks of one project.
 const RUNNING_MAX: usize = 16;

@@ -8,12 +8,12 @@ use futures_util::future::{BoxFuture, try_join};
 
 use super::{Inspector, Kind, Member, Scope};
 use crate::api::DeadLetterRef;
+use crate::api::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
 use crate::dead_letters::search::{Matches, Search, SearchLetters};
 use crate::dead_letters::task::{Source, Task};
 use crate::dead_letters::{START, messages};
 use crate::messages::{Error, ErrorCode, WallTime};
 use crate::routing::join::try_join_all;
-use crate::triage::{Action, ErrorGroup, Filter, Letter, LetterId, SortKey};
 
 /// Reads or writes that one request has in flight.
 const CONCURRENCY: usize = 8;

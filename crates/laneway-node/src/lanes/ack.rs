@@ -32,7 +32,7 @@ use crate::routing::features::feature_level;
 use crate::routing::{AtLeader, RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 
 /// Replaces a lease id that does not parse. It is never live, so the state machine rejects it like an expired lease.
-pub(super) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
+pub(crate) const NO_SUCH_LEASE: LeaseId = LeaseId(u128::MAX);
 
 /// The most targets of one request that are in flight. This is enough to fill a log entry, and bounds the memory that a
 /// long request uses for them.
@@ -79,7 +79,7 @@ impl Lanes {
         merge_replies(request.items.len(), &targets, outcomes)
     }
 
-    pub(super) fn check_ack_items(&self, items: usize) -> Result<(), RequestError> {
+    pub(crate) fn check_ack_items(&self, items: usize) -> Result<(), RequestError> {
         let items_max = self.replicas.limits.ack_items_max;
         if u32::try_from(items).is_ok_and(|items| items <= items_max) {
             return Ok(());
@@ -202,7 +202,7 @@ impl Lanes {
     }
 
     /// The route to the first partition in which the lease is live, if any.
-    pub(super) async fn find_live_lease(
+    pub(crate) async fn find_live_lease(
         &self,
         table: &RouteTable,
         lease: LeaseId,
@@ -235,9 +235,9 @@ fn routes_of_lease(table: &RouteTable, lease: LeaseId) -> Vec<Route> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AckTarget {
     request: Option<RequestKey>,
-    pub(super) lane: LaneId,
-    pub(super) group: Arc<str>,
-    pub(super) lease: Option<LeaseId>,
+    pub(crate) lane: LaneId,
+    pub(crate) group: Arc<str>,
+    pub(crate) lease: Option<LeaseId>,
     items_hash: u128,
     items: Vec<AckPart>,
     /// See [`NackContext::request_error`].
@@ -245,7 +245,7 @@ pub(crate) struct AckTarget {
 }
 
 impl AckTarget {
-    pub(super) fn new(
+    pub(crate) fn new(
         lane: LaneId,
         group: &Arc<str>,
         lease: Option<LeaseId>,
@@ -272,13 +272,13 @@ impl AckTarget {
     }
 
     /// Whether it fails a message, or retries one and completes another. Its effect then depends on a lease.
-    pub(super) fn is_nack(&self) -> bool {
+    pub(crate) fn is_nack(&self) -> bool {
         let all = |status| self.items.iter().all(|item| item.status == status);
         !all(AckStatus::Completed) && !all(AckStatus::Retry)
     }
 
     /// Finds the messages by their transaction ids. Also returns the context of its failures, if any, and [`Resolved::conflated`].
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         self,
         replicas: &Replicas,
         partition: &Arc<PartitionHandle>,

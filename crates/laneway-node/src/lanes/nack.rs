@@ -19,7 +19,7 @@ pub(super) fn is_failure(status: AckStatus) -> bool {
 }
 
 /// The reason for those dead letters of a request whose own lane has no error.
-pub(super) fn first_error(items: &[AckItem]) -> Option<&Arc<str>> {
+pub(crate) fn first_error(items: &[AckItem]) -> Option<&Arc<str>> {
     items.iter().find_map(|item| item.error.as_ref())
 }
 

@@ -5,7 +5,7 @@ use crate::api::{ErrorClass, ErrorCode, REQUEST_ID_BYTES_MAX, RequestError, Requ
 
 impl Lanes {
     /// Checks that the queue name and the longest of `others` (lane and group names) together fit `names_bytes_max`.
-    pub(super) fn check_names(&self, queue: &str, others: &[&str]) -> Result<(), RequestError> {
+    pub(crate) fn check_names(&self, queue: &str, others: &[&str]) -> Result<(), RequestError> {
         let longest = others.iter().map(|name| name.len()).max().unwrap_or(0);
         let bytes_max = self.replicas.limits.names_bytes_max;
         if queue.len() + longest <= bytes_max {
@@ -22,7 +22,7 @@ impl Lanes {
         ))
     }
 
-    pub(super) fn check_transaction_id(&self, transaction_id: &str) -> Result<(), RequestError> {
+    pub(crate) fn check_transaction_id(&self, transaction_id: &str) -> Result<(), RequestError> {
         let bytes_max = self.replicas.limits.transaction_id_bytes_max;
         if transaction_id.len() <= bytes_max {
             return Ok(());

@@ -24,7 +24,7 @@ use crate::waiting::Waiter;
 pub(crate) use deliver::Claim;
 #[cfg(test)]
 pub(crate) use deliver::Delivered;
-pub(super) use deliver::to_message;
+pub(crate) use deliver::to_message;
 use round::Round;
 pub(super) use sources::SourceCache;
 use sources::{PopQueue, Sources};

@@ -46,11 +46,11 @@ pub(super) enum Encrypt {
 }
 
 /// The items of one request that go to one lane.
-pub(super) struct LanePart {
-    pub(super) queue: Arc<str>,
-    pub(super) lane: Arc<str>,
+pub(crate) struct LanePart {
+    pub(crate) queue: Arc<str>,
+    pub(crate) lane: Arc<str>,
     /// The items' indexes in the request.
-    pub(super) indexes: Vec<usize>,
+    pub(crate) indexes: Vec<usize>,
     frames: Bytes,
     frame_bytes: Vec<u32>,
     /// For each item, the first earlier item of this part with the same transaction id.
@@ -59,12 +59,12 @@ pub(super) struct LanePart {
 
 impl LanePart {
     /// The part's size in a log entry.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.frames.len()
     }
 
     /// A copy of the part with encrypted payloads.
-    pub(super) fn encrypted(&self, items: &[PushItem], keyring: &Keyring) -> Result<Self, RequestError> {
+    pub(crate) fn encrypted(&self, items: &[PushItem], keyring: &Keyring) -> Result<Self, RequestError> {
         let items = self.indexes.iter().map(|index| &items[*index]);
         let payloads = items.clone().map(|item| keyring.seal(&self.queue, &item.payload));
         let payloads: Vec<Bytes> = payloads.collect::<Result<_, _>>()?;
@@ -81,7 +81,7 @@ impl LanePart {
 }
 
 /// Commands over [`COMMAND_BYTES_MAX`] are refused.
-pub(super) fn check_bytes(bytes: usize) -> Result<(), RequestError> {
+pub(crate) fn check_bytes(bytes: usize) -> Result<(), RequestError> {
     if bytes <= COMMAND_BYTES_MAX {
         return Ok(());
     }
@@ -178,7 +178,7 @@ impl Lanes {
 
     /// The rows of all queues that `items` name. Missing queues are created concurrently, so that they share log entries of
     /// the catalog.
-    pub(super) async fn queues_for_push(
+    pub(crate) async fn queues_for_push(
         &self,
         items: &[PushItem],
     ) -> Result<HashMap<Arc<str>, Arc<QueueRow>>, RequestError> {
@@ -390,7 +390,7 @@ impl AtLeader for PushAsk {
     }
 }
 
-pub(super) fn push_ask<'a>(
+pub(crate) fn push_ask<'a>(
     part: &LanePart,
     request: Option<RequestKey>,
     queue: Arc<QueueRow>,
@@ -430,7 +430,7 @@ fn request_key(id: &RequestId, part: u32, lane: &LanePart) -> RequestKey {
 }
 
 /// Groups items by queue and lane, keeping their order, and encodes their frames.
-pub(super) fn group_by_lane(items: &[PushItem]) -> Vec<LanePart> {
+pub(crate) fn group_by_lane(items: &[PushItem]) -> Vec<LanePart> {
     if let [first, rest @ ..] = items
         && rest
             .iter()

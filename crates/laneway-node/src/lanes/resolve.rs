@@ -15,9 +15,9 @@ use crate::api::RequestError;
 use crate::routing::unreadable;
 
 /// The offsets of the messages that an ack names.
-pub(super) struct Resolved {
+pub(crate) struct Resolved {
     /// For each transaction id, the offsets that were found for it, in ascending order. Empty if there are none.
-    pub(super) candidates: Vec<Vec<Offset>>,
+    pub(crate) candidates: Vec<Vec<Offset>>,
     /// For a conflating group, which gets only the newest message of each lane: how many older ones its lease covers.
     pub(super) conflated: Option<u64>,
 }
@@ -41,7 +41,7 @@ pub(super) struct LaneContext {
 ///
 /// It tries the cache of leased batches first. Then it reads the dedup rows, the headers of the leased batch, and at most
 /// `resolve_scan_max` headers on either side of the cursor.
-pub(super) async fn resolve(
+pub(crate) async fn resolve(
     replicas: &Replicas,
     partition: &Arc<PartitionHandle>,
     lane: LaneId,

@@ -16,9 +16,7 @@ use tokio::time::Instant;
 
 use super::Lanes;
 use super::dead_letters::read_some;
-use crate::api::{
-    AckItem, AckOutcome, AckReply, AckRequest, RequestError, TransactOutcome, TransactReply, TransactRequest,
-};
+use crate::api::{AckItem, AckOutcome, AckReply, AckRequest, RequestError};
 use crate::routing::AtLeader;
 use crate::routing::join::join_all;
 
@@ -39,20 +37,7 @@ impl Lanes {
         Ok(replies)
     }
 
-    pub(crate) async fn traced_transact(
-        &self,
-        request: TransactRequest,
-    ) -> Result<TransactReply, RequestError> {
-        let acks = request.acks.clone();
-        let reply = Box::pin(self.transact(request)).await?;
-        if let TransactOutcome::Committed { acks: results, .. } = &reply.outcome {
-            self.trace_dead_letters(&acks, |at| results[at] == AckedItem::DeadLettered)
-                .await;
-        }
-        Ok(reply)
-    }
-
-    pub(super) async fn trace_dead_letters(&self, acks: &[AckItem], is_dead: impl Fn(usize) -> bool) {
+    pub(crate) async fn trace_dead_letters(&self, acks: &[AckItem], is_dead: impl Fn(usize) -> bool) {
         let (mut seen, mut calls) = (BTreeSet::new(), Vec::new());
         for (at, ack) in acks.iter().enumerate() {
             if let Ok(lane) = ack.lane

@@ -111,9 +111,9 @@ impl Node {
         Box::pin(async move {
             let _reserved = self.inner.access.quotas.admit_push(&request.pushes).await?;
             if self.span_sink().is_some() {
-                return Box::pin(self.inner.lanes.traced_transact(request)).await;
+                return Box::pin(self.inner.state.traced_transact(request)).await;
             }
-            self.inner.lanes.transact(request).await
+            self.inner.state.transact(request).await
         })
     }
 
@@ -319,7 +319,7 @@ impl Node {
     /// Durability as [`Node::push`]. A repeat after `OutcomeUnknown` may store it twice. Dropping the future
     /// does not undo it.
     pub fn record_trace(&self, trace: Trace) -> BoxFuture<'_, Result<Option<u128>, RequestError>> {
-        Box::pin(self.inner.lanes.record_trace(trace))
+        Box::pin(self.inner.state.record_trace(trace))
     }
 
     /// Traces of a message, or with a name, newest first. Of very many only the newest are looked at.
@@ -331,7 +331,7 @@ impl Node {
         skip: usize,
         limit: usize,
     ) -> BoxFuture<'_, Result<TracePage, RequestError>> {
-        Box::pin(self.inner.lanes.traces(filter, skip, limit))
+        Box::pin(self.inner.state.traces(filter, skip, limit))
     }
 
     /// Names of traces, the newest first, and how many there are. Of very many traces only the newest are looked at.
@@ -342,7 +342,7 @@ impl Node {
         skip: usize,
         limit: usize,
     ) -> BoxFuture<'_, Result<(usize, Vec<TraceName>), RequestError>> {
-        Box::pin(self.inner.lanes.trace_names(skip, limit))
+        Box::pin(self.inner.state.trace_names(skip, limit))
     }
 
     /// The cluster as this node and the reachable leaders see it. Works without a quorum.

@@ -6,7 +6,7 @@ use super::Node;
 use crate::api::{DeadLetterFilter, DeadLetterInfo, MessageFilter, MessageInfo, RequestError, TraceFilter};
 use crate::dead_letters::listing::DeadLetterScope;
 use crate::lanes::reports::page::Page;
-use crate::lanes::traces::TraceReader;
+use crate::state::traces::TraceReader;
 
 impl Node {
     /// The whole page of [`Self::dead_letters`].
@@ -36,6 +36,6 @@ impl Node {
         skip: usize,
         limit: usize,
     ) -> BoxFuture<'_, Result<TraceReader, RequestError>> {
-        Box::pin(self.inner.lanes.trace_reader(filter, skip, limit))
+        Box::pin(self.inner.state.trace_reader(filter, skip, limit))
     }
 }

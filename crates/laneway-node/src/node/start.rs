@@ -40,6 +40,7 @@ use crate::options::{NodeOptions, NodeSettings, PARTITIONS_DEFAULT, PARTITIONS_M
 use crate::relay::Relay;
 use crate::routing::Router;
 use crate::routing::liveness::Liveness;
+use crate::state::State;
 use crate::waiting::{Feed, Waiters};
 
 pub use outcome::{Recovered, StartError};
@@ -331,6 +332,7 @@ impl Foundation {
             Arc::clone(&keyring),
             Arc::clone(&quotas),
         ));
+        let state = Arc::new(State::new(Arc::clone(&lanes)));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
         let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
         let inner = Inner {
@@ -339,10 +341,11 @@ impl Foundation {
             relay: Relay::new(Arc::clone(&router)),
             keyring,
             dead_letters: Arc::clone(&inspector.dead_letters),
-            schedules: crate::schedules::Schedules::new(Arc::clone(&lanes), Arc::clone(&messages)),
+            schedules: crate::schedules::Schedules::new(Arc::clone(&state), Arc::clone(&messages)),
             inspector,
             messages,
             lanes,
+            state,
             cluster: Arc::new(cluster),
             replicas,
             router,

@@ -17,7 +17,7 @@ use crate::routing::wire::WireError;
 use crate::routing::{GroupVerb, Verb};
 use crate::{
     access, backup, cluster, dead_letters, encryption, growth, lanes, messages, registry, relay, routing,
-    waiting,
+    state, waiting,
 };
 
 type Response<'a> = BoxFuture<'a, Result<Vec<Bytes>, String>>;
@@ -76,12 +76,12 @@ verbs! {
         26: lanes::dead_letters::purge::Purge => replicas,
         27: lanes::reports::browse::Browse => replicas,
         28: lanes::reports::browse::DescribeMessages => replicas,
-        29: lanes::transact::TransactPart => replicas,
+        29: state::transact::TransactPart => replicas,
         30: lanes::fetch::Fetch => replicas,
         31: lanes::reports::written::ListLanes => replicas,
-        32: lanes::traces::HasLane => replicas,
-        33: lanes::traces::FindTraces => replicas,
-        34: lanes::traces::ListTraceNames => replicas,
+        32: state::traces::HasLane => replicas,
+        33: state::traces::FindTraces => replicas,
+        34: state::traces::ListTraceNames => replicas,
         35: waiting::Probe => replicas,
         36: routing::memory::ReplicaFull => replicas,
         47: access::keys::ListKeys => replicas,
@@ -156,12 +156,12 @@ verbs! {
         237: dead_letters::messages::ReplayLetter => dead_letters,
         238: lanes::dead_letters::ReplayToGroup => lanes,
         239: messages::redrive::coordinator::WaitingFor => messages,
-        240: lanes::state::leader::StateTransact => lanes,
-        241: lanes::state::listing::ListRecords => replicas,
-        242: lanes::state::listing::ListScopes => replicas,
-        243: lanes::state::streams::ClaimIdle => replicas,
-        244: lanes::state::streams::DropState => replicas,
-        245: lanes::state::listing::CountState => replicas,
+        240: state::leader::StateTransact => state,
+        241: state::listing::ListRecords => replicas,
+        242: state::listing::ListScopes => replicas,
+        243: state::streams::ClaimIdle => replicas,
+        244: state::streams::DropState => replicas,
+        245: state::listing::CountState => replicas,
         246: lanes::rates::leader::UseTokens => lanes,
         247: lanes::rates::leader::ReadThrottling => lanes,
     }

@@ -29,7 +29,7 @@ const CRATES: &[(&str, Layers)] = &[
     (
         "crates/laneway-node/src",
         &[
-            &["hash", "identity", "memory", "options", "triage"],
+            &["hash", "identity", "memory", "options"],
             &["api", "level_file"],
             &["background", "local_node", "process"],
             &["routing"],
@@ -40,6 +40,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["access"],
             &["encryption"],
             &["lanes", "messages"],
+            &["state"],
             &["dead_letters", "schedules"],
             &["controls", "inspect"],
             &["node"],

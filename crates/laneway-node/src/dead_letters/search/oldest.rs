@@ -11,12 +11,12 @@ use laneway_replica::partition::{PartitionHandle, Running};
 
 use super::{Matches, SEARCH_BYTES_MAX, Search};
 use crate::api::RequestError;
+use crate::api::triage::{LetterId, SortKey};
 use crate::dead_letters::filter::Predicate;
 use crate::dead_letters::messages::{MESSAGE_OVERHEAD_BYTES, letter_id, position};
 use crate::dead_letters::{Found, lanes, messages};
 use crate::messages::MOVE_BYTES_MAX;
 use crate::messages::leader::Leader;
-use crate::triage::{LetterId, SortKey};
 
 /// Rows, lanes or messages that one turn of the partition's actor visits.
 const STEP: usize = 256;

@@ -19,11 +19,11 @@ use laneway_replica::partition::Ask;
 use serde::{Deserialize, Serialize};
 
 use crate::api::RequestError;
+use crate::api::triage::ErrorGroup;
 use crate::inspect::{Inspector, Kind, Scope};
 use crate::routing::join::join_all;
 use crate::routing::{AtLeader, refused};
 use crate::stuck::{Stepped, StuckFilter, group_key, in_steps};
-use crate::triage::ErrorGroup;
 
 /// Parked lanes visited in one turn of the partition's actor, and resumed in one step.
 const LANES_PER_STEP: usize = 256;

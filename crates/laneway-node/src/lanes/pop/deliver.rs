@@ -412,7 +412,7 @@ fn to_batch(lane: LaneId, stored: Vec<StoredMessage>) -> Vec<PoppedMessage> {
 }
 
 /// A stored message as clients see it.
-pub(in crate::lanes) fn to_message(lane: LaneId, message: StoredMessage) -> PoppedMessage {
+pub(crate) fn to_message(lane: LaneId, message: StoredMessage) -> PoppedMessage {
     let promised = Annotations::read(message.producer.as_deref()).id;
     PoppedMessage {
         id: promised.unwrap_or_else(|| MessageId::new(message.wall, lane, message.offset)),

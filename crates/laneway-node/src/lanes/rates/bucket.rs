@@ -66,7 +66,7 @@ impl Bucket {
     }
 
     /// Reserves up to `wanted` tokens, and leaves equal shares for the `others` that wait.
-    pub(super) fn reserve(&mut self, id: u64, wanted: u32, others: u32, now: u64) -> Decision {
+    pub(crate) fn reserve(&mut self, id: u64, wanted: u32, others: u32, now: u64) -> Decision {
         self.reservations
             .retain(|held, reservation| *held != id && now < reservation.at + RESERVATION_US);
         let reserved = self.reservations.values().map(|held| held.tokens);

@@ -84,7 +84,7 @@ impl<T> fmt::Debug for Page<T> {
 }
 
 /// Reserves memory for one part, and returns its size.
-pub(in crate::lanes) async fn reserve(bytes_max: u64) -> Result<(Grant, u64), RequestError> {
+pub(crate) async fn reserve(bytes_max: u64) -> Result<(Grant, u64), RequestError> {
     let grant = budget::reserve_for_payloads().await?;
     let bytes = grant.bytes().min(bytes_max);
     Ok((grant, bytes))

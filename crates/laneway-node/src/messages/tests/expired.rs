@@ -4,10 +4,10 @@ use laneway_core::ids::PartitionId;
 use laneway_core::internal::OnExpired;
 
 use super::*;
+use crate::api::triage::{Action, LetterId};
 use crate::dead_letters::Kind;
 use crate::dead_letters::messages::ResolveLetters;
 use crate::routing::AtLeader;
-use crate::triage::{Action, LetterId};
 
 impl Fixture {
     /// Leaves two old dead letters and a young one in `dlq`. Then `q` keeps messages for 300 s, and `dlq` for a day.

@@ -117,7 +117,7 @@ impl<'a> StateStore<'a> {
         limit: usize,
         fetch: Fetch,
     ) -> Response<'a, Listing<Found>> {
-        let (router, after) = (&self.0.router, after.map(str::to_owned));
+        let (router, after) = (&self.0.lanes.router, after.map(str::to_owned));
         Box::pin(async move {
             self.require("listing keys or timers").await?;
             let lane = prefix.lane();
@@ -190,7 +190,7 @@ impl<'a> StateStore<'a> {
         Box::pin(async move {
             self.require("listing keys or timers").await?;
             let (limit, _memory) = (request.limit, budget::reserve_for_listing().await?);
-            let pages = self.0.router.ask_all(request).await?;
+            let pages = self.0.lanes.router.ask_all(request).await?;
             Ok(Listing::merge(pages, limit, |sum, part| {
                 sum.records += part.records
             }))
@@ -205,16 +205,16 @@ impl<'a> StateStore<'a> {
     /// Empty below feature level 3, where there is no state.
     pub fn partition_summaries(self) -> Response<'a, Vec<StateSummary>> {
         Box::pin(async move {
-            if self.0.router.feature_level() < laneway_raft::FeatureLevel::RELEASE_0_3 {
+            if self.0.lanes.router.feature_level() < laneway_raft::FeatureLevel::RELEASE_0_3 {
                 return Ok(Vec::new());
             }
-            self.0.router.ask_all(CountState).await
+            self.0.lanes.router.ask_all(CountState).await
         })
     }
 
     /// How many timers this process has fired, and how many attempts it has postponed.
     pub fn timer_totals(self) -> (u64, u64) {
-        let shared = &self.0.state;
+        let shared = self.0;
         (
             shared.timers_fired.load(Ordering::Relaxed),
             shared.timers_postponed.load(Ordering::Relaxed),

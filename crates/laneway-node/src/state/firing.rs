@@ -18,7 +18,7 @@ use super::values::Read;
 use super::{Fetch, StateOp, StateRequest, StateStore};
 use crate::api::{ErrorClass, ErrorCode, PushItem, RequestError, TransactRequest};
 use crate::background::Next;
-use crate::lanes::Lanes;
+use crate::state::State;
 
 const ROUND_TIMERS_MAX: usize = 1_024;
 const ROUND_BYTES_MAX: u64 = 16 << 20;
@@ -36,8 +36,8 @@ const ERROR_BYTES_MAX: usize = 200;
 
 type Timers = Vec<Arc<Record>>;
 
-pub(in crate::lanes) async fn fire_timers(
-    lanes: &Lanes,
+pub(in crate::state) async fn fire_timers(
+    state: &State,
     partition: &PartitionHandle,
 ) -> Result<Next, RequestError> {
     let next = partition.next_timer.subscribe();
@@ -69,7 +69,7 @@ pub(in crate::lanes) async fn fire_timers(
         ROUND_TIMERS_MAX => Duration::ZERO,
         _ => ROUND_PAUSE,
     };
-    Box::pin(StateStore(lanes).fire_round(partition, due)).await?;
+    Box::pin(StateStore(state).fire_round(partition, due)).await?;
     Ok(Next::after(pause))
 }
 
@@ -86,9 +86,13 @@ impl StateStore<'_> {
             };
             match message {
                 Ok((message, encrypts)) => {
-                    let queue = self.0.known_queue(&message.queue);
-                    let target =
-                        queue.map(|row| self.0.router.partition_of_slot(Slot::of(row.id, &message.lane)));
+                    let queue = self.0.lanes.known_queue(&message.queue);
+                    let target = queue.map(|row| {
+                        self.0
+                            .lanes
+                            .router
+                            .partition_of_slot(Slot::of(row.id, &message.lane))
+                    });
                     // One lane, such as a new one beyond the limit, may be why the last attempt failed.
                     let lane = (attempts(&timer) > 0).then(|| Arc::clone(&message.lane));
                     let batch = batches
@@ -103,7 +107,7 @@ impl StateStore<'_> {
         let fire = batches
             .into_iter()
             .map(async |((target, encrypts, ..), (timers, pushes))| {
-                let result = match target.and_then(|target| self.0.router.why_unavailable(target)) {
+                let result = match target.and_then(|target| self.0.lanes.router.why_unavailable(target)) {
                     Some(why) => Err(RequestError::of(ErrorClass::Unavailable, ErrorCode::Retry, why)),
                     None => self.fire(&timers, pushes, encrypts).await,
                 };
@@ -137,7 +141,6 @@ impl StateStore<'_> {
         };
         if self.transact(&request, &state).await?.outcome.is_ok() {
             self.0
-                .state
                 .timers_fired
                 .fetch_add(timers.len() as u64, Ordering::Relaxed);
         }
@@ -168,7 +171,7 @@ impl StateStore<'_> {
         };
         self.transact(&TransactRequest::default(), &state).await?;
         let (timers, queue) = (state.operations.len() as u64, first[0].key.scope());
-        self.0.state.timers_postponed.fetch_add(timers, Ordering::Relaxed);
+        self.0.timers_postponed.fetch_add(timers, Ordering::Relaxed);
         // Each timer is logged once, however long it fails.
         if failed
             .iter()

@@ -1,5 +1,7 @@
 //! The steps of the two-phase commit of a transaction that spans partitions.
 
+use std::sync::Arc;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,12 +11,13 @@ use laneway_core::reply::{BundleEnd, Bundled, Reply};
 use laneway_replica::position::At;
 use tokio::time::Instant;
 
-use super::super::plain::PlainCommand;
 use super::{AttemptError, Grouped, PartReply, Queues, Share, Shares};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::lanes::Lanes;
-use crate::lanes::state::Aborted;
+use crate::lanes::plain::PlainCommand;
+use crate::routing::Router;
 use crate::routing::{Route, RouteError, refused, unexpected};
+use crate::state::Aborted;
+use crate::state::State;
 
 /// The pause before a commit is retried to learn its outcome.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -22,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The shorter pause after a commit that certainly was not applied.
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(3);
 
-impl Lanes {
+impl State {
     /// Prepares every part, the coordinator's first. A prepared participant can then rely on the coordinator: if that does
     /// not know the transaction, it was aborted.
     pub(super) async fn prepare(
@@ -38,7 +41,7 @@ impl Lanes {
         };
         let coordinator = first.0.partition();
         let prepare = async |(&route, share): (&Route, &Share)| {
-            let part = grouped.part(share, queues, &self.keyring, Some((id, coordinator)))?;
+            let part = grouped.part(share, queues, &self.lanes.keyring, Some((id, coordinator)))?;
             self.send_part(route, part, grouped, share)
                 .await
                 .map_err(|error| match error {
@@ -83,7 +86,7 @@ impl Lanes {
         coordinator: PartitionId,
         participants: &[PartitionId],
     ) -> Result<Bundled, AttemptError> {
-        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.lanes.replicas.limits.outcome_wait_ms);
         let mut may_be_committed = false;
         loop {
             let error = match self.try_commit(id, coordinator, participants).await {
@@ -114,7 +117,7 @@ impl Lanes {
         id: BundleId,
         partition: PartitionId,
     ) -> Result<Bundled, RequestError> {
-        let deadline = Instant::now() + Duration::from_millis(self.replicas.limits.outcome_wait_ms);
+        let deadline = Instant::now() + Duration::from_millis(self.lanes.replicas.limits.outcome_wait_ms);
         loop {
             match self.try_commit(id, partition, &[]).await {
                 Ok(BundleEnd::Committed(Some(bundled))) => return Ok(bundled),
@@ -141,38 +144,18 @@ impl Lanes {
         partition: PartitionId,
         participants: &[PartitionId],
     ) -> Result<BundleEnd, RequestError> {
-        Ok(self.end_bundle(id, partition, true, participants).await?.noted())
-    }
-
-    /// Commits or aborts one partition's part, unless it has already ended. Returns how it ended.
-    pub(in crate::lanes) async fn end_bundle(
-        &self,
-        id: BundleId,
-        partition: PartitionId,
-        commit: bool,
-        participants: &[PartitionId],
-    ) -> Result<At<BundleEnd>, RequestError> {
-        let command = PlainCommand::FinishBundle(FinishBundle {
-            id,
-            commit,
-            others: participants.to_vec(),
-            block: Default::default(),
-        });
-        let At { position, answer } = self.router.at_group(partition, command).await?;
-        match answer {
-            Reply::BundleFinished(answer) => Ok(At { position, answer }),
-            Reply::Refused(refusal) => Err(refused(refusal)),
-            reply => Err(unexpected(&reply)),
-        }
+        Ok(end_bundle(&self.lanes.router, id, partition, true, participants)
+            .await?
+            .noted())
     }
 
     /// Aborts the prepared parts now, rather than leaving them to block their lanes until they are overdue.
     pub(super) fn abort_in_background(&self, id: BundleId, partitions: Vec<PartitionId>) {
-        let gateway = self.clone();
+        let router = Arc::clone(&self.lanes.router);
         tokio::spawn(async move {
             let ends = partitions
                 .iter()
-                .map(|partition| gateway.end_bundle(id, *partition, false, &[]));
+                .map(|partition| end_bundle(&router, id, *partition, false, &[]));
             for error in join_all(ends).await.into_iter().filter_map(Result::err) {
                 tracing::debug!(transaction = %id, %error, "a dropped transaction is left to the partitions");
             }
@@ -181,10 +164,10 @@ impl Lanes {
 
     /// Lets the coordinator delete its record of the decision, once every participant has committed.
     pub(super) fn forget_in_background(&self, id: BundleId, coordinator: PartitionId) {
-        let gateway = self.clone();
+        let router = Arc::clone(&self.lanes.router);
         tokio::spawn(async move {
             let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-            if let Err(error) = gateway.router.at_group(coordinator, forget).await {
+            if let Err(error) = router.at_group(coordinator, forget).await {
                 tracing::debug!(transaction = %id, %error, "a finished transaction is left to its partition");
             }
         });
@@ -228,4 +211,26 @@ fn outcome_unknown(why: &str) -> RequestError {
 
 fn results_expired() -> RequestError {
     outcome_unknown("the transaction was committed, but its results have expired")
+}
+
+/// Commits or aborts one partition's part, unless it has already ended. Returns how it ended.
+pub(crate) async fn end_bundle(
+    router: &Router,
+    id: BundleId,
+    partition: PartitionId,
+    commit: bool,
+    participants: &[PartitionId],
+) -> Result<At<BundleEnd>, RequestError> {
+    let command = PlainCommand::FinishBundle(FinishBundle {
+        id,
+        commit,
+        others: participants.to_vec(),
+        block: Default::default(),
+    });
+    let At { position, answer } = router.at_group(partition, command).await?;
+    match answer {
+        Reply::BundleFinished(answer) => Ok(At { position, answer }),
+        Reply::Refused(refusal) => Err(refused(refusal)),
+        reply => Err(unexpected(&reply)),
+    }
 }

@@ -1,10 +1,13 @@
-//! The state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and push.
+//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and push.
 
 mod firing;
 pub(crate) mod leader;
 pub(crate) mod listing;
+mod overdue;
 mod sizes;
 pub(crate) mod streams;
+pub(crate) mod traces;
+pub(crate) mod transact;
 mod turns;
 mod values;
 
@@ -26,12 +29,12 @@ use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::firing::fire_timers;
-use super::Lanes;
-use super::annotations::Annotations;
 use crate::api::{PushItem, PushReply, QUEUE_MODE_GROUP, RequestError, Rollback, TransactRequest};
+use crate::background::{Runner, Task};
 use crate::budget;
 use crate::encryption::is_sealed;
+use crate::lanes::Lanes;
+use crate::lanes::annotations::Annotations;
 use crate::routing::unreadable;
 
 /// The KV namespace of the progress of schedules. It sorts before every namespace that a client can name.
@@ -39,12 +42,35 @@ pub(crate) const SCHEDULES_NAMESPACE: &str = ".schedules";
 
 type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 
-/// What the state store keeps per node.
-#[derive(Debug, Default)]
-pub(super) struct Shared {
+/// Runs transactions, and owns what the state store keeps per node.
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) lanes: Arc<Lanes>,
     turns: turns::Turns,
     timers_fired: AtomicU64,
     timers_postponed: AtomicU64,
+}
+
+impl State {
+    pub(crate) fn new(lanes: Arc<Lanes>) -> Self {
+        Self {
+            lanes,
+            turns: turns::Turns::default(),
+            timers_fired: AtomicU64::new(0),
+            timers_postponed: AtomicU64::new(0),
+        }
+    }
+
+    /// Starts the background tasks that finish abandoned transactions and fire timers.
+    pub(crate) fn spawn_tasks(self: &Arc<Self>, runner: &Runner) {
+        let replicas = &self.lanes.replicas;
+        runner.on_partition_leaders(Task::Transactions, replicas, self, |state, partition| {
+            Box::pin(overdue::finish_overdue_transactions(state, partition))
+        });
+        runner.on_partition_leaders(Task::Timers, replicas, self, |state, partition| {
+            Box::pin(firing::fire_timers(state, partition))
+        });
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -72,10 +98,10 @@ impl StateRequest {
 
 #[derive(Clone, Debug)]
 pub struct StateOp {
-    pub(super) operation: Operation,
+    pub(in crate::state) operation: Operation,
     /// The value that it writes.
-    pub(super) frame: Bytes,
-    pub(super) fetch: Fetch,
+    pub(in crate::state) frame: Bytes,
+    pub(in crate::state) fetch: Fetch,
 }
 
 impl StateOp {
@@ -175,12 +201,17 @@ pub enum Aborted {
 
 /// See [`crate::Node::state`]. Its callers validate names and sizes.
 #[derive(Clone, Copy, Debug)]
-pub struct StateStore<'a>(pub(crate) &'a Lanes);
+pub struct StateStore<'a>(pub(crate) &'a State);
 
 impl<'a> StateStore<'a> {
     /// Fails until the cluster has the feature level that `action` needs.
     pub fn require(self, action: &'static str) -> Response<'a, ()> {
-        Box::pin(self.0.router.require_level(FeatureLevel::RELEASE_0_3, action))
+        Box::pin(
+            self.0
+                .lanes
+                .router
+                .require_level(FeatureLevel::RELEASE_0_3, action),
+        )
     }
 
     /// [`crate::Node::transact`], together with operations on the state store. Reads are linearizable.
@@ -188,7 +219,7 @@ impl<'a> StateStore<'a> {
     /// After an unknown outcome it finds out what happened, so `OutcomeUnknown` means that this failed too.
     pub fn transact(self, request: &'a TransactRequest, state: &'a StateRequest) -> Response<'a, Transacted> {
         Box::pin(async move {
-            let lanes = self.0;
+            let lanes = &self.0.lanes;
             if !state.is_empty() {
                 self.require("a request with KV, locks, timers, positions or streams")
                     .await?;
@@ -202,7 +233,7 @@ impl<'a> StateStore<'a> {
             let partitions = u64::from(lanes.router.slots().count());
             let bytes = state.bytes_to_reserve(partitions, !request.acks.is_empty());
             let grant = budget::reserve_exactly(bytes).await?;
-            let transacted = lanes.transact_with_state(request, state).await?;
+            let transacted = self.0.transact_with_state(request, state).await?;
             if let Ok(Committed { acks, results, .. }) = &transacted.outcome {
                 let found = results.iter().flat_map(|result| &result.found);
                 grant.keep(found.map(Found::bytes).sum());
@@ -233,7 +264,7 @@ impl<'a> StateStore<'a> {
                 mut payload,
                 ..
             },
-        ) = (self.0, message);
+        ) = (&self.0.lanes, message);
         lanes.check_names(&queue, &[&lane, QUEUE_MODE_GROUP])?;
         lanes.check_transaction_id(&transaction_id)?;
         if lanes
@@ -283,7 +314,7 @@ impl<'a> StateStore<'a> {
             mut payload,
         } = codec::decode(stored).map_err(|error| unreadable(&error))?;
         let was_encrypted = is_sealed(&payload);
-        self.0.keyring.open_payload(&mut payload)?;
+        self.0.lanes.keyring.open_payload(&mut payload)?;
         let message = PushItem {
             queue: timer.record.key.scope().into(),
             lane: lane.into(),
@@ -306,13 +337,13 @@ impl<'a> StateStore<'a> {
     ) -> Response<'a, Option<CursorMove>> {
         Box::pin(async move {
             self.require("setting positions").await?;
-            if self.0.known_queue(queue).is_none() {
-                self.0.router.catalog_up_to_date().await?;
+            if self.0.lanes.known_queue(queue).is_none() {
+                self.0.lanes.router.catalog_up_to_date().await?;
             }
-            let Some(row) = self.0.known_queue(queue) else {
+            let Some(row) = self.0.lanes.known_queue(queue) else {
                 return Ok(None);
             };
-            self.0.ensure_group(&row, group, start).await?;
+            self.0.lanes.ensure_group(&row, group, start).await?;
             let (lane, group) = (lane.to_owned(), group.to_owned());
             Ok(Some(CursorMove::Seek {
                 queue: row.id,
@@ -324,7 +355,7 @@ impl<'a> StateStore<'a> {
     }
 
     fn now(self) -> WallTime {
-        WallTime(self.0.replicas.clock.wall_us())
+        WallTime(self.0.lanes.replicas.clock.wall_us())
     }
 
     /// A UUIDv7 whose other bits are random.

@@ -10,10 +10,11 @@ use laneway_core::reply::BundleEnd;
 use laneway_core::rows::BundleState;
 use laneway_replica::partition::{PartitionHandle, Running};
 
-use super::Lanes;
-use super::plain::PlainCommand;
 use crate::api::RequestError;
 use crate::background::Next;
+use crate::lanes::plain::PlainCommand;
+use crate::state::State;
+use crate::state::transact::end_bundle;
 
 /// The age, in lease time, at which a prepared or committed part counts as abandoned.
 const OVERDUE_US: u64 = 1_000_000;
@@ -32,8 +33,8 @@ enum Overdue {
     },
 }
 
-pub(super) async fn finish_overdue_transactions(
-    gateway: &Lanes,
+pub(in crate::state) async fn finish_overdue_transactions(
+    gateway: &State,
     partition: &PartitionHandle,
 ) -> Result<Next, RequestError> {
     let open = partition.open_bundles.subscribe();
@@ -72,7 +73,7 @@ fn find_overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
         .collect()
 }
 
-impl Lanes {
+impl State {
     async fn finish_overdue(
         &self,
         id: BundleId,
@@ -85,20 +86,22 @@ impl Lanes {
                 // A participant asks by telling the coordinator to abort, which has no effect if that has committed. The
                 // coordinator itself aborts what it has not committed.
                 let commit = is_participant && {
-                    let end = self.end_bundle(id, coordinator, false, &[]).await?.answer;
+                    let end = end_bundle(&self.lanes.router, id, coordinator, false, &[])
+                        .await?
+                        .answer;
                     matches!(end, BundleEnd::Committed(_))
                 };
-                self.end_bundle(id, partition, commit, &[]).await?;
+                end_bundle(&self.lanes.router, id, partition, commit, &[]).await?;
             }
             Overdue::Committed { participants } => {
                 let ends = participants
                     .iter()
-                    .map(|participant| self.end_bundle(id, *participant, true, &[]));
+                    .map(|participant| end_bundle(&self.lanes.router, id, *participant, true, &[]));
                 for end in join_all(ends).await {
                     end?;
                 }
                 let forget = PlainCommand::ForgetBundle(ForgetBundle { id });
-                self.router.at_group(partition, forget).await?;
+                self.lanes.router.at_group(partition, forget).await?;
             }
         }
         tracing::info!(transaction = %id, %partition, "a transaction was ended for a gateway that did not");

@@ -10,6 +10,8 @@ mod part;
 mod steps;
 mod with_state;
 
+pub(crate) use self::steps::end_bundle;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -19,17 +21,18 @@ use laneway_core::reply::{AckedItem, Bundled, Pushed as LanePushed, Refusal, Rep
 use laneway_core::settings::QueueRow;
 
 pub(crate) use self::part::TransactPart;
-use super::Lanes;
-use super::ack::AckTarget;
-use super::nack::first_error;
-use super::push::{self, LanePart};
-use super::state::{Aborted, Committed, StateRequest, StateResult, Transacted};
+use super::{Aborted, Committed, StateRequest, StateResult, Transacted};
 use crate::api::{
     AckItem, AckOutcome, ErrorClass, PushReply, Pushed, QUEUE_MODE_GROUP, RequestError, Rollback,
     TransactOutcome, TransactReply, TransactRequest,
 };
 use crate::encryption::Keyring;
+use crate::lanes::ack::AckTarget;
+use crate::lanes::nack::first_error;
+use crate::lanes::push;
+use crate::lanes::push::LanePart;
 use crate::routing::{RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
+use crate::state::State;
 
 /// A request with its acks grouped by lane and consumer group, and its pushes by lane.
 struct Grouped<'a> {
@@ -100,7 +103,21 @@ impl From<RouteError> for AttemptError {
     }
 }
 
-impl Lanes {
+impl State {
+    pub(crate) async fn traced_transact(
+        &self,
+        request: TransactRequest,
+    ) -> Result<TransactReply, RequestError> {
+        let acks = request.acks.clone();
+        let reply = Box::pin(self.transact(request)).await?;
+        if let TransactOutcome::Committed { acks: results, .. } = &reply.outcome {
+            self.lanes
+                .trace_dead_letters(&acks, |at| results[at] == AckedItem::DeadLettered)
+                .await;
+        }
+        Ok(reply)
+    }
+
     /// Applies all acks and pushes of the request, or none.
     pub(crate) async fn transact(&self, request: TransactRequest) -> Result<TransactReply, RequestError> {
         let Transacted { id, outcome } = self
@@ -115,18 +132,19 @@ impl Lanes {
     }
 
     /// The same, together with operations on the state store.
-    pub(super) async fn transact_with_state(
+    pub(in crate::state) async fn transact_with_state(
         &self,
         request: &TransactRequest,
         state: &StateRequest,
     ) -> Result<Transacted, RequestError> {
-        self.check_ack_items(request.acks.len())?;
+        self.lanes.check_ack_items(request.acks.len())?;
         for item in &request.pushes {
-            self.check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
-            self.check_transaction_id(&item.transaction_id)?;
+            self.lanes
+                .check_names(&item.queue, &[&item.lane, QUEUE_MODE_GROUP])?;
+            self.lanes.check_transaction_id(&item.transaction_id)?;
         }
         if !request.pushes.is_empty() {
-            self.router.check_gateway_disk()?;
+            self.lanes.router.check_gateway_disk()?;
         }
         let newest = request
             .leases
@@ -136,9 +154,10 @@ impl Lanes {
             .filter(|id| *id != PartitionId::CATALOG)
             .max();
         if let Some(partition) = newest {
-            self.router.discover(partition).await?;
+            self.lanes.router.discover(partition).await?;
         }
-        self.router
+        self.lanes
+            .router
             .routed(|table| self.transact_routed(table, request, state))
             .await
     }
@@ -159,7 +178,7 @@ impl Lanes {
             Err(rollback) => return Ok(rolled_back(id, rollback)),
         };
         push::check_bytes(grouped.lanes.iter().map(LanePart::bytes).sum())?;
-        let mut retry = RetryDeadline::new(&self.replicas.limits);
+        let mut retry = RetryDeadline::new(&self.lanes.replicas.limits);
         let mut lease_routes = Vec::new();
         let mut leases_are_routed = false;
         loop {
@@ -169,7 +188,7 @@ impl Lanes {
                     Err(place) => return Ok(rolled_back(id, Rollback::Lease { place })),
                 };
             }
-            let queues = self.queues_for_push(&request.pushes).await?;
+            let queues = self.lanes.queues_for_push(&request.pushes).await?;
             let shares = partition_shares(&table, &grouped, &lease_routes, &queues);
             let (share, refusal) = match self.attempt(id, &grouped, &queues, &shares).await {
                 Ok(replies) => {
@@ -206,7 +225,7 @@ impl Lanes {
             leases_are_routed = !matches!(refusal, Refusal::BundleLeaseEnded { .. });
             if refusal == Refusal::QueueGone {
                 // The queue was deleted meanwhile, and a push creates it again.
-                self.router.catalog_up_to_date().await?;
+                self.lanes.router.catalog_up_to_date().await?;
             }
             id = BundleId(rand::random());
         }
@@ -229,7 +248,7 @@ impl Lanes {
             lease_routes.push(match only_route_of(table, lease) {
                 Some(route) => Some(route),
                 None if is_acked() => None,
-                None => match self.find_live_lease(table, lease).await? {
+                None => match self.lanes.find_live_lease(table, lease).await? {
                     Some(route) => Some(route),
                     None => return Ok(Err(index)),
                 },
@@ -247,7 +266,7 @@ impl Lanes {
         shares: &Shares,
     ) -> Result<Vec<PartReply>, AttemptError> {
         if let [(&route, share)] = shares.iter().collect::<Vec<_>>()[..] {
-            let part = grouped.part(share, queues, &self.keyring, None)?;
+            let part = grouped.part(share, queues, &self.lanes.keyring, None)?;
             return Ok(vec![self.send_part(route, part, grouped, share).await?]);
         }
         // Only the prepare step needs routes. A partition with a prepared part cannot be split, and the later steps name no slot.
@@ -296,7 +315,7 @@ impl Lanes {
         if !grouped.state.is_empty() {
             return Box::pin(self.send_with_state(route, part, grouped, share)).await;
         }
-        let bundled = match self.router.at_route(route, part).await?.noted() {
+        let bundled = match self.lanes.router.at_route(route, part).await?.noted() {
             Reply::Bundled(bundled) => Some(bundled),
             Reply::BundlePrepared => None,
             Reply::Refused(refusal) => return Err(AttemptError::Refused(route, refusal)),

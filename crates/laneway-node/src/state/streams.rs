@@ -173,7 +173,7 @@ impl<'a> StateStore<'a> {
                 now: self.now(),
                 lanes: BTreeMap::new(),
             };
-            let Some(queue) = self.0.known_queue(queue).map(|row| row.id) else {
+            let Some(queue) = self.0.lanes.known_queue(queue).map(|row| row.id) else {
                 return Ok(claimed);
             };
             let claim_all = |table: RouteTable| {
@@ -189,10 +189,13 @@ impl<'a> StateStore<'a> {
                         lanes: lanes.clone(),
                         lease_ms,
                     };
-                    Ok::<_, RouteError>((lanes, self.0.router.at_route(route, ClaimIdle(claim)).await?))
+                    Ok::<_, RouteError>((
+                        lanes,
+                        self.0.lanes.router.at_route(route, ClaimIdle(claim)).await?,
+                    ))
                 }))
             };
-            for (lanes, (now, statuses)) in self.0.router.routed(claim_all).await? {
+            for (lanes, (now, statuses)) in self.0.lanes.router.routed(claim_all).await? {
                 claimed.now = claimed.now.min(now);
                 claimed.lanes.extend(lanes.into_iter().zip(statuses));
             }
@@ -202,7 +205,7 @@ impl<'a> StateStore<'a> {
 
     fn registry(self) -> Registry {
         Registry {
-            router: self.0.router.clone(),
+            router: self.0.lanes.router.clone(),
         }
     }
 
@@ -221,6 +224,7 @@ impl<'a> StateStore<'a> {
             let added = value.as_ref().map_or(0, Bytes::len).saturating_sub(old);
             let _reserved = self
                 .0
+                .lanes
                 .quotas
                 .admit_definition(DEFAULT_PROJECT, added as u64)
                 .await?;
@@ -252,7 +256,14 @@ impl<'a> StateStore<'a> {
             generation,
         };
         Box::pin(async move {
-            while self.0.router.ask_all(request.clone()).await?.contains(&true) {}
+            while self
+                .0
+                .lanes
+                .router
+                .ask_all(request.clone())
+                .await?
+                .contains(&true)
+            {}
             Ok(())
         })
     }

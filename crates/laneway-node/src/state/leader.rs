@@ -13,14 +13,15 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::transact::TransactPart;
 use super::turns::Turn;
 use super::values::Read;
 use super::{Fetch, Found};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::lanes::push;
 use crate::lanes::resolve::resolve;
-use crate::lanes::transact::TransactPart;
-use crate::lanes::{Lanes, push};
 use crate::routing::AtLeader;
+use crate::state::State;
 
 /// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a deadlock.
 const PARTICIPANT_WAIT: Duration = Duration::from_millis(100);
@@ -33,26 +34,27 @@ const POLL: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StateTransact {
-    pub(in crate::lanes) lanes: TransactPart,
-    pub(in crate::lanes) state: StatePart,
-    pub(in crate::lanes) frames: Bytes,
+    pub(in crate::state) lanes: TransactPart,
+    pub(in crate::state) state: StatePart,
+    pub(in crate::state) frames: Bytes,
     /// One for each operation.
-    pub(in crate::lanes) fetches: Vec<Fetch>,
+    pub(in crate::state) fetches: Vec<Fetch>,
     /// One for each cursor move.
-    pub(in crate::lanes) transaction_ids: Vec<Option<Arc<str>>>,
-    pub(in crate::lanes) room: u64,
+    pub(in crate::state) transaction_ids: Vec<Option<Arc<str>>>,
+    pub(in crate::state) room: u64,
     /// The transaction holds no key in a later partition.
-    pub(in crate::lanes) in_order: bool,
+    pub(in crate::state) in_order: bool,
 }
 
 /// The machine's reply, and the records of all its results in order.
-pub(in crate::lanes) type Answer = (At<Reply>, Result<Vec<Found>, RequestError>);
+pub(in crate::state) type Answer = (At<Reply>, Result<Vec<Found>, RequestError>);
 
-impl AtLeader<Lanes> for StateTransact {
+impl AtLeader<State> for StateTransact {
     const WRITES: bool = true;
     type Answer = Answer;
 
-    async fn run(mut self, lanes: &Lanes, group: PartitionId) -> Result<Answer, RequestError> {
+    async fn run(mut self, state: &State, group: PartitionId) -> Result<Answer, RequestError> {
+        let lanes = &state.lanes;
         self.check_frames()?;
         if !self.frames.is_empty() {
             lanes.replicas.check_disk()?;
@@ -76,7 +78,7 @@ impl AtLeader<Lanes> for StateTransact {
                 *last = resolved.candidates.concat();
             }
         }
-        let reply = self.in_turn(lanes, partition, &bundle).await?;
+        let reply = self.in_turn(state, partition, &bundle).await?;
         let found = self.read_values(partition, &reply.answer).await;
         Ok((reply, found))
     }
@@ -84,7 +86,7 @@ impl AtLeader<Lanes> for StateTransact {
 
 impl StateTransact {
     /// Whether it needs no log entry.
-    pub(in crate::lanes) fn is_read(&self) -> bool {
+    pub(in crate::state) fn is_read(&self) -> bool {
         let StatePart {
             operations, moves, ..
         } = &self.state;
@@ -119,7 +121,7 @@ impl StateTransact {
     /// Runs the transaction, and waits in line for a key that is held. Only a prepare lets others go first, because only it holds keys.
     async fn in_turn(
         &self,
-        lanes: &Lanes,
+        state: &State,
         partition: &Arc<PartitionHandle>,
         bundle: &BundleAsk,
     ) -> Result<At<Reply>, RequestError> {
@@ -129,9 +131,9 @@ impl StateTransact {
         let wait = match (is_participant, self.in_order) {
             (true, false) => PARTICIPANT_WAIT,
             (true, true) => IN_ORDER_WAIT,
-            (false, _) => Duration::from_millis(lanes.replicas.limits.leader_wait_ms),
+            (false, _) => Duration::from_millis(state.lanes.replicas.limits.leader_wait_ms),
         };
-        let (deadline, turns) = (Instant::now() + wait, &lanes.state.turns);
+        let (deadline, turns) = (Instant::now() + wait, &state.turns);
         let keys = self.state.operations.iter().map(|operation| &operation.key);
         let mut awaited: Option<Key> = bundle.prepare.and_then(|_| turns.awaited(keys));
         let mut turn: Option<Turn> = None;

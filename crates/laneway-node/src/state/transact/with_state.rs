@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use super::{AttemptError, Grouped, PartReply, Share, TransactPart};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
-use crate::lanes::Lanes;
-use crate::lanes::state::leader::{Answer, StateTransact};
-use crate::lanes::state::{Aborted, StateResult};
 use crate::routing::{RetryDeadline, Route, RouteError, refused, unexpected};
+use crate::state::State;
+use crate::state::leader::{Answer, StateTransact};
+use crate::state::{Aborted, StateResult};
 
-impl Lanes {
+impl State {
     pub(super) async fn send_with_state(
         &self,
         route: Route,
@@ -69,7 +69,7 @@ impl Lanes {
     /// Has the request applied at most once, and resends it under the same key until its outcome is known. Clients resend after
     /// any 503, which would repeat an increment.
     async fn send_once(&self, route: Route, mut request: StateTransact) -> Result<Answer, RouteError> {
-        let limits = &self.replicas.limits;
+        let limits = &self.lanes.replicas.limits;
         request.state.request = Some(RequestKey::of_gateway(rand::random()).with_answer_kept());
         // A resend must arrive while the first reply is still kept.
         let deadline =
@@ -82,7 +82,7 @@ impl Lanes {
         let mut retry = RetryDeadline::new(limits).no_longer_than(deadline);
         while retry.wait().await {
             // A split copies the kept reply to both halves, but the operations may now need both.
-            let table = self.router.slots();
+            let table = self.lanes.router.slots();
             let slots = request
                 .state
                 .operations
@@ -101,7 +101,7 @@ impl Lanes {
     }
 
     async fn send_to_leader(&self, route: Route, request: StateTransact) -> Result<Answer, RouteError> {
-        let router = &self.router;
+        let router = &self.lanes.router;
         router
             .at_route_with(self, router.leader_deadline(), route, request)
             .await

@@ -21,14 +21,15 @@ use laneway_storage::payload::{PayloadError, PayloadStore, StoredHeader};
 use serde::{Deserialize, Serialize};
 
 pub use self::reader::TraceReader;
-use super::Lanes;
-use super::pop::to_message;
 use crate::api::{
     ConfigureRequest, PushItem, RequestError, Trace, TraceFilter, TraceName, TracePage, TransactOutcome,
     TransactRequest,
 };
 use crate::hash::content_hash;
+use crate::lanes::Lanes;
+use crate::lanes::pop::to_message;
 use crate::routing::{AtLeader, unexpected, unreadable};
+use crate::state::State;
 
 /// The number of lanes in each of the two queues.
 const LANES: u64 = 256;
@@ -48,10 +49,11 @@ const HEADERS_PER_READ: u64 = 1_000;
 /// Ends the key in a transaction id. No name contains a control character.
 const KEY_END: char = '\u{1f}';
 
-impl Lanes {
+impl State {
     /// Stores a trace for a week and returns its id. `None` if the lane does not exist.
     pub(crate) async fn record_trace(&self, trace: Trace) -> Result<Option<u128>, RequestError> {
         if !self
+            .lanes
             .router
             .at_slot(trace.lane.slot(), HasLane(trace.lane))
             .await?
@@ -85,7 +87,7 @@ impl Lanes {
         trace: &Trace,
     ) -> Result<PushItem, RequestError> {
         let queue = format!("{HIDDEN_QUEUE}{kind}");
-        if self.known_queue(&queue).is_none() {
+        if self.lanes.known_queue(&queue).is_none() {
             let patch = SettingsPatch {
                 retention_enabled: Patch::Set(true),
                 retention_seconds: Patch::Set(RETENTION_SECONDS),
@@ -97,7 +99,7 @@ impl Lanes {
                 patch,
                 merge: false,
             };
-            self.configure(request).await?;
+            self.lanes.configure(request).await?;
         }
         Ok(PushItem {
             queue: queue.into(),
@@ -125,21 +127,21 @@ impl Lanes {
         skip: usize,
         limit: usize,
     ) -> Result<TraceReader, RequestError> {
-        self.router.catalog_up_to_date().await?;
+        self.lanes.router.catalog_up_to_date().await?;
         let (kind, key) = match filter {
             TraceFilter::Message(lane, id) => ("traces", key_of_message(lane, &id)),
             TraceFilter::Name(name) => ("trace-names", name.to_string()),
         };
-        let queue = self.known_queue(&format!("{HIDDEN_QUEUE}{kind}"));
+        let queue = self.lanes.known_queue(&format!("{HIDDEN_QUEUE}{kind}"));
         let page = queue.map(|queue| FindTraces {
             queue: queue.id,
             lane: lane_of(&key),
             key: format!("{key}{KEY_END}"),
             skip,
             limit,
-            bytes_max: self.replicas.limits.pop_bytes_max,
+            bytes_max: self.lanes.replicas.limits.pop_bytes_max,
         });
-        Ok(TraceReader::new(self.clone(), page))
+        Ok(TraceReader::new(Lanes::clone(&self.lanes), page))
     }
 
     /// The number of trace names and a page of them, most recently used first. See [`NAMES_SCANNED_MAX`] for the limit.
@@ -148,11 +150,11 @@ impl Lanes {
         skip: usize,
         limit: usize,
     ) -> Result<(usize, Vec<TraceName>), RequestError> {
-        self.router.catalog_up_to_date().await?;
-        let Some(queue) = self.known_queue(&format!("{HIDDEN_QUEUE}trace-names")) else {
+        self.lanes.router.catalog_up_to_date().await?;
+        let Some(queue) = self.lanes.known_queue(&format!("{HIDDEN_QUEUE}trace-names")) else {
             return Ok((0, Vec::new()));
         };
-        let parts = self.router.ask_all(ListTraceNames(queue.id)).await?;
+        let parts = self.lanes.router.ask_all(ListTraceNames(queue.id)).await?;
         let mut names = parts.concat();
         names.sort_by(|one, other| {
             (Reverse(one.newest), &one.name).cmp(&(Reverse(other.newest), &other.name))
