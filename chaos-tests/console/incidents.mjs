@@ -41,7 +41,7 @@ export async function stuckLanes(cluster, tab) {
   await tab.scenario('the lease of a hung worker can be ended', async () => {
     await worker.push('acme', [3]);
     await collect(1, worker.pop);
-    await tab.click('link', 'All leased');
+    await tab.click('link', 'All in flight');
     await tab.confirm('End lease', 'may be processed twice');
     assert.deepEqual(await collect(1, worker.consume), [3]);
   });

@@ -6,9 +6,11 @@ import { MARKUP, Tab } from './browser.mjs';
 import { Cluster, until } from './cluster.mjs';
 import { blockedGroups, parkedLanes, stuckLanes, webhooks } from './incidents.mjs';
 import { jobs } from './jobs.mjs';
+import { lookup } from './lookup.mjs';
 import { outages } from './outages.mjs';
 import { stateStore } from './state.mjs';
 import { collect, laneWorker, messageWorker, realmWorker } from './workers.mjs';
+import { workflows } from './workflows.mjs';
 
 const cluster = await new Cluster().start(process.argv[2]);
 const tab = await new Tab().launch(cluster.url);
@@ -144,6 +146,8 @@ await parkedLanes(cluster, tab);
 await webhooks(cluster, tab);
 await stateStore(cluster, tab);
 await jobs(cluster, tab);
+await lookup(cluster, tab);
+await workflows(cluster, tab);
 
 await tab.scenario('a realm shows its charts and subscriptions', async () => {
   await tab.open('queue?kind=realm&queue=default');

@@ -38,6 +38,11 @@ pub(crate) trait Scenario: Debug + Default {
     /// Works until [`Run::is_ending`], and then checks the results.
     async fn work(run: &Run<Self>) -> Result<()>;
 
+    /// How many leaders are killed. The split comes with the middle kill.
+    fn kills(&self) -> u32 {
+        KILLS
+    }
+
     /// What the phase that starts now must achieve to mean something, however slow the machine is. Each kill starts a phase.
     fn goals(&self, kills: u32) -> Vec<Goal<'_>>;
 }
@@ -76,6 +81,18 @@ pub(crate) async fn run<S: Scenario>(
     seed: u64,
     dir: &Path,
 ) -> Result<()> {
+    run_with(S::default(), binary, older, settings, seed, dir).await
+}
+
+/// Like [`run`], for a scenario that has options.
+pub(crate) async fn run_with<S: Scenario>(
+    scenario: S,
+    binary: &Path,
+    older: Option<&Path>,
+    settings: Settings,
+    seed: u64,
+    dir: &Path,
+) -> Result<()> {
     let mut nodes = Nodes::new(dir, binary, 3, settings)?;
     older
         .unwrap_or(binary)
@@ -84,6 +101,7 @@ pub(crate) async fn run<S: Scenario>(
     nodes.ready_all(READY_MAX).await?;
     let run = Run::<S> {
         nodes: nodes.addresses().into_iter().map(|node| node.authority).collect(),
+        counts: scenario,
         ..Run::default()
     };
     let faults = async {
@@ -109,9 +127,10 @@ pub(crate) async fn run<S: Scenario>(
 
 async fn inject_faults(nodes: &mut Nodes, run: &Run<impl Scenario>, seed: u64) -> Result<()> {
     let (mut rng, started) = (StdRng::seed_from_u64(seed), Instant::now());
-    for kill in 0..KILLS {
+    let kills = run.counts.kills();
+    for kill in 0..kills {
         run.await_progress().await?;
-        let splits = kill == KILLS / 2;
+        let splits = kill == kills / 2;
         if splits {
             let growth = json!({"partitions": 2 * PARTITIONS});
             run.client().post("/admin/v1/cluster/growth", &growth).await?;

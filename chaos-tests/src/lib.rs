@@ -4,7 +4,7 @@
 //! oracle of `laneway-sim`; [`cluster`] does that and more to several nodes; [`leases`] watches leases over changes of
 //! leadership; [`clock`] gives one node a wrong time of day; [`backlog`] weighs the disk, memory and restart time of large backlogs;
 //! [`soak`] looks for elections that nothing called for; [`messages`] runs message queues while leaders are killed, and
-//! [`state`] does the same for KV, locks and timers, [`jobs`] for job controls, and [`topics`] for topics.
+//! [`state`] does the same for KV, locks and timers, [`jobs`] for job controls, [`topics`] for topics and [`workflows`] for workflows.
 //!
 //! **Invariants.** Everything is bounded in time and count, talks to loopback only, writes only below the directory it was
 //! given, and ends only processes that it started. Requests and answers are written from the wire contract and share no
@@ -40,6 +40,7 @@ pub mod split_pause;
 pub mod state;
 pub mod stats;
 pub mod topics;
+pub mod workflows;
 pub mod workload;
 
 pub use laneway_sim::workload::payload;

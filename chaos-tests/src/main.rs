@@ -12,7 +12,7 @@ use chaos_tests::stats::say;
 use chaos_tests::workload::named::Workload;
 use chaos_tests::{
     backlog, backup, clock, cluster, crowd, jobs, kill9, leases, matrix, messages, scale, soak, split_pause,
-    state, topics,
+    state, topics, workflows,
 };
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -44,6 +44,8 @@ enum Command {
     Jobs(ScenarioArgs),
     /// Checks the fan-out of standard and FIFO topics under the faults of `state`.
     Topics(ScenarioArgs),
+    /// Checks 200 workflows under the faults of `state`, while their workers and creators are killed too.
+    Workflows(WorkflowsArgs),
     /// Watches leases over deaths and changes of leaders.
     LeaseOverFailover(LeaseArgs),
     /// Times leases, delays and `createdAt` while the wall clock of one node is an hour or a day off. Needs libfaketime.
@@ -159,6 +161,17 @@ struct ScenarioArgs {
     /// Run this binary of the previous release on one of the nodes.
     #[arg(long, value_name = "PATH")]
     older_binary: Option<PathBuf>,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+#[derive(Debug, Args)]
+struct WorkflowsArgs {
+    #[command(flatten)]
+    common: Common,
+    /// Run 30 workflows with two leader kills, as `matrix --smoke` does.
+    #[arg(long)]
+    smoke: bool,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -348,6 +361,7 @@ fn run(cli: Cli) -> anyhow::Result<bool> {
             args.older_binary.as_deref(),
             args.run,
         ),
+        Command::Workflows(args) => run_workflows(&args.common, args.smoke, args.run),
         Command::LeaseOverFailover(args) => run_leases(&args),
         Command::Clock(args) => run_clock(&args),
         Command::Soak(args) => run_soak(args),
@@ -452,6 +466,7 @@ fn run_matrix(args: &MatrixCommand) -> anyhow::Result<bool> {
             None,
             RunArgs { seed, storage },
         )?;
+        run_workflows(&args.common, true, RunArgs { seed, storage })?;
     }
     Ok(passed && all_there)
 }
@@ -476,6 +491,19 @@ fn run_scenario(
     in_folder(common, |dir, binary| {
         let work = scenario(&binary, older.as_deref(), run.storage.settings(), run.seed, dir);
         until_stopped(THREADS, work).map(|()| true)
+    })
+}
+
+fn run_workflows(common: &Common, is_smoke: bool, run: RunArgs) -> anyhow::Result<bool> {
+    let (size, flag) = if is_smoke {
+        (workflows::Size::SMOKE, " --smoke")
+    } else {
+        (workflows::Size::FULL, "")
+    };
+    say(format_args!("workflows{flag} {run}"));
+    in_folder(common, |dir, binary| {
+        let work = workflows::run(size, &binary, run.storage.settings(), run.seed, dir);
+        until_stopped(THREADS, Box::pin(work)).map(|()| true)
     })
 }
 

@@ -15,6 +15,10 @@ tests:
         values: 1x14 0x10
       - series: laneway_webhooks_failing{instance="b"}
         values: 0x14 1x10
+      - series: laneway_workflows_parked{instance="a"}
+        values: 1x17 0x7
+      - series: laneway_workflows_parked{instance="b"}
+        values: 0x17 1x7
       - series: laneway_topic_backlog_oldest_seconds{topic="stalled"}
         values: 0+60x25
       - series: laneway_topic_backlog_oldest_seconds{topic="busy"}
@@ -43,6 +47,7 @@ tests:
           - { labels: '{alertname="LanewayCertificateExpiring"}', value: 1 }
           - { labels: '{alertname="LanewayMemoryNearlyFull"}', value: 1 }
           - { labels: '{alertname="LanewayWebhookFailing"}', value: 1 }
+          - { labels: '{alertname="LanewayWorkflowParked"}', value: 1 }
           - { labels: '{alertname="LanewayTopicBacklog"}', value: 1 }
           - { labels: '{alertname="LanewayTopicMessagesDropped"}', value: 1 }
           - { labels: '{alertname="LanewayDeadLettersGrowing", queue="failing"}', value: 1 }
@@ -196,3 +201,25 @@ tests:
         exp_samples:
           - { labels: '{instance="failing"}', value: 1 }
           - { labels: '{instance="overdue"}', value: 1 }
+
+  - name: an outbox fires for old rows, a lost database, a stopped relay and failed rows, but not for a small lag
+    interval: 1m
+    input_series:
+      - series: laneway_outbox_oldest_row_age_seconds{instance="held"}
+        values: 0+60x12
+      - series: laneway_outbox_oldest_row_age_seconds{instance="busy"}
+        values: 2x12
+      - series: laneway_outbox_database_up{instance="cut off"}
+        values: 0x12
+      - series: up{job="laneway-outbox", instance="stopped"}
+        values: 0x12
+      - series: laneway_outbox_failed_rows{instance="failed"}
+        values: 1x12
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname=~"LanewayOutbox.*", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="held"}', value: 1 }
+          - { labels: '{instance="cut off"}', value: 1 }
+          - { labels: '{instance="stopped"}', value: 1 }
+          - { labels: '{instance="failed"}', value: 1 }

@@ -205,6 +205,14 @@ groups:
         annotations:
           summary: "{{ $labels.queue }} has new dead letters."
           runbook_url: docs/operations.md#lanewaydeadlettersgrowing
+      - alert: LanewayWorkflowParked
+        # Each node counts the partitions that it leads, and leaders change.
+        expr: sum without (instance) (laneway_workflows_parked) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A workflow is parked until a dead letter is replayed or discarded."
+          runbook_url: docs/operations.md#lanewayworkflowparked
       - alert: LanewayQuotaNearlyFull
         expr: max without (partial) (laneway_quota_used / (laneway_quota_limit > 0)) > 0.9
         for: 10m
@@ -212,3 +220,18 @@ groups:
         annotations:
           summary: "Project {{ $labels.project }} uses over 90% of its {{ $labels.quota }} quota."
           runbook_url: docs/operations.md#lanewayquotanearlyfull
+      - alert: LanewayOutboxStalled
+        # A relay that has stopped reports no age.
+        expr: laneway_outbox_oldest_row_age_seconds > 60 or laneway_outbox_database_up == 0 or up{job="laneway-outbox"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Outbox rows have waited for over a minute, or the relay {{ $labels.instance }} cannot work."
+          runbook_url: docs/operations.md#lanewayoutboxstalled
+      - alert: LanewayOutboxRowsFailed
+        expr: laneway_outbox_failed_rows > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The outbox has rows that cannot be sent. Their error column says why."
+          runbook_url: docs/operations.md#lanewayoutboxrowsfailed

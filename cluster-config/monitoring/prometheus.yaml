@@ -12,3 +12,7 @@ scrape_configs:
     metrics_path: /metrics/detailed
     static_configs:
       - targets: ["127.0.0.1:6632"]
+  # The --listen address of each outbox relay, if you run any.
+  - job_name: laneway-outbox
+    static_configs:
+      - targets: []

@@ -96,6 +96,7 @@ impl Client {
             429 | 503 if code.is_some_and(is_definite_code) => Outcome::Rejected(response.brief()),
             // A receive gets this if a limited queue's dispatcher is slow to follow a split or a failover.
             429 if code == Some("rate_limited") => Outcome::Rejected(response.brief()),
+            409 if code == Some("receipt_expired") => Outcome::Rejected(response.brief()),
             503 => Outcome::Unknown(response.brief()),
             _ => bail!("{path}: {}", response.brief()),
         })

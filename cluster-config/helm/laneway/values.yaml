@@ -33,6 +33,23 @@ tyo:
   # Serve tyo-mq clients on port 17352. API keys do not protect that port: see docs/tyo-mq.md.
   enabled: false
 
+outbox:
+  # Run the relay of docs/outbox.md. It serves probes and /metrics on port 6640.
+  enabled: false
+  # Required: a secret with LANEWAY_OUTBOX_DATABASE and, if API keys are on, LANEWAY_TOKEN.
+  existingSecret: ""
+  replicas: 1
+  # Further variables, such as LANEWAY_OUTBOX_TABLE. Set LANEWAY_URL if your own certificate lacks the service's full name.
+  env: {}
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+  podAnnotations: {}
+  # For the database's sslrootcert.
+  extraVolumes: []
+  extraVolumeMounts: []
+
 # Run the pods without the broker, for `laneway restore` and `laneway recover`.
 maintenance: false
 

@@ -9,8 +9,14 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use laneway_client::{Cluster, Failure, LanewayError, Message, NewMessage, Producer};
-use serde::Deserialize;
+use laneway_client::wire::controls::LaneControlsPatch;
+use laneway_client::wire::queues::{OnExhausted, QueueLimits, QueueSettings, Rate};
+use laneway_client::wire::schedules::ScheduleSpec;
+use laneway_client::wire::{Given, Int};
+use laneway_client::{
+    Client, ClientError, Cluster, Failure, JobError, LanewayError, Message, NewMessage, Producer, Push, Step,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -33,7 +39,7 @@ struct Task {
     lease_seconds: Option<u64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Payload {
     lane: String,
@@ -41,6 +47,11 @@ struct Payload {
     sleep_ms: Option<u64>,
     #[serde(rename = "do")]
     action: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Number {
+    n: u64,
 }
 
 #[tokio::main]
@@ -69,6 +80,16 @@ async fn run() -> Result<(), LanewayError> {
         let lanes = (0..task.lanes).map(|lane| produce(&task, &producer, format!("l{lane}")));
         return try_join_all(lanes).await.map(drop);
     }
+    if task.role == "lock" {
+        let lock = cluster.lock(&task.queue);
+        return lock.hold(Duration::from_secs(900), |_| hold_lock()).await;
+    }
+    if matches!(&*task.role, "workJobs" | "callJobs") {
+        return Box::pin(run_jobs(&task, &cluster)).await;
+    }
+    if task.role != "work" {
+        return cluster.request(|client| set_up(&task, client)).await;
+    }
     let mut worker = queue.worker().concurrency(task.concurrency.unwrap_or(1));
     if let Some(group) = task.group.as_deref().filter(|_| task.kind == "lane") {
         worker = worker.group(group);
@@ -81,8 +102,85 @@ async fn run() -> Result<(), LanewayError> {
     }
     worker
         .lease(Duration::from_secs(task.lease_seconds.unwrap_or(30)))
-        .work(handle)
+        .work(move |message| handle(cluster.clone(), message))
         .await
+}
+
+async fn run_jobs(task: &Task, cluster: &Cluster) -> Result<(), LanewayError> {
+    let queue = cluster.message_queue(&task.queue);
+    let (double, total) = (queue.job::<Number, u64>("double"), queue.job::<(), u64>("total"));
+    let (plan, hang) = (queue.job::<(), ()>("plan"), queue.job::<(), ()>("hang"));
+    if task.role == "workJobs" {
+        let worker = queue
+            .worker()
+            .job(&double, |_, Number { n }| async move { Ok(2 * n) })
+            .job(&total, |job, ()| async move {
+                Ok(job.results::<u64>("double").await?.iter().sum())
+            })
+            .job(&hang, |job, ()| async move {
+                let _sleeping = Sleeping(&Payload::default());
+                for tick in 0..u64::MAX {
+                    job.progress(&tick)?;
+                    sleep(Duration::from_millis(100)).await;
+                }
+                Ok(())
+            })
+            .job(&plan, move |job, ()| {
+                let calls = Vec::from_iter((0..10).map(|n| (n, double.call(&Number { n }))));
+                async move { Ok(job.add("double", calls).await.map(drop)?) }
+            });
+        return worker.work().await;
+    }
+    let doubled = double.send(&Number { n: 21 }).await?;
+    println!("{}", json!({"event": "sent"}));
+    match doubled.result().await {
+        Err(JobError::Request(error)) => return Err(error),
+        result => println!("{}", json!({"event": "done", "n": result.unwrap_or_default()})),
+    }
+    let flow = cluster
+        .workflow()
+        .step(Step::new("plan", [plan.call(&())]))
+        .step(Step::new("double", []).after("plan"))
+        .step(Step::new("total", [total.call(&())]).after("double"));
+    let flow = flow.start().await?;
+    flow.wait().await?;
+    for n in flow.results::<u64>("total").await? {
+        println!("{}", json!({"event": "done", "n": n}));
+    }
+    let hanging = hang.send(&()).await?;
+    while hanging.status().await?.progress.is_none() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    hanging.cancel().await.map(drop)
+}
+
+async fn hold_lock() {
+    println!("{}", json!({"event": "start"}));
+    sleep(Duration::from_secs(1)).await;
+    println!("{}", json!({"event": "done"}));
+}
+
+async fn set_up(task: &Task, client: Client) -> Result<(), ClientError> {
+    let (queue, rate) = (&task.queue, Some(Rate::new(10, 86_400).with_burst(Some(0))));
+    match (task.role.as_str(), &task.group) {
+        ("schedule", _) => {
+            let spec = ScheduleSpec::cron("@daily", queue, "1");
+            client.put_schedule(queue, &spec).await.map(drop)
+        }
+        ("park", _) => {
+            let mut controls = LaneControlsPatch::default();
+            controls.lease_expiry_limit = Some(Int(1));
+            controls.on_exhausted = Some(OnExhausted::Park);
+            client.set_lane_controls(queue, &controls).await.map(drop)
+        }
+        (_, Some(group)) if task.kind == "lane" => client.set_group_rate(group, queue, rate).await.map(drop),
+        _ => {
+            let (mut settings, mut limits) = (QueueSettings::default(), QueueLimits::default());
+            limits.rate = rate;
+            settings.limits = Given::Value(limits);
+            client.message_queue(queue).configure(&settings).await.map(drop)
+        }
+    }
 }
 
 async fn produce(task: &Task, producer: &Producer, lane: String) -> Result<(), LanewayError> {
@@ -116,7 +214,17 @@ impl Drop for Sleeping<'_> {
     }
 }
 
-async fn handle(message: Message) -> Result<(), Failure> {
+async fn forward(cluster: &Cluster, message: &Message, n: u64) -> Result<(), Failure> {
+    let output = format!("{}-out", message.queue());
+    let delayed = NewMessage::json(&n)?.delay(Duration::from_secs(3600));
+    let transaction = message.transaction().push(Push::new(&output, &n)?);
+    Ok(transaction
+        .send(&cluster.message_queue(&output), delayed)
+        .commit()
+        .await?)
+}
+
+async fn handle(cluster: Cluster, message: Message) -> Result<(), Failure> {
     static RETRIED: LazyLock<Mutex<HashSet<String>>> = LazyLock::new(Mutex::default);
     let is_first = || {
         RETRIED
@@ -135,6 +243,9 @@ async fn handle(message: Message) -> Result<(), Failure> {
         let sleeping = Sleeping(&payload);
         sleep(Duration::from_millis(ms)).await;
         std::mem::forget(sleeping);
+    }
+    if payload.action.as_deref() == Some("forward") {
+        forward(&cluster, &message, *n).await?;
     }
     match payload.action.as_deref() {
         Some("crash") => std::process::exit(3),

@@ -89,6 +89,7 @@ impl Cluster {
     }
 
     /// Runs a call of [`Client`], and after a transient failure repeats it on the next node, for up to a minute.
+    /// At a quota or a full disk it fails at once.
     ///
     /// The call must be safe to repeat, as reads and the creation of a queue are.
     pub async fn request<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, LanewayError>
@@ -111,7 +112,9 @@ impl Cluster {
         loop {
             let result = self.attempt(self.choose(None), &call).await;
             match result.map_err(LanewayError::of_atomic_call) {
-                Err(error) if error.is_retryable() && Instant::now() < deadline => backoff.wait(&error).await,
+                Err(error) if error.is_retryable() && !error.is_full() && Instant::now() < deadline => {
+                    backoff.wait(&error).await
+                }
                 result => return result,
             }
         }
@@ -141,9 +144,10 @@ impl Cluster {
         E: Into<LanewayError>,
         F: Future<Output = Result<T, E>>,
     {
-        let client = self.nodes.clients[node]
+        let mut client = self.nodes.clients[node]
             .clone()
             .with_answer_wait(self.request_timeout);
+        client.checks_kind = true;
         let result = call(client).await.map_err(Into::into);
         match &result {
             Ok(_) => self.nodes.avoided_until[node].store(0, Relaxed),
@@ -161,6 +165,8 @@ impl Cluster {
     }
 
     /// Repeats `call` until it succeeds, fails for good or `deadline` has passed. `failed` is the error of an earlier attempt.
+    ///
+    /// Only a call without a deadline, such as a worker's, waits at a quota.
     pub(crate) async fn retry<T, E, F>(
         &self,
         mut failed: Option<LanewayError>,
@@ -174,7 +180,9 @@ impl Cluster {
         let mut backoff = Backoff::default();
         loop {
             if let Some(error) = &failed {
-                if !error.is_transient() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                if !error.is_transient()
+                    || deadline.is_some_and(|deadline| error.is_full() || Instant::now() >= deadline)
+                {
                     return Err(error.clone());
                 }
                 backoff.wait(error).await;
@@ -218,13 +226,17 @@ fn connect(url: &str, ca: Option<&str>) -> Result<Client, LanewayError> {
 
 /// Pauses that double, with jitter.
 #[derive(Default)]
-struct Backoff(Duration);
+pub(crate) struct Backoff(Duration);
 
 impl Backoff {
     async fn wait(&mut self, error: &LanewayError) {
         tracing::warn!(%error, "request failed and will be retried");
+        sleep(self.next_pause()).await;
+    }
+
+    pub(crate) fn next_pause(&mut self) -> Duration {
         self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        sleep(jittered(self.0)).await;
+        jittered(self.0)
     }
 }
 

@@ -21,7 +21,7 @@ pub(crate) enum Kind {
 }
 
 impl Cluster {
-    /// The lane queue with this name. The first send or worker creates it.
+    /// The lane queue with this name. The first send creates it, or fails with `wrong_queue_kind` if a message queue has the name.
     pub fn lane_queue(&self, name: &str) -> Queue {
         self.queue(Kind::Lane, name)
     }

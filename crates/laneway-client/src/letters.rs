@@ -1,5 +1,6 @@
 //! The caller, and dead letters of every kind of queue. A `kind` is `lane`, `message` or `realm`.
 
+use laneway_wire::failures::LetterDetailsPage;
 use laneway_wire::inspect::{Caller, ErrorGroups, Letters, ResolveRequest, ResolveResponse};
 use laneway_wire::queues::PAGE_MAX;
 
@@ -25,12 +26,17 @@ impl Client {
         queue: &str,
         cursor: Option<&str>,
     ) -> Result<Letters, ClientError> {
-        let mut path = letters_path("messages", kind, queue);
-        push_query(&mut path, "limit", &PAGE_MAX.to_string());
-        if let Some(cursor) = cursor {
-            push_query(&mut path, "cursor", cursor);
-        }
-        self.get(&path).await
+        self.get(&page_path(kind, queue, cursor)).await
+    }
+
+    /// Like [`Self::letters`], with each one's recent failures. A broker before 0.4 keeps none.
+    pub async fn letters_with_failures(
+        &self,
+        kind: &str,
+        queue: &str,
+        cursor: Option<&str>,
+    ) -> Result<LetterDetailsPage, ClientError> {
+        self.get(&page_path(kind, queue, cursor)).await
     }
 
     /// Returns the dead letter with this id to its source.
@@ -52,6 +58,15 @@ impl Client {
     ) -> Result<ResolveResponse, ClientError> {
         self.post(&letters_path("discard", kind, queue), &only(id)).await
     }
+}
+
+fn page_path(kind: &str, queue: &str, cursor: Option<&str>) -> String {
+    let mut path = letters_path("messages", kind, queue);
+    push_query(&mut path, "limit", &PAGE_MAX.to_string());
+    if let Some(cursor) = cursor {
+        push_query(&mut path, "cursor", cursor);
+    }
+    path
 }
 
 fn letters_path(action: &str, kind: &str, queue: &str) -> String {

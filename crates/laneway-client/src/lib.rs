@@ -1,5 +1,6 @@
 //! Rust client of Laneway. A [`Cluster`] names queues, whose [`Producer`] and [`Worker`] batch, retry and fail over.
-//! It also gives handles for [`Kv`], a [`Lock`] and [`Timers`].
+//! A [`NamedJob`] has typed arguments and a result, and a [`Workflow`] joins such jobs.
+//! A cluster also gives handles for [`Kv`], a [`Lock`] and [`Timers`].
 //! Below them, [`Client`] has one method for each verb of the HTTP API, with the bodies of `laneway-wire` and typed errors.
 //!
 //! **Invariants.** A [`Client`] retries nothing: only the caller knows whether a repeat is wanted. A call that may or may not have
@@ -15,6 +16,7 @@ mod configure;
 mod controls;
 mod dead_letters;
 mod download;
+mod encoded;
 mod error;
 mod extend;
 mod failover;
@@ -22,8 +24,10 @@ mod fetch;
 mod group;
 mod growth;
 mod handle;
+mod jobs;
 mod journal;
 mod letters;
+mod lookup;
 mod message_queue;
 mod overview;
 mod partial;
@@ -57,6 +61,9 @@ pub use error::{ClientError, Refusal};
 pub use failover::{Cluster, LanewayError};
 pub use fetch::Fetched;
 pub use handle::Queue;
+pub use jobs::handle::{JobError, JobHandle, WorkflowHandle};
+pub use jobs::named::{Call, NamedJob};
+pub use jobs::workflow::{Step, Workflow};
 pub use journal::JournalDump;
 pub use laneway_wire as wire;
 pub use message_queue::MessageQueue;
@@ -67,10 +74,10 @@ pub use push::Push;
 pub use redrive::{DeadLetter, DeadLetterQuery, DeadLetterScope};
 pub use state::Page;
 pub use state::kv::{Conflict, ConflictReason, Expiry, Kv, KvEntry};
-pub use state::lock::{Lock, Permit};
+pub use state::lock::{HeldLock, Lock, Permit};
 pub use state::timers::{NewTimer, Timer, Timers};
 pub use stuck::{HeadAction, LaneTarget, StuckQuery};
 pub use topics::TopicHandle;
 pub use transport::Client;
 pub use webhook::verify_webhook;
-pub use worker::{Failure, Message, Transaction, Worker};
+pub use worker::{Commit, Failure, Job, JobWorker, Message, RecordedSend, Recording, Transaction, Worker};

@@ -1,7 +1,8 @@
 //! The view across lane queues, message queues and tyo-mq realms.
 
 use laneway_wire::inspect::{
-    OverviewReport, QueueHistory, QueueReport, QueueReports, RealmSubscription, RealmSubscriptions,
+    OverviewReport, QueueHistory, QueueReport, QueueReports, QueueWorkers, RealmSubscription,
+    RealmSubscriptions,
 };
 use laneway_wire::queues::PAGE_MAX;
 use serde::de::DeserializeOwned;
@@ -21,12 +22,40 @@ impl Client {
         self.all_offsets(path, |page: QueueReports| page.queues).await
     }
 
+    /// The caller's queues or realms of one kind, or only the one named `queue`.
+    #[doc(hidden)]
+    pub async fn queue_reports(
+        &self,
+        kind: &str,
+        queue: Option<&str>,
+    ) -> Result<Vec<QueueReport>, ClientError> {
+        let mut path = String::from("/v1/overview/queues");
+        push_query(&mut path, "kind", kind);
+        if let Some(queue) = queue {
+            push_query(&mut path, "queue", queue);
+        }
+        self.all_offsets(&path, |page: QueueReports| page.queues).await
+    }
+
     /// The last hour of a queue or realm. `kind` is `lane`, `message` or `realm`, and is needed if several have the name.
     pub async fn queue_history(&self, kind: Option<&str>, queue: &str) -> Result<QueueHistory, ClientError> {
         let mut path = String::from("/v1/overview/history");
         push_query(&mut path, "kind", kind.unwrap_or_default());
         push_query(&mut path, "queue", queue);
         self.get(&path).await
+    }
+
+    /// The live workers of a queue or realm. `kind` is as for [`Self::queue_history`]. Needs a broker of version 0.4.
+    pub async fn queue_workers(&self, kind: Option<&str>, queue: &str) -> Result<QueueWorkers, ClientError> {
+        let mut path = String::from("/v1/overview/workers");
+        push_query(&mut path, "kind", kind.unwrap_or_default());
+        push_query(&mut path, "queue", queue);
+        let mut all: QueueWorkers = self.get(&format!("{path}&limit={PAGE_MAX}")).await?;
+        if all.workers.len() < all.total {
+            all.workers = self.all_offsets(&path, |page: QueueWorkers| page.workers).await?;
+            all.total = all.workers.len();
+        }
+        Ok(all)
     }
 
     /// The durable subscriptions of a tyo-mq realm, largest backlog first.

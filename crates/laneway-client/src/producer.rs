@@ -16,9 +16,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::failover::RETRY_TIMEOUT;
+use crate::failover::{RETRY_TIMEOUT, unique_id};
 use crate::handle::Kind;
-use crate::{LanewayError, Queue};
+use crate::{LanewayError, Push, Queue};
 use batch::Item;
 
 /// The least that a message counts in the buffer, which thereby also limits the number of messages.
@@ -72,6 +72,23 @@ struct Controls {
     on_duplicate: Option<OnDuplicate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep: Option<u32>,
+}
+
+/// A message in a request to a message queue.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SendMessage<'a> {
+    body: &'a str,
+    #[serde(skip_serializing_if = "Attributes::is_empty")]
+    attributes: &'a Attributes,
+    #[serde(flatten)]
+    controls: &'a Controls,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dedup_id: Option<&'a str>,
 }
 
 impl NewMessage {
@@ -155,6 +172,55 @@ impl NewMessage {
         self
     }
 
+    /// Makes it a job, whose record lasts this long after its end: a minute to 30 days. Only message queues can.
+    #[must_use]
+    pub fn keep(mut self, keep: Duration) -> Self {
+        self.controls.keep = Some(crate::handle::whole_seconds(keep));
+        self
+    }
+
+    pub(crate) fn encode(&self) -> SendMessage<'_> {
+        SendMessage {
+            body: self.body.get(),
+            attributes: &self.attributes,
+            controls: &self.controls,
+            group_id: self.lane.as_deref(),
+            dedup_id: self.dedup_id.as_deref(),
+        }
+    }
+
+    /// A duplicate rolls a transaction back, so its messages must not be deduplicated by their content.
+    pub(crate) fn for_transaction(mut self) -> Self {
+        if self.controls.unique_key.is_none() {
+            self.dedup_id.get_or_insert_with(unique_id);
+        }
+        self
+    }
+
+    pub(crate) fn into_push(self, queue: &str) -> Result<Push, LanewayError> {
+        self.check_for_lane()?;
+        Ok(Push {
+            queue: queue.to_owned(),
+            lane: self.lane,
+            transaction_id: self.dedup_id,
+            payload: self.body,
+        })
+    }
+
+    /// What a handler sees of it: the body, the lane and the attributes.
+    pub(crate) fn into_delivered(self) -> (Box<str>, Option<String>, Attributes) {
+        (self.body.into(), self.lane, self.attributes)
+    }
+
+    fn check_for_lane(&self) -> Result<(), LanewayError> {
+        if self.attributes.is_empty() && self.controls == Controls::default() {
+            return Ok(());
+        }
+        Err(LanewayError::invalid(
+            "a lane queue's messages have no attributes, no delay and no other job controls",
+        ))
+    }
+
     /// Messages with the same key are stored in order, so that the last replacement of a unique message wins.
     fn order_key(&self) -> Option<&String> {
         let replaces = self.controls.on_duplicate == Some(OnDuplicate::Replace);
@@ -185,6 +251,8 @@ pub struct Sent {
     pub offset: u64,
     /// The broker already had a message with this dedup id, content or unique key, and `id` is that one's.
     pub duplicate: bool,
+    /// With [`NewMessage::keep`], the id for [`Cluster::job`](crate::Cluster::job). A duplicate of a plain message has none.
+    pub job_id: Option<String>,
 }
 
 /// Sends messages to one queue. Cheap to clone; share one, so that concurrent sends travel together.
@@ -228,11 +296,7 @@ impl Producer {
     /// Returns when the message is in the buffer, which fixes its order. Waits while the buffer is full.
     pub async fn enqueue(&self, mut message: NewMessage) -> Result<PendingSend, LanewayError> {
         if self.kind == Kind::Lane {
-            if !message.attributes.is_empty() || message.controls != Controls::default() {
-                return Err(LanewayError::invalid(
-                    "a lane queue's messages have no attributes, no delay and no other job controls",
-                ));
-            }
+            message.check_for_lane()?;
             // The broker reads all three as one lane, so they must share one order.
             if message.lane.as_deref().is_none_or(str::is_empty) {
                 message.lane = Some(LANE_DEFAULT.to_owned());

@@ -8,9 +8,25 @@ use crate::{Client, ClientError};
 const SCHEDULES: &str = "/v1/schedules";
 
 impl Client {
-    /// Creates or replaces a schedule.
+    /// Creates or replaces a schedule. Unless `spec.paused` is given, a paused one stays paused.
     pub async fn put_schedule(&self, name: &str, spec: &ScheduleSpec) -> Result<Schedule, ClientError> {
-        self.put(&path(name), spec).await
+        if spec.paused.is_some() {
+            return self.put(&path(name), spec).await;
+        }
+        match self.put(&(path(name) + "?keepPaused=true"), spec).await {
+            Err(ClientError::Refused(refusal))
+                if refusal.status == 400 && refusal.message.contains("keepPaused") => {}
+            result => return result,
+        }
+        // A broker of release 0.3 lacks the parameter.
+        let mut spec = spec.clone();
+        spec.paused = match self.schedule(name).await {
+            Ok(old) => old.spec.paused,
+            // A key may have the permission to manage schedules, and not the one to read them.
+            Err(ClientError::Refused(refusal)) if matches!(refusal.status, 403 | 404) => None,
+            Err(error) => return Err(error),
+        };
+        self.put(&path(name), &spec).await
     }
 
     /// Reads a schedule with its next runs.

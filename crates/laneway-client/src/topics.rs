@@ -6,6 +6,7 @@ use laneway_wire::topics::{
     TopicSubscriptionRequest,
 };
 
+use crate::handle::{Kind, Queue};
 use crate::path::push_segment;
 use crate::{Client, ClientError};
 
@@ -68,6 +69,21 @@ impl TopicHandle {
         request: &TopicSubscriptionRequest,
     ) -> Result<TopicSubscription, ClientError> {
         self.client.post(&self.path(&["subscriptions"]), request).await
+    }
+
+    /// Like [`Self::subscribe`], for a queue of either kind, which must exist. In a lane queue, a message's
+    /// group is its lane.
+    pub async fn subscribe_queue(
+        &self,
+        queue: &Queue,
+        settings: &TopicSubscriptionRequest,
+    ) -> Result<TopicSubscription, ClientError> {
+        let mut request = settings.clone();
+        match queue.kind {
+            Kind::Lane => request.lane_queue = Some(queue.name.to_string()),
+            Kind::Message => request.queue = Some(queue.name.to_string()),
+        }
+        self.subscribe(&request).await
     }
 
     /// Lists subscriptions, oldest first.

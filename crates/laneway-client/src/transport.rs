@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use laneway_wire::limits::{PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER};
+use laneway_wire::limits::{
+    CHECK_KIND_HEADER, PROJECT_HEADER, REQUEST_ID_HEADER, REQUIRE_COMPLETE_HEADER, WANT_HINTS_HEADER,
+    WORKER_HEADER,
+};
 use laneway_wire::queues::{ErrorResponse, IDEMPOTENCY_KEY_HEADER};
 use laneway_wire::{ErrorBody, ReadyResponse};
 use reqwest::{Certificate, Method, RequestBuilder, Response, StatusCode};
@@ -35,8 +38,12 @@ pub struct Client {
     answer_wait: Duration,
     /// Set if listings may be partial.
     pub(crate) missing: Option<MissingPartitions>,
+    /// Set for the requests of a `Cluster`, which must not create a lane queue with the name of a message queue.
+    pub(crate) checks_kind: bool,
     /// Set for the receives of a worker.
     pub(crate) wants_hints: bool,
+    /// Set for the receives and renewals of a worker.
+    pub(crate) worker: Option<Arc<str>>,
 }
 
 /// Leaves out the token.
@@ -74,7 +81,9 @@ impl Client {
             project: None,
             answer_wait: ANSWER_WAIT_DEFAULT,
             missing: None,
+            checks_kind: false,
             wants_hints: false,
+            worker: None,
         })
     }
 
@@ -164,6 +173,20 @@ impl Client {
         decode(self.send(Method::POST, path, Some(body), extra).await?)
     }
 
+    /// For a fixed `path`, which is not checked for dot segments.
+    pub(crate) async fn post_with_headers<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        body: &impl Serialize,
+        headers: &[(&str, &str)],
+    ) -> Result<T, ClientError> {
+        let mut request = self.request(Method::POST, path, Duration::ZERO).json(body);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        decode(self.execute(request).await?)
+    }
+
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -227,8 +250,14 @@ impl Client {
         if requires_complete {
             request = request.header(REQUIRE_COMPLETE_HEADER, "1");
         }
+        if self.checks_kind {
+            request = request.header(CHECK_KIND_HEADER, "1");
+        }
         if self.wants_hints {
             request = request.header(WANT_HINTS_HEADER, "1");
+        }
+        if let Some(worker) = &self.worker {
+            request = request.header(WORKER_HEADER, &**worker);
         }
         request = request.timeout(self.answer_wait + extra);
         if let Some(id) = &self.request_id {

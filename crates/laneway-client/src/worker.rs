@@ -3,19 +3,29 @@
 //! `schedule` decides which requests to make, and `protocol` makes them. The messages of one response that belong to one
 //! lane or FIFO group form a run, which `run` handles in order and settles.
 
+mod details;
+mod identity;
+mod job;
 mod message;
+mod named;
 mod prefetch;
 mod protocol;
+mod recording;
+mod reports;
 mod run;
 mod schedule;
 mod transaction;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::handle::{Kind, whole_seconds};
 use crate::{LanewayError, Queue, Start};
 
+pub use job::Job;
 pub use message::{Failure, Message};
+pub use named::JobWorker;
+pub use recording::{Commit, RecordedSend, Recording};
 pub use transaction::Transaction;
 
 const CONCURRENCY_MAX: usize = 10_000;
@@ -39,6 +49,8 @@ pub struct Worker {
     retry_delay: Duration,
     timeout: Option<Duration>,
     shutdown_timeout: Duration,
+    /// Set once it runs.
+    identity: Option<Arc<str>>,
 }
 
 impl Queue {
@@ -54,6 +66,7 @@ impl Queue {
             retry_delay: Duration::from_secs(1),
             timeout: None,
             shutdown_timeout: Duration::from_secs(25),
+            identity: None,
         }
     }
 }
@@ -119,9 +132,7 @@ impl Worker {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let stop =
-            signalled().map_err(|error| LanewayError::invalid(format!("cannot handle signals: {error}")))?;
-        self.run(handler, stop).await
+        self.run(handler, stop_signal()?).await
     }
 
     /// Handles messages until `stop` resolves. It then lets running handlers finish, and returns the other messages without
@@ -139,7 +150,9 @@ impl Worker {
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         self.validate()?;
-        schedule::run(self, Box::new(move |message| Box::pin(handler(message))), stop).await
+        let identity = Some(self.new_identity());
+        let worker = Self { identity, ..self };
+        schedule::run(worker, Box::new(move |message| Box::pin(handler(message))), stop).await
     }
 
     fn validate(&self) -> Result<(), LanewayError> {
@@ -158,6 +171,10 @@ impl Worker {
         };
         Err(LanewayError::invalid(problem))
     }
+}
+
+fn stop_signal() -> Result<impl Future<Output = ()>, LanewayError> {
+    signalled().map_err(|error| LanewayError::invalid(format!("cannot handle signals: {error}")))
 }
 
 #[cfg(unix)]

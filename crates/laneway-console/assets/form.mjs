@@ -8,7 +8,10 @@ import { all } from './dom.mjs';
  * @param {unknown} preview The response that has the numbers to confirm.
  */
 export function fill(form, body, preview) {
-  for (const field of all('[data-prefill]', HTMLTextAreaElement, form)) field.value = valueAt(body, pathOf(field.name));
+  for (const field of fieldsOf(form).filter(({ dataset }) => 'prefill' in dataset)) {
+    field.value = valueAt(body, pathOf(field.name)) ?? '';
+    field.dataset.prefill = field.value;
+  }
   for (const element of all('[data-sum]', HTMLElement, form)) {
     const { sum = '', noun } = element.dataset;
     const count = sum.split(' ').reduce((total, path) => total + valueAt(preview, pathOf(path)), 0);
@@ -27,10 +30,15 @@ export function bodyOf(form, base) {
   // A JSON payload is inserted as typed, because parsing would round its large numbers.
   const placeholder = `json-${Math.random()}`;
   let json = '';
-  const fields = /** @type {const} */ (['input', 'textarea', 'select']).flatMap((tag) => [...form.querySelectorAll(tag)]);
-  for (const field of fields) {
-    if (!field.value) continue;
+  for (const field of fieldsOf(form)) {
+    const { prefill } = field.dataset;
+    // A field changes line breaks, so one that the user has not touched keeps the value of `base`.
+    if (field.value === (prefill ?? '')) continue;
     const path = pathOf(field.name);
+    if (!field.value && field.type !== 'textarea') {
+      delete parentOf(body, path)[path[path.length - 1]];
+      continue;
+    }
     /** @type {string | number | boolean} */
     let value = field.value;
     // A text area turns CRLF into LF.
@@ -45,6 +53,11 @@ export function bodyOf(form, base) {
     parentOf(body, path)[path[path.length - 1]] = value;
   }
   return JSON.stringify(body).replace(`"${placeholder}"`, () => json);
+}
+
+/** @param {HTMLFormElement} form */
+function fieldsOf(form) {
+  return /** @type {const} */ (['input', 'textarea', 'select']).flatMap((tag) => [...form.querySelectorAll(tag)]);
 }
 
 /**

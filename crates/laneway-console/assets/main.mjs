@@ -7,6 +7,8 @@ import { setToken } from './session.mjs';
 
 const THEME_KEY = 'laneway.theme';
 const SEARCH_DELAY_MS = 200;
+/** The id of a job or workflow. A message's has hyphens. */
+const RECORD_ID = /^[\da-f]{32}$/i;
 
 const root = document.documentElement;
 let searchTimer = 0;
@@ -81,6 +83,11 @@ document.addEventListener('submit', (event) => {
   if (event.target instanceof HTMLFormElement && event.target.id === 'sign-in') {
     setToken(String(new FormData(event.target).get('token')));
     refresh().then(focusContent);
+  } else if (event.target instanceof HTMLFormElement && event.target.matches('#find')) {
+    // A form's `id` property is its field of that name, if it has one.
+    const id = String(new FormData(event.target).get('id')).trim();
+    event.target.reset();
+    navigate(`${RECORD_ID.test(id) ? 'find' : 'message'}?id=${encodeURIComponent(id)}`);
   }
 });
 
@@ -92,7 +99,7 @@ document.addEventListener('keydown', (event) => {
   }
   if (event.key === '/') {
     event.preventDefault();
-    document.getElementById('search')?.focus();
+    (document.getElementById('search') ?? all('#find input', HTMLInputElement)[0])?.focus();
   } else if (previousKey === 'g') {
     all('[data-shortcut]', HTMLElement).find((link) => link.dataset.shortcut === event.key)?.click();
   }

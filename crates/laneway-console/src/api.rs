@@ -93,7 +93,8 @@ fn read(response: Option<ApiResponse>) -> Result<Value, Failure> {
         .map_err(|error| failure(500, &error.to_string()))
 }
 
-/// Payloads, KV values and topic filters stay JSON text, because parsing would round their numbers and reject deep nesting.
+/// Payloads, KV values, topic filters and the results and progress of jobs stay JSON text, because parsing would round their
+/// numbers and reject deep nesting.
 fn convert(raw: &RawValue) -> serde_json::Result<Value> {
     let text = raw.get();
     match text.as_bytes().first() {
@@ -106,11 +107,13 @@ fn convert(raw: &RawValue) -> serde_json::Result<Value> {
             let object: BTreeMap<String, &RawValue> = serde_json::from_str(text)?;
             let is_kv_row = object.contains_key("key") && object.contains_key("version");
             let has_filter = object.contains_key("filterScope");
+            let is_job = object.contains_key("messageId") && object.contains_key("endedAt");
             for (name, raw) in object {
                 let is_payload = name == "payload"
                     || name == "data"
                     || (is_kv_row && name == "value")
-                    || (has_filter && name == "filter");
+                    || (has_filter && name == "filter")
+                    || (is_job && (name == "result" || name == "progress"));
                 fields.push((
                     name,
                     if is_payload {
@@ -150,5 +153,9 @@ mod tests {
         let body = format!(r#"{{"payload":{payload}}}"#).into();
         let value = read(Some(ApiResponse { status: 200, body })).unwrap();
         assert_eq!(value.get_attr("payload").unwrap().as_str(), Some(&*payload));
+
+        let body = format!(r#"{{"messageId":"m","endedAt":null,"result":{payload}}}"#).into();
+        let job = read(Some(ApiResponse { status: 200, body })).unwrap();
+        assert_eq!(job.get_attr("result").unwrap().as_str(), Some(&*payload));
     }
 }

@@ -4,6 +4,7 @@
 //! - `api(target)`: the response of a GET. A failure replaces the view with an error page.
 //! - `try_api(target)`: the same, but a failure gives `none`.
 //! - `api_if_allowed(target)`: the same, but only a 403 gives `none`.
+//! - `api_if_found(target)`: the same, but only a 404 gives `none`.
 //! - `missing_partitions()`: the partitions that the responses so far have left out.
 
 use std::error::Error as _;
@@ -14,15 +15,21 @@ use minijinja::{Environment, Error, ErrorKind, UndefinedBehavior, Value, context
 use crate::api::{Api, ApiResponse, Failure};
 use crate::{chart, files, format};
 
-const VIEWS: [&str; 11] = [
+const VIEWS: [&str; 17] = [
     "overview",
     "queues",
     "queue",
     "topics",
     "topic",
     "schedules",
+    "workflows",
+    "workflow",
+    "step",
+    "job",
+    "find",
     "dead-letters",
     "letters",
+    "message",
     "state",
     "cluster",
     "projects",
@@ -58,17 +65,23 @@ impl View {
         } else {
             api.get("/v1/me")
         };
-        let [required, optional, allowed] = [(); 3].map(|()| Arc::clone(&api));
+        let [required, optional] = [(); 2].map(|()| Arc::clone(&api));
+        let none_on = |status: u16| {
+            let api = Arc::clone(&api);
+            Value::from_function(move |target: &str| match api.get(target) {
+                Err(failure) if failure.status == status => Ok(None),
+                response => response.map(Some).map_err(abort),
+            })
+        };
+        let (api_if_allowed, api_if_found) = (none_on(403), none_on(404));
         let context = context! {
             view => self.0,
             query => Value::from_pairs(url::form_urlencoded::parse(query.as_bytes())),
             me => me.clone().ok(),
             api => Value::from_function(move |target: &str| required.get(target).map_err(abort)),
             try_api => Value::from_function(move |target: &str| optional.get(target).ok()),
-            api_if_allowed => Value::from_function(move |target: &str| match allowed.get(target) {
-                Err(Failure { status: 403, .. }) => Ok(None),
-                response => response.map(Some).map_err(abort),
-            }),
+            api_if_allowed,
+            api_if_found,
             missing_partitions => Value::from_function(move || Value::from_iter(api.missing_partitions())),
         };
         let (page, failure) = match me.map(|_| render(self.0, context.clone())) {
@@ -143,7 +156,7 @@ mod tests {
     #[test]
     fn every_view_shows_an_api_failure_as_text() {
         for name in VIEWS {
-            let html = View(name).render("kind=lane&queue=q", |target| {
+            let html = View(name).render("kind=lane&queue=q&id=1", |target| {
                 let (status, body) = match target {
                     "/v1/me" => (200, r#"{"actor":"a","permissions":["monitor"]}"#),
                     _ => (503, r#"{"error":{"message":"no <b>leader\u202e"}}"#),

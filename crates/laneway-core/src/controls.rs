@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::{History, HistoryCommand, HistoryKey};
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use crate::parking::{Intervention, Parking, ParkingRow};
 use crate::settings::QueueRow;
@@ -87,6 +88,9 @@ pub enum ControlCommand {
     PutParking(Box<QueueRow>, ParkingRow),
     #[doc(hidden)]
     Intervene(Intervention),
+    /// For both kinds of queue.
+    #[doc(hidden)]
+    History(HistoryCommand),
 }
 
 /// Dead-letters a message that exceeded the expiry limit. The leader proposes it, because the transaction id is on disk.
@@ -138,6 +142,11 @@ pub enum ControlKey {
     Parks(QueueId),
     #[doc(hidden)]
     Parking(LaneId),
+    /// Present once the partition records failures.
+    #[doc(hidden)]
+    KeepsHistories,
+    #[doc(hidden)]
+    History(HistoryKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -150,4 +159,8 @@ pub enum ControlRow {
     /// By group name.
     #[doc(hidden)]
     Parking(BTreeMap<String, Parking>),
+    #[doc(hidden)]
+    KeepsHistories,
+    #[doc(hidden)]
+    History(Box<History>),
 }

@@ -9,12 +9,22 @@ pub use crate::parking::{
     MessageAction, Parked, ParkedLane, Parking, ParkingRow,
 };
 
+/// The recent failures of messages.
+pub mod history {
+    pub use crate::history::*;
+}
+
 /// Due times, priorities, unique keys, expiry and limits of message queues.
 pub mod jobs {
     pub use crate::messages::jobs::*;
     pub use crate::messages::limits::*;
     pub use crate::messages::metadata::{Flag, Park, Setting, SettingValue};
     pub use crate::messages::queue::standard_slot;
+}
+
+/// Job records and workflows.
+pub mod workflows {
+    pub use crate::messages::workflows::*;
 }
 
 /// KV entries, lock permits, timers and stream state.

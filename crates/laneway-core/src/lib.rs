@@ -19,6 +19,7 @@ pub mod command;
 pub mod controls;
 mod digest;
 pub mod dump;
+mod history;
 pub mod ids;
 #[doc(hidden)]
 pub mod internal;

@@ -13,6 +13,7 @@ pub(crate) mod queue;
 mod redrive;
 mod reply;
 mod rows;
+pub(crate) mod workflows;
 
 pub use catalog::*;
 pub use command::*;

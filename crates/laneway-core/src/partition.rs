@@ -18,6 +18,7 @@ mod counts;
 mod dead_letter;
 mod expiry;
 mod failures;
+mod history;
 mod holds;
 mod index;
 mod intervene;
@@ -281,6 +282,7 @@ impl PartitionMachine {
         self.skip_foreign(lane_id, group);
         self.prune_failures(lane_id, group);
         self.prune_parking(lane_id, group);
+        self.prune_histories(lane_id, group);
         let lane = &self.tables.lanes[&lane_id];
         let queue = lane.queue;
         let state = &lane.groups[group.at()];

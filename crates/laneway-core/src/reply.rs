@@ -138,6 +138,7 @@ pub struct Bundled {
     /// One per ack, in order.
     pub acks: Vec<Acked>,
     /// One per push, in order; `None` if the queue was deleted between the check and the decision.
+    /// One for each message queue of the transaction follows, with all of its sends and no lane.
     pub pushes: Vec<Option<Pushed>>,
 }
 
@@ -349,4 +350,7 @@ pub enum Effect {
     },
     /// The number of messages that a message queue can deliver may have changed.
     MessagesReady { queue: QueueId },
+    /// The job or workflow with this id has ended, or the workflow has parked.
+    #[doc(hidden)]
+    Ended(u128),
 }

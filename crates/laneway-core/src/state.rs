@@ -5,6 +5,7 @@
 mod command;
 mod decimal;
 mod key;
+mod messages;
 mod record;
 
 pub use command::{
@@ -13,6 +14,7 @@ pub use command::{
 };
 pub use decimal::Decimal;
 pub use key::{Key, Kind, LOCK_NAMESPACE, StreamScope};
+pub use messages::{MessageFailure, MessagePart, PreparedMessages};
 pub(crate) use record::{Changes, Moved};
 pub use record::{
     Clock, Permit, Postponed, PreparedChanges, Record, RecordId, SlotState, StateKey, StateRow, TimerMessage,

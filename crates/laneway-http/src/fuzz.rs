@@ -96,7 +96,7 @@ fn fuzz_queues_body(route: u8, body: &[u8]) {
         1 => drop(call::parse::<v1::SendRequest>(body)),
         2 => drop(call::parse::<v1::ReceiveRequest>(body)),
         3 => drop(call::parse::<v1::ReceiptsRequest>(body)),
-        4 => drop(call::parse::<v1::NackRequest>(body)),
+        4 => drop(call::parse::<v1::DetailedNackRequest>(body)),
         5 => drop(call::parse::<v1::VisibilityRequest>(body)),
         6 => drop(call::parse::<v1::RedriveOptions>(body)),
         _ => drop(call::parse::<v1::SubscriptionRequest>(body)),

@@ -2,11 +2,13 @@
 
 pub(crate) mod dead_letters;
 pub(crate) mod history;
+pub(crate) mod lookup;
 pub(crate) mod overview;
 pub(crate) mod realms;
 pub(crate) mod routing;
 pub(crate) mod stuck;
 pub(crate) mod tasks;
+pub(crate) mod workers;
 
 use laneway_node::inspect::{Depth, Kind, Scope};
 use laneway_node::internal::Unsettled;

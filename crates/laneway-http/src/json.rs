@@ -1,6 +1,6 @@
 //! Reading and writing JSON bodies. A parse error names the path of the bad value.
 
-use std::collections::BTreeMap;
+pub(crate) mod settings;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
@@ -42,6 +42,11 @@ pub(crate) fn encoded_response(status: StatusCode, text: Bytes) -> Response {
     response
 }
 
+/// Stored JSON text, to be written into a response unchanged.
+pub(crate) fn raw(text: &[u8]) -> Option<Box<RawValue>> {
+    serde_json::from_slice(text).ok()
+}
+
 /// The body without a byte order mark, or `{}` when it says nothing: clients send either for a request without parameters.
 pub(crate) fn or_empty_object(mut body: Bytes) -> Bytes {
     if let Some(rest) = body.strip_prefix("\u{feff}".as_bytes()) {
@@ -58,20 +63,6 @@ pub(crate) fn or_empty_object(mut body: Bytes) -> Bytes {
 /// Reads a body, which is an object.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, ApiError> {
     parse_limited(body, ITEMS_MAX, ApiError::too_many_items)
-}
-
-/// Parses settings. Release 0.3 let these fields be repeated and took the last value, so that still works.
-pub(crate) fn parse_settings<T>(body: &[u8], parse: fn(&[u8]) -> Result<T, ApiError>) -> Result<T, ApiError> {
-    const REPEATABLE: [&str; 4] = ["onExhausted", "limits", "deadLetterOnExpiry", "encryptionEnabled"];
-    parse(body).or_else(|error| {
-        let message = error.failure().message;
-        let is_repeated = |name: &&str| message.contains(&format!("duplicate field `{name}`"));
-        if !REPEATABLE.iter().any(is_repeated) {
-            return Err(error);
-        }
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| error)?;
-        parse(&serde_json::to_vec(&fields).expect("plain data is written to memory"))
-    })
 }
 
 /// As [`parse`], but fails with `too_many` as soon as the lists of the body exceed `items_max` items.

@@ -18,22 +18,26 @@ mod aws;
 mod browser;
 mod error;
 mod exposition;
+mod failures;
 mod fuzz;
 mod gateway;
 mod inspect;
 mod json;
+mod kinds;
 mod names;
 mod options;
 mod queen;
 mod query;
 mod queues;
 mod schedules;
+mod sending;
 mod server;
 mod sns;
 mod sqs;
 mod stamp;
 mod topics;
 mod warning;
+mod workflows;
 
 pub use auth::{Auth, KeyFileError, KeyWaiters, ROLE_CLAIMS_DEFAULT, TokenRules};
 #[doc(hidden)]

@@ -18,13 +18,22 @@ use crate::{json, stamp};
 const QUEUE_NAME_BYTES_MAX: usize = 80;
 
 pub(crate) async fn put(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (call, name) = read(gateway, request).await?;
+    let name = Segments::of(request.uri().path()).get(2);
+    let (call, name) = (Call::read(gateway, request, &["keepPaused"]).await?, name?);
     let caller = call.caller();
     caller.check(Permission::Send)?;
-    let (mut definition, content) = from_wire(call.body()?)?;
+    let spec: wire::ScheduleSpec = call.body()?;
+    let keeps_paused = call.query.flag("keepPaused") && spec.paused.is_none();
+    let (mut definition, content) = from_wire(spec)?;
     definition.queue = target(&call, &definition).await?;
     let schedules = call.gateway.node.schedules();
-    let put = schedules.put((caller.project(), &name), definition, &content, allows(caller));
+    let put = schedules.put_with(
+        (caller.project(), &name),
+        definition,
+        &content,
+        keeps_paused,
+        allows(caller),
+    );
     let (schedule, change) = Box::pin(put).await?;
     let (status, note) = match change {
         Change::Created => (StatusCode::CREATED, note(&schedule.definition)),
@@ -189,6 +198,7 @@ fn to_wire(caller: &Principal, schedule: Schedule) -> wire::Schedule {
     response.created_at = stamp::millis(schedule.created);
     response.updated_at = stamp::millis(schedule.updated);
     response.last_run_at = schedule.last_run.map(stamp::millis);
+    response.last_manual_run_at = schedule.last_manual_run.map(stamp::millis);
     response.last_error = schedule.last_error;
     response.next_runs = schedule.next_runs.into_iter().map(stamp::millis).collect();
     response

@@ -13,3 +13,4 @@ mod partial;
 mod router;
 mod scope;
 mod slot;
+mod worker;

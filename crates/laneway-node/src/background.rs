@@ -27,7 +27,7 @@ use laneway_replica::partition::PartitionHandle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use self::backoff::Backoff;
+pub(crate) use self::backoff::Backoff;
 use self::health::Health;
 pub use self::health::TaskStats;
 pub(crate) use self::rounds::Next;

@@ -6,7 +6,8 @@ use futures_util::future::BoxFuture;
 
 use crate::api::RequestError;
 pub use crate::dead_letters::filter::Filter;
-pub use crate::dead_letters::task::{Action, NewTask, Task, TaskStatus};
+pub use crate::dead_letters::step::Action;
+pub use crate::dead_letters::task::{NewTask, Task, TaskStatus};
 use crate::dead_letters::task::{Source, TaskOptions};
 use crate::dead_letters::{DeadLetters, Kind};
 pub use crate::lanes::controls::*;

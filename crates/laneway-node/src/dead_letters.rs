@@ -4,6 +4,7 @@
 //! once, on top of those. To resolve a dead letter is to replay or discard it.
 
 mod coordinator;
+pub(crate) mod failures;
 pub(crate) mod filter;
 pub(crate) mod lanes;
 pub(crate) mod listing;
@@ -31,6 +32,35 @@ use crate::lanes::dead_letters::Audience;
 use crate::messages::RealmFormat;
 use crate::messages::leader::Leader;
 use crate::routing::{AtLeader, RouteTable};
+
+/// What one step of a task did in a partition.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Stepped<Cursor = LetterId> {
+    processed: u64,
+    next: Option<Cursor>,
+    /// Why a dead letter was left in place.
+    skipped: Option<String>,
+}
+
+impl Default for Stepped {
+    fn default() -> Self {
+        Self {
+            processed: 0,
+            next: None,
+            skipped: None,
+        }
+    }
+}
+
+impl<Cursor> Stepped<Cursor> {
+    fn map<T>(self, convert: impl FnOnce(Cursor) -> T) -> Stepped<T> {
+        Stepped {
+            processed: self.processed,
+            next: self.next.map(convert),
+            skipped: self.skipped,
+        }
+    }
+}
 
 /// Where a scan starts.
 pub(crate) const START: LetterId = LetterId {

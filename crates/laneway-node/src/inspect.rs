@@ -2,17 +2,19 @@
 
 mod dead_letters;
 pub(crate) mod history;
+pub(crate) mod lookup;
 mod nodes;
 pub(crate) mod queues;
 mod realms;
 pub(crate) mod stuck;
 mod timeline;
+pub(crate) mod workers;
 
 pub use crate::dead_letters::Kind;
 pub use dead_letters::{GroupedLetters, LetterPage, Resolved};
 pub use nodes::NodeUsage;
-pub use queues::{Depth, QueueSummary};
-pub use timeline::Point;
+pub use queues::QueueSummary;
+pub use timeline::{Depth, Point};
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -22,7 +24,7 @@ use laneway_core::ids::QueueId;
 use crate::access::Principal;
 use crate::dead_letters::DeadLetters;
 use crate::lanes::Lanes;
-use crate::messages::{DEFAULT_PROJECT, Error, Messages, Queue};
+use crate::messages::{DEFAULT_PROJECT, Error, ErrorCode, Messages, Queue};
 use crate::routing::Router;
 
 /// Selects among the queues that a caller may see.
@@ -84,6 +86,24 @@ impl Inspector {
     async fn members(&self, scope: Scope<'_>) -> Result<Vec<Member>, Error> {
         self.router.catalog_up_to_date().await?;
         Ok(self.local_members(|kind, project, name| scope.includes(kind, project, name)))
+    }
+
+    /// The members of the one queue or realm that `scope` names.
+    async fn members_of_one(&self, scope: Scope<'_>) -> Result<Vec<Member>, Error> {
+        let members = self.members(scope).await?;
+        let Some(first) = members.first() else {
+            return Err(Error::new(
+                ErrorCode::QueueNotFound,
+                "there is no such queue or realm",
+            ));
+        };
+        if members.iter().any(|member| member.kind != first.kind) {
+            return Err(Error::new(
+                ErrorCode::InvalidRequest,
+                "several kinds of queue have this name: give the kind",
+            ));
+        }
+        Ok(members)
     }
 
     /// Selects by kind, project and name from this node's replica of the catalog. Realms are in the default project.

@@ -8,11 +8,13 @@ pub use crate::backup::restore::restore_on;
 pub use crate::cluster::operation::{Operation, OperationId};
 pub use crate::cluster::recovery::{RecoveredGroup, RecoveryReport, RecoverySource};
 pub use crate::dead_letters::DeadLetters;
+pub use crate::dead_letters::failures::{DescribeFailure, FailedDelivery, Subject as FailureSubject};
 pub use crate::dead_letters::listing::DeadLetterScope;
 pub use crate::dead_letters::task::{Source, TaskOptions};
 pub use crate::inspect::history::QueuePoint;
 pub use crate::inspect::queues::{Figures, MessageQueueReport, QueueReport};
 pub use crate::inspect::stuck::{Deleted, Located, ParkedGroups, Selector, StuckPage};
+pub use crate::inspect::workers::QueueWorkers;
 pub use crate::lanes::annotations::Annotations;
 pub use crate::lanes::dead_letters::Audience;
 pub use crate::lanes::rates::GroupRate;
@@ -27,10 +29,16 @@ pub use crate::quotas::{PerQuota, ProjectQuotas, Quota};
 pub use crate::routing::partial::{counts_are_partial, is_missing, with_partial_reads};
 pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
+pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 
 /// The consumer on which webhooks and topics deliver.
 pub mod consumer {
     pub use crate::messages::consumer::{Consumers, Credit, Handler, Options, Outcome, Task, Visibility};
+}
+
+/// Finding a message by its id.
+pub mod lookup {
+    pub use crate::inspect::lookup::{Content, FoundMessage, Progress, Stage};
 }
 
 /// Messages that are sent at set times.
@@ -42,11 +50,26 @@ pub mod schedules {
 
 /// KV entries, locks, timers and streams.
 pub mod state {
+    pub use crate::messages::transaction::{MessageOp, MessageOpAction, MessageRollback};
     pub use crate::state::listing::{Listing, Scope, StateSummary};
     pub use crate::state::streams::{ClaimedLanes, Query, Registration};
     pub use crate::state::{
         Aborted, Committed, Fetch, Found, StateOp, StateRequest, StateResult, StateStore, Transacted,
     };
+}
+
+/// Jobs with records, and workflows.
+pub mod workflows {
+    pub use laneway_core::internal::workflows::{
+        JobEnd, JobId, JobRecord, JobState, JobView, Member, Plan, StepCounts, StepPlan, StepState, When,
+        Workflow, WorkflowId, WorkflowState,
+    };
+
+    pub use crate::messages::records::{
+        Delivered, JobContext, JobStatus, PROGRESS_BYTES_MAX, RESULT_BYTES_MAX,
+    };
+    pub use crate::messages::workflows::create::{StepJob, StepRequest, WorkflowRequest};
+    pub use crate::messages::workflows::read::WorkflowStatus;
 }
 
 #[cfg(any(test, feature = "test-util"))]

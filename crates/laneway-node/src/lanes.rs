@@ -22,6 +22,7 @@ pub(crate) mod reports;
 pub(crate) mod resolve;
 pub(crate) mod seek;
 pub(crate) mod spans;
+pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -50,7 +51,7 @@ const STALE_RETRIES_MAX: u32 = 5;
 pub(crate) struct Lanes {
     pub(crate) router: Arc<Router>,
     pub(crate) replicas: Arc<Replicas>,
-    waiters: Arc<Waiters>,
+    pub(crate) waiters: Arc<Waiters>,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) quotas: Arc<Quotas>,
     sources: Arc<pop::SourceCache>,

@@ -9,18 +9,22 @@ pub(crate) mod consumer;
 pub(crate) mod counts;
 mod dead_letter;
 mod error;
+mod failures;
 pub(crate) mod find;
 pub(crate) mod head;
+mod header;
 mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod lease;
+pub(crate) mod lookup;
 mod payloads;
 pub(crate) mod peek;
 pub(crate) mod peek_scan;
 mod queues;
 mod realm_format;
 mod receive;
+pub(crate) mod records;
 pub(crate) mod redrive;
 mod reject;
 mod routed;
@@ -33,10 +37,12 @@ pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod traffic;
+pub(crate) mod transaction;
 mod transfer;
 mod types;
 mod upkeep;
 mod validate;
+pub(crate) mod workflows;
 
 pub use error::{Error, ErrorCode, SettleError};
 pub use laneway_core::ids::MessageId;
@@ -79,6 +85,7 @@ pub struct Messages {
     peeks: Arc<peek::RateLimiter>,
     redrive_waits: Arc<redrive::coordinator::Waits>,
     deliveries: Arc<subscriptions::status::Deliveries>,
+    parked: Arc<workflows::list::Parked>,
     pub(crate) traffic: Arc<traffic::Traffic>,
     pub(crate) realm_format: Arc<OnceLock<&'static dyn RealmFormat>>,
 }
@@ -101,6 +108,7 @@ impl Messages {
             peeks: Arc::default(),
             redrive_waits: Arc::default(),
             deliveries: Arc::default(),
+            parked: Arc::default(),
             traffic: Arc::default(),
             realm_format: Arc::default(),
         }

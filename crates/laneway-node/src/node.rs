@@ -1,9 +1,11 @@
 //! A running node: what it is made of, starting and stopping it.
 
 mod clock;
+mod copies;
 mod facade;
 mod features;
 mod history;
+mod kinds;
 mod monitoring;
 mod operations;
 mod pages;

@@ -23,6 +23,10 @@ use crate::registry::Registry;
 use crate::routing::Router;
 use crate::routing::features::inherited::has_default_quotas;
 use ledger::Ledger;
+pub(crate) use ledger::Reservation;
+
+/// Followed by a project's name, it names the project of that one's inboxes and backlogs.
+const TOPICS_PROJECT_PREFIX: &str = "topics:";
 
 /// The project of lane queues, of JWTs, and of every request when authentication is off.
 pub(crate) const DEFAULT_PROJECT: &str = "default";
@@ -194,7 +198,7 @@ impl Quotas {
     /// The limits in force. By default a tenant gets half of each limit that it shares with the other projects,
     /// unless the cluster began without quotas.
     fn limits(&self, project: &str) -> Limits {
-        if let Some(owner) = project.strip_prefix(admit::topics::PROJECT_PREFIX) {
+        if let Some(owner) = project.strip_prefix(TOPICS_PROJECT_PREFIX) {
             return self.limits_of_holder(owner);
         }
         let (mut limits, _) = self.stored(project);

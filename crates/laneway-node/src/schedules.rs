@@ -91,6 +91,7 @@ pub struct Schedule {
     pub updated: WallTime,
     /// The scheduled time of the last run that was sent.
     pub last_run: Option<WallTime>,
+    pub last_manual_run: Option<WallTime>,
     pub last_error: Option<String>,
     pub next_runs: Vec<WallTime>,
 }
@@ -122,9 +123,21 @@ impl Schedules {
     /// Creates or replaces a schedule.
     pub async fn put<E: From<RequestError>>(
         &self,
+        name: (&str, &str),
+        definition: Definition,
+        content: &Content,
+        authorize: impl Fn(&Definition) -> Result<(), E>,
+    ) -> Result<(Schedule, Change), E> {
+        self.put_with(name, definition, content, false, authorize).await
+    }
+
+    /// Like [`Self::put`]. With `keeps_paused`, the schedule is paused only if it was.
+    pub async fn put_with<E: From<RequestError>>(
+        &self,
         (project, name): (&str, &str),
         definition: Definition,
         content: &Content,
+        keeps_paused: bool,
         authorize: impl Fn(&Definition) -> Result<(), E>,
     ) -> Result<(Schedule, Change), E> {
         check_name(name)?;
@@ -146,8 +159,11 @@ impl Schedules {
         new.content = Box::pin(self.check_and_seal(&new, content)).await?;
         loop {
             let entry = self.entry(key).await?;
-            let (mut stored, mut change) = (new.clone(), Change::Created);
             let old = entry.as_ref().map(Stored::of).transpose()?;
+            if keeps_paused {
+                new.definition.paused = old.as_ref().is_some_and(|old| old.definition.paused);
+            }
+            let (mut stored, mut change) = (new.clone(), Change::Created);
             // An expression that an earlier release accepted must not keep its schedule from being paused or edited.
             if let Times::Cron(text) = &new.definition.times
                 && old
@@ -274,6 +290,12 @@ impl Schedules {
         let (stored, _) = self.find(project, name).await?;
         authorize(&stored.definition)?;
         let delivered = Box::pin(self.send_manual(&stored, key)).await?;
+        // The message is stored, so the run must not be reported as failed.
+        if !delivered.duplicate
+            && let Err(error) = Box::pin(self.write_manual_run(stored.id, self.now())).await
+        {
+            tracing::debug!(schedule = name, %error, "cannot record a manual run");
+        }
         Ok((delivered, stored.definition))
     }
 
@@ -288,7 +310,10 @@ impl Schedules {
 
     /// Never fails, so that one partition that is down does not hide a whole list.
     async fn describe(&self, stored: Stored) -> Schedule {
-        let (last_run, mut last_error) = match Box::pin(self.read_progress(stored.id)).await {
+        let reads =
+            futures_util::future::join(self.read_progress(stored.id), self.read_manual_run(stored.id));
+        let (progress, last_manual_run) = Box::pin(reads).await;
+        let (last_run, mut last_error) = match progress {
             Ok(progress) => (progress.last_run, progress.error_of(&stored).map(str::to_owned)),
             Err(error) => (None, Some(format!("its progress cannot be read: {error}"))),
         };
@@ -317,6 +342,7 @@ impl Schedules {
             created: stored.created,
             updated: stored.updated,
             last_run: last_run.map(wall_time),
+            last_manual_run: last_manual_run.ok().flatten(),
             last_error,
             next_runs,
         }

@@ -1,9 +1,11 @@
-//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and push.
+//! Transactions and the state store: KV entries, locks, timers and stream state. Every change is a transaction, which may also ack and send on
+//! both kinds of queue.
 
 mod firing;
 pub(crate) mod leader;
 pub(crate) mod listing;
 mod overdue;
+pub(crate) mod part;
 mod sizes;
 pub(crate) mod streams;
 pub(crate) mod traces;
@@ -11,6 +13,7 @@ pub(crate) mod transact;
 mod turns;
 mod values;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -21,6 +24,7 @@ use laneway_core::ids::{BundleId, LaneId, MessageId, Offset};
 use laneway_core::internal::state::{
     Action, CursorMove, Key, Kind, Operation, Record, TimerMessage, Verdict,
 };
+use laneway_core::internal::workflows::JobId;
 use laneway_core::reply::AckedItem;
 use laneway_core::settings::GroupStart;
 use laneway_core::time::WallTime;
@@ -28,6 +32,7 @@ use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::api::{PushItem, PushReply, QUEUE_MODE_GROUP, RequestError, Rollback, TransactRequest};
 use crate::background::{Runner, Task};
@@ -35,6 +40,8 @@ use crate::budget;
 use crate::encryption::is_sealed;
 use crate::lanes::Lanes;
 use crate::lanes::annotations::Annotations;
+use crate::messages::transaction::{MessageOp, MessageRollback};
+use crate::messages::{Messages, SentMessage};
 use crate::routing::unreadable;
 
 /// The KV namespace of the progress of schedules. It sorts before every namespace that a client can name.
@@ -46,15 +53,17 @@ type Response<'a, T> = BoxFuture<'a, Result<T, RequestError>>;
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) lanes: Arc<Lanes>,
+    messages: Arc<Messages>,
     turns: turns::Turns,
     timers_fired: AtomicU64,
     timers_postponed: AtomicU64,
 }
 
 impl State {
-    pub(crate) fn new(lanes: Arc<Lanes>) -> Self {
+    pub(crate) fn new(lanes: Arc<Lanes>, messages: Arc<Messages>) -> Self {
         Self {
             lanes,
+            messages,
             turns: turns::Turns::default(),
             timers_fired: AtomicU64::new(0),
             timers_postponed: AtomicU64::new(0),
@@ -78,6 +87,8 @@ pub struct StateRequest {
     pub operations: Vec<StateOp>,
     /// A move that settles the next messages comes with the transaction id of the last one.
     pub moves: Vec<(CursorMove, Option<Arc<str>>)>,
+    /// Acks and sends of message queues. They need feature level 4.
+    pub messages: Vec<MessageOp>,
     /// How many bytes of [`Fetch::IfRoom`] values each partition reads.
     pub room: u64,
     pub drops_duplicates: bool,
@@ -87,7 +98,7 @@ pub struct StateRequest {
 
 impl StateRequest {
     pub fn is_empty(&self) -> bool {
-        self.operations.is_empty() && self.moves.is_empty()
+        self.operations.is_empty() && self.moves.is_empty() && self.messages.is_empty()
     }
 
     fn fires_timers(&self) -> bool {
@@ -185,6 +196,10 @@ pub struct Committed {
     pub results: Vec<StateResult>,
     /// How many messages each cursor move settled.
     pub settled: Vec<u64>,
+    /// By index in [`StateRequest::messages`]. A send is missing if its queue was deleted during the commit.
+    pub sent: BTreeMap<usize, SentMessage>,
+    /// The ids of the sends that are jobs, by the same index.
+    pub jobs: BTreeMap<usize, JobId>,
 }
 
 /// Why a transaction changed nothing.
@@ -197,6 +212,8 @@ pub enum Aborted {
     Move(usize),
     /// The lane of some stream state does not exist.
     LaneUnknown,
+    /// With the index in [`StateRequest::messages`].
+    Message(usize, MessageRollback),
 }
 
 /// See [`crate::Node::state`]. Its callers validate names and sizes.
@@ -219,8 +236,11 @@ impl<'a> StateStore<'a> {
     /// After an unknown outcome it finds out what happened, so `OutcomeUnknown` means that this failed too.
     pub fn transact(self, request: &'a TransactRequest, state: &'a StateRequest) -> Response<'a, Transacted> {
         Box::pin(async move {
-            let lanes = &self.0.lanes;
-            if !state.is_empty() {
+            let (lanes, started) = (&self.0.lanes, Instant::now());
+            if !state.messages.is_empty() {
+                let action = "a transaction with a message queue";
+                Box::pin(lanes.router.require_level(FeatureLevel::RELEASE_0_4, action)).await?;
+            } else if !state.is_empty() {
                 self.require("a request with KV, locks, timers, positions or streams")
                     .await?;
             }
@@ -231,10 +251,31 @@ impl<'a> StateStore<'a> {
                 lanes.quotas.admit_transaction(&request.pushes, bytes).await?
             };
             let partitions = u64::from(lanes.router.slots().count());
-            let bytes = state.bytes_to_reserve(partitions, !request.acks.is_empty());
+            let has_acks = !request.acks.is_empty() || !state.messages.iter().all(MessageOp::is_send);
+            let bytes = state.bytes_to_reserve(partitions, has_acks);
             let grant = budget::reserve_exactly(bytes).await?;
-            let transacted = self.0.transact_with_state(request, state).await?;
-            if let Ok(Committed { acks, results, .. }) = &transacted.outcome {
+            let mut transacted = self.0.transact_with_state(request, state).await?;
+            if let Ok(Committed {
+                acks,
+                results,
+                sent,
+                jobs,
+                ..
+            }) = &mut transacted.outcome
+            {
+                let duplicates = jobs
+                    .iter()
+                    .filter(|(at, _)| sent.get(at).is_some_and(|sent| sent.duplicate));
+                let unsure: Vec<_> = duplicates.map(|(_, id)| *id).collect();
+                if !unsure.is_empty() {
+                    let missing = Box::pin(self.0.messages.missing_jobs(unsure)).await;
+                    jobs.retain(|_, id| !missing.contains(id));
+                }
+                if !state.messages.is_empty() {
+                    self.0
+                        .messages
+                        .record_commit(&state.messages, sent, started.elapsed());
+                }
                 let found = results.iter().flat_map(|result| &result.found);
                 grant.keep(found.map(Found::bytes).sum());
                 if lanes.replicas.settings.spans.is_some() {

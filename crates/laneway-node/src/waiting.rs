@@ -11,6 +11,7 @@ mod remote;
 #[cfg(test)]
 mod tests;
 mod waiter;
+pub(crate) mod workers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +88,7 @@ pub(crate) struct Waiters {
     slots: Semaphore,
     feed: Arc<Feed>,
     recent: watch::Sender<remote::Recent>,
+    pub(crate) workers: workers::Workers,
 }
 
 impl Waiters {
@@ -94,6 +96,7 @@ impl Waiters {
         let replicas = Arc::clone(&router.replicas);
         let slots = Semaphore::new(replicas.limits.parked_pops_max as usize);
         Self {
+            workers: workers::Workers::new(replicas.memory()),
             router,
             replicas,
             board: Arc::clone(&feed.board),

@@ -31,10 +31,12 @@ pub enum MemoryKind {
     Partitions,
     /// Parsed topics and compiled filters.
     Topics,
+    /// The list of the workers that use this node.
+    Workers,
 }
 
 impl MemoryKind {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Connections,
         Self::Requests,
         Self::Responses,
@@ -42,6 +44,7 @@ impl MemoryKind {
         Self::Catalog,
         Self::Partitions,
         Self::Topics,
+        Self::Workers,
     ];
 
     /// Its label in the metrics.
@@ -54,6 +57,7 @@ impl MemoryKind {
             Self::Catalog => "catalog",
             Self::Partitions => "partitions",
             Self::Topics => "topics",
+            Self::Workers => "workers",
         }
     }
 

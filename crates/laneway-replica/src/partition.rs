@@ -4,6 +4,7 @@ mod apply;
 mod ask;
 mod bundle;
 mod checkpoint;
+mod ends;
 mod freed;
 mod gate;
 mod gather;

@@ -17,6 +17,7 @@ use crate::dev::{self, Apply, DEV_NODES_MAX, DevNodes, Startup};
 use crate::flags;
 use crate::init::{self, CertArgs, InitArgs};
 use crate::logging::{self, LogFormat};
+use crate::outbox::{self, OutboxArgs};
 use crate::restore::{self, RecoverArgs, RestoreArgs};
 use crate::run::{self, absolute};
 
@@ -52,6 +53,8 @@ enum Command {
     Recover(RecoverArgs),
     /// Inspect and manage a running cluster.
     Ctl(Box<CtlArgs>),
+    /// Send messages that an application writes to a PostgreSQL table in its own transactions.
+    Outbox(OutboxArgs),
     /// Print a shell completion script.
     #[command(after_help = "Example:\n  source <(laneway completions bash)")]
     Completions {
@@ -159,6 +162,7 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Restore(args) => restore::restore(args),
         Command::Recover(args) => restore::recover(args),
         Command::Ctl(args) => ctl::run(*args),
+        Command::Outbox(args) => outbox::run(args),
         Command::Completions { shell } => {
             // The generator panics if it cannot write.
             let mut script = Vec::new();

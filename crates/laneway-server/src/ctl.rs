@@ -25,10 +25,12 @@ mod cluster;
 mod context;
 mod debug;
 mod dlq;
+mod facts;
 mod failure;
 mod group;
 mod grow;
 mod input;
+mod jobs;
 mod lane;
 mod message;
 mod overview;
@@ -112,6 +114,12 @@ enum CtlCommand {
     /// Manage schedules, which send a message at set times.
     #[command(subcommand, alias = "schedule")]
     Schedules(schedules::ScheduleCommand),
+    /// Show, wait for or cancel a job.
+    #[command(subcommand, alias = "jobs")]
+    Job(jobs::JobCommand),
+    /// List, show, wait for or cancel workflows.
+    #[command(subcommand, alias = "workflows")]
+    Workflow(jobs::WorkflowCommand),
     /// Manage topics, and publish to them.
     #[command(subcommand, alias = "topic")]
     Topics(topics::TopicCommand),
@@ -125,7 +133,7 @@ enum CtlCommand {
     /// List and free stuck lanes and blocked FIFO groups.
     #[command(subcommand, alias = "lanes")]
     Lane(lane::LaneCommand),
-    /// Delete, retry, release or dead-letter one message.
+    /// Show, delete, retry, release or dead-letter one message.
     #[command(subcommand, alias = "messages")]
     Message(message::MessageCommand),
     /// Manage dead letters.
@@ -180,6 +188,10 @@ impl CtlCommand {
             Self::Topics(command) => command.question(),
             Self::Tyo(command) => command.question(),
             Self::Cluster(command) => command.question(client).await?,
+            Self::Job(jobs::JobCommand::Cancel { id }) => Some(format!("Cancel the job {id:?}?")),
+            Self::Workflow(jobs::WorkflowCommand::Cancel { id }) => {
+                Some(format!("Cancel the workflow {id:?}?"))
+            }
             Self::Keys(access::KeysCommand::Revoke { key }) => Some(format!("Revoke the key {key:?}?")),
             _ => None,
         })
@@ -197,10 +209,12 @@ impl CtlCommand {
             Self::Push(_) | Self::Pop(_) | Self::Ack(_) => true,
             Self::Group(command) => command.changes(),
             Self::Schedules(command) => command.changes(),
+            Self::Job(command) => command.changes(),
+            Self::Workflow(command) => command.changes(),
             Self::Topics(command) => command.changes(),
             Self::Apply(command) => !command.dry_run,
             Self::Lane(command) => command.changes(),
-            Self::Message(_) => true,
+            Self::Message(command) => command.changes(),
             Self::Dlq(command) => command.changes(),
             Self::Kv(command) => command.changes(),
             Self::Lock(command) => command.changes(),
@@ -320,6 +334,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Overview(command) => command.run(&client, json).await,
         CtlCommand::Queues(command) => command.run(&client, json).await,
         CtlCommand::Schedules(command) => command.run(&client, json).await,
+        CtlCommand::Job(command) => command.run(&client, json).await,
+        CtlCommand::Workflow(command) => command.run(&client, json).await,
         CtlCommand::Topics(command) => command.run(&client, json).await,
         CtlCommand::Apply(command) => Box::pin(command.run(&client, json, args.yes)).await,
         CtlCommand::Export(command) => command.run(&client, json).await,

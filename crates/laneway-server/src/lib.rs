@@ -19,6 +19,7 @@ mod key_set;
 pub mod logging;
 mod memory;
 mod otlp;
+mod outbox;
 mod peer_transport;
 mod reload;
 mod restore;

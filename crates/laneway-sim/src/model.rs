@@ -13,6 +13,7 @@ mod catalog;
 mod claim;
 mod controls;
 mod dead_letter;
+mod history;
 mod kept;
 mod lease;
 pub mod messages;
@@ -76,6 +77,9 @@ pub struct Model {
     /// In filing order; those of dead queues until they are swept.
     dead_letters: Vec<DeadLetter>,
     dead_letters_filed: u64,
+    keeps_histories: bool,
+    /// The failures of every dead letter ever filed.
+    filed_history: Vec<(DeadLetterId, history::Ended)>,
     ready_numbers: u64,
     /// No lease that is not swept ends before this.
     look_for_lapsed: LeaseTime,
@@ -131,6 +135,8 @@ struct Group {
     /// Number drawn when it became claimable.
     ready: Option<u64>,
     failures: Failures,
+    /// Every failure of its unsettled messages.
+    history: Vec<(Offset, history::Ended)>,
     parking: Option<Parking>,
     /// From when the controls allow a delivery, as of the last [`Model::update_ready`].
     allowed_from: Option<WallTime>,
@@ -162,6 +168,7 @@ impl Group {
             consumed: 0,
             ready: None,
             failures: Failures::default(),
+            history: Vec::new(),
             parking: None,
             allowed_from: Some(WallTime(0)),
         }
@@ -188,6 +195,8 @@ impl Model {
             reclaimed: Vec::new(),
             dead_letters: Vec::new(),
             dead_letters_filed: 0,
+            keeps_histories: false,
+            filed_history: Vec::new(),
             ready_numbers: 0,
             look_for_lapsed: LeaseTime(u64::MAX),
             look_for_ripe: WallTime(u64::MAX),

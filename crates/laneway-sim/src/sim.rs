@@ -115,6 +115,8 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         uses_state_store: options.seed % 4 == 2,
         uses_jobs: options.seed % 4 == 3,
         uses_topics: mode == Mode::Topics,
+        // Never with the state store, whose model does not count the results that share its value lanes.
+        uses_workflows: options.seed % 4 == 1 && mode != Mode::Topics,
         data_loss: DataLoss::default(),
         scripted: Cell::new(splits.is_some_and(|faults| faults != SplitFaults::Random)),
         answers_lost: Cell::new(0),

@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use laneway_node::FeatureLevel;
 use laneway_node::internal::consumer::Outcome;
-use laneway_node::messages::{ResourceId, SettleAction, WallTime};
+use laneway_node::messages::{DeadLetterInfo, Queue, ResourceId, SettleAction, WallTime};
 use laneway_webhook::internal::Post;
 
 use crate::fan_out::{Destination, is_permanent};
@@ -20,18 +21,19 @@ const RETRY_SECONDS_MAX: u64 = 14 * 86_400;
 const POST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How one attempt ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 enum Verdict {
     Done,
     /// The URL failed, and is tried again after this many seconds.
     RetryAfter(u32),
     /// The queue is full or slow, or the fault is ours. It costs no attempt.
     Wait,
-    Undeliverable,
+    /// Holds the reason.
+    Undeliverable(String),
 }
 
 impl Verdict {
-    fn wait_unless_old(delivery: Delivery<'_>, now: WallTime) -> Self {
+    fn wait_unless_old(delivery: Delivery<'_>, now: WallTime, reason: String) -> Self {
         if delivery
             .notification
             .stamp
@@ -39,7 +41,7 @@ impl Verdict {
             .plus_seconds(RETRY_SECONDS_MAX)
             < now
         {
-            Self::Undeliverable
+            Self::Undeliverable(reason)
         } else {
             Self::Wait
         }
@@ -50,7 +52,7 @@ impl Topics {
     pub(crate) async fn deliver_backlog(
         &self,
         project: &str,
-        id: ResourceId,
+        (id, backlog): (ResourceId, &Queue),
         batch: &[Notification],
     ) -> Outcome {
         // Each record of a backlog has one target.
@@ -61,7 +63,9 @@ impl Topics {
             Ok(None) => {}
             Ok(Some(subscription)) => {
                 verdicts = match &subscription.endpoint {
-                    Endpoint::Queue(name) => self.retry_queue(&subscription, name, &deliveries).await,
+                    Endpoint::Queue(name) | Endpoint::LaneQueue(name) => {
+                        self.retry_queue(&subscription, name, &deliveries).await
+                    }
                     Endpoint::Url(url) => {
                         let mut posts = Vec::new();
                         for delivery in &deliveries {
@@ -70,11 +74,12 @@ impl Topics {
                         join_all(posts).await
                     }
                 };
-                self.give_up(&subscription, &deliveries, &mut verdicts).await;
+                self.give_up(&subscription, backlog, &deliveries, &mut verdicts)
+                    .await;
             }
         }
         let action = |verdict: &Verdict| match *verdict {
-            Verdict::Done | Verdict::Undeliverable => SettleAction::Ack,
+            Verdict::Done | Verdict::Undeliverable(_) => SettleAction::Ack,
             Verdict::Wait => SettleAction::Release,
             Verdict::RetryAfter(seconds) => SettleAction::Nack {
                 delay_seconds: Some(seconds),
@@ -93,8 +98,9 @@ impl Topics {
         name: &str,
         deliveries: &[Delivery<'_>],
     ) -> Vec<Verdict> {
-        let queue = named(&subscription.topic.project, name);
-        let results = self.send_to_subscriber(&queue, deliveries).await;
+        let results = self
+            .send_to_subscriber(&subscription.topic.project, &subscription.endpoint, deliveries)
+            .await;
         if let Some(error) = results.iter().find_map(|result| result.as_ref().err()) {
             self.report(
                 &subscription.topic,
@@ -104,8 +110,10 @@ impl Topics {
         }
         let verdict = |(result, delivery): (&Result<_, _>, &Delivery<'_>)| match result {
             Ok(()) => Verdict::Done,
-            Err(error) if is_permanent(error) => Verdict::Undeliverable,
-            Err(_) => Verdict::wait_unless_old(*delivery, self.messages().now()),
+            Err(error) if is_permanent(error) => Verdict::Undeliverable(format!("queue {name}: {error}")),
+            Err(error) => {
+                Verdict::wait_unless_old(*delivery, self.messages().now(), format!("queue {name}: {error}"))
+            }
         };
         let verdicts: Vec<_> = results.iter().zip(deliveries).map(verdict).collect();
         let is_slow = verdicts.contains(&Verdict::Wait);
@@ -118,8 +126,8 @@ impl Topics {
             match Box::pin(self.for_url(&subscription.topic.project, delivery, url)).await {
                 Ok(request) => request,
                 Err(error) => {
-                    self.report(&subscription.topic, subscription.id, error.message);
-                    return Verdict::wait_unless_old(delivery, self.messages().now());
+                    self.report(&subscription.topic, subscription.id, error.message.clone());
+                    return Verdict::wait_unless_old(delivery, self.messages().now(), error.message);
                 }
             };
         headers.push(("content-type", self.content_type(subscription)));
@@ -138,15 +146,15 @@ impl Topics {
                 .fetch_add(u64::from(!is_confirmation), Relaxed);
             return Verdict::Done;
         };
-        self.report(&subscription.topic, subscription.id, error.message);
+        self.report(&subscription.topic, subscription.id, error.message.clone());
         let of_topic = || self.directory().topic(&subscription.topic)?.value.settings.retry;
         let policy = subscription.settings.retry.or_else(of_topic).unwrap_or_default();
         let verdict = match policy.delay_after(delivery.notification.receive_count) {
-            _ if error.is_local => Verdict::wait_unless_old(delivery, self.messages().now()),
+            _ if error.is_local => Verdict::wait_unless_old(delivery, self.messages().now(), error.message),
             Some(seconds) => Verdict::RetryAfter(seconds.max(error.retry_after_seconds.unwrap_or(0))),
-            None => Verdict::Undeliverable,
+            None => Verdict::Undeliverable(error.message),
         };
-        if is_confirmation && verdict == Verdict::Undeliverable {
+        if is_confirmation && matches!(verdict, Verdict::Undeliverable(_)) {
             return Verdict::Done;
         }
         verdict
@@ -156,12 +164,21 @@ impl Topics {
     async fn give_up(
         &self,
         subscription: &Subscription,
+        backlog: &Queue,
         deliveries: &[Delivery<'_>],
         verdicts: &mut [Verdict],
     ) {
-        let (mut failed, mut failed_verdicts) = (Vec::new(), Vec::new());
+        let (mut failed, mut failed_verdicts, mut infos) = (Vec::new(), Vec::new(), Vec::new());
         for (delivery, verdict) in deliveries.iter().zip(verdicts) {
-            if *verdict == Verdict::Undeliverable {
+            if let Verdict::Undeliverable(reason) = verdict {
+                infos.push(DeadLetterInfo {
+                    source: backlog.id,
+                    source_name: format!("{}:{}", subscription.topic.name, subscription.id),
+                    // The time of the append takes its place.
+                    at: WallTime(0),
+                    reason: std::mem::take(reason),
+                    receive_count: delivery.notification.receive_count,
+                });
                 failed.push(*delivery);
                 failed_verdicts.push(verdict);
             }
@@ -171,9 +188,12 @@ impl Topics {
             counters.dropped.fetch_add(failed.len() as u64, Relaxed);
             return;
         };
+        if self.0.node.feature_level() < FeatureLevel::RELEASE_0_4 {
+            infos.clear();
+        }
         let queue = named(&subscription.topic.project, name);
         let results = self
-            .send_copies(&queue, &failed, Destination::DeadLetterQueue)
+            .send_copies(&queue, &failed, Destination::DeadLetterQueue(&infos))
             .await;
         for (result, verdict) in results.into_iter().zip(failed_verdicts) {
             match result {

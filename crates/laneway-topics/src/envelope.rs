@@ -14,7 +14,7 @@ use crate::topics::Topics;
 use crate::types::{TopicRef, is_fifo};
 
 /// Parsers need the field also in an envelope that is not signed.
-const NO_SIGNATURE: &str = "dW5zaWduZWQ=";
+pub(crate) const NO_SIGNATURE: &str = "dW5zaWduZWQ=";
 
 /// Who gets an envelope, and the project of its topic.
 #[derive(Clone, Copy)]
@@ -200,10 +200,21 @@ fn finish_envelope(delivery: Delivery<'_>, start: &[u8]) -> Bytes {
 
 fn attribute(attribute: &Attribute) -> (String, Value) {
     let kind = attribute.data_type.as_deref().unwrap_or("String");
-    let value = if kind.starts_with("Binary") {
+    (
+        attribute.name.clone(),
+        json!({ "Type": kind, "Value": attribute_text(attribute) }),
+    )
+}
+
+/// A binary value is in Base64.
+pub(crate) fn attribute_text(attribute: &Attribute) -> String {
+    if attribute
+        .data_type
+        .as_ref()
+        .is_some_and(|kind| kind.starts_with("Binary"))
+    {
         STANDARD.encode(&attribute.value)
     } else {
         String::from_utf8_lossy(&attribute.value).into_owned()
-    };
-    (attribute.name.clone(), json!({ "Type": kind, "Value": value }))
+    }
 }

@@ -9,17 +9,18 @@ use futures_util::{StreamExt, stream};
 use laneway_node::internal::Job;
 use laneway_node::internal::consumer::Outcome;
 use laneway_node::memory::{MemoryCharge, MemoryKind};
-use laneway_node::messages::{Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
+use laneway_node::messages::{DeadLetterInfo, Error, ErrorCode, NewMessage, Queue, QueueRef, ResourceId};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::dead_letter::Mark;
 use crate::error::Error as TopicError;
 use crate::progress::Unsent;
 use crate::queues::{Holder, named};
 use crate::record::{Delivery, Notification};
 use crate::status::total;
 use crate::topics::Topics;
-use crate::types::{TopicRef, is_fifo};
+use crate::types::{Endpoint, TopicRef, is_fifo};
 
 /// Subscribers that one batch sends to at a time.
 const PARALLEL_SENDS_MAX: usize = 32;
@@ -43,9 +44,10 @@ const RECORD_OVERHEAD_BYTES: usize = 128;
 const QUEUE_ATTRIBUTES_MAX: usize = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Destination {
+pub(crate) enum Destination<'a> {
     Subscriber,
-    DeadLetterQueue,
+    /// Why each copy is there. Empty below feature level 4.
+    DeadLetterQueue(&'a [DeadLetterInfo]),
 }
 
 /// Whether sending the same copy again would fail the same way.
@@ -158,12 +160,13 @@ impl Topics {
     /// Leaves in `share` the copies that neither the subscriber nor its backlog took.
     async fn deliver_share(&self, share: &mut Share<'_>, is_behind: bool) {
         let failures = &self.0.failures;
-        if let Some(queue) = share.queue
+        if let Some(queue) = self.subscribed_queue(share)
             && !is_behind
             && !failures.is_slow(share.subscription)
         {
-            let queue = named(&share.topic.project, queue);
-            let results = self.send_to_subscriber(&queue, &share.deliveries).await;
+            let results = self
+                .send_to_subscriber(&share.topic.project, &queue, &share.deliveries)
+                .await;
             if results
                 .iter()
                 .any(|result| result.as_ref().is_err_and(|error| !is_permanent(error)))
@@ -188,6 +191,19 @@ impl Topics {
             }
             sleep(BACKLOG_PAUSE).await;
         }
+    }
+
+    /// `None` for a URL, and for a lane queue whose subscription this node does not know yet.
+    fn subscribed_queue(&self, share: &Share<'_>) -> Option<Endpoint> {
+        if let Some(name) = share.queue {
+            return Some(Endpoint::Queue(name.to_owned()));
+        }
+        let directory = self.directory();
+        let endpoint = &directory
+            .subscription(&share.topic.project, share.subscription)?
+            .value
+            .endpoint;
+        matches!(endpoint, Endpoint::LaneQueue(_)).then(|| endpoint.clone())
     }
 
     async fn move_to_backlog(&self, share: &mut Share<'_>) -> crate::error::Result<()> {
@@ -222,10 +238,21 @@ impl Topics {
     /// Sends copies to the subscribed queue, and counts those that it takes.
     pub(crate) async fn send_to_subscriber(
         &self,
-        queue: &QueueRef,
+        project: &str,
+        queue: &Endpoint,
         deliveries: &[Delivery<'_>],
     ) -> Vec<Result<(), Error>> {
-        let results = self.send_copies(queue, deliveries, Destination::Subscriber).await;
+        let results = match queue {
+            Endpoint::Queue(name) => {
+                self.send_copies(&named(project, name), deliveries, Destination::Subscriber)
+                    .await
+            }
+            Endpoint::LaneQueue(name) => {
+                let _room = self.room_for(deliveries).await;
+                in_time(deliveries.len(), Box::pin(self.push_copies(name, deliveries))).await
+            }
+            Endpoint::Url(_) => unreachable!("copies for a URL are posted"),
+        };
         let delivered = results.iter().filter(|result| result.is_ok()).count();
         self.counters().delivered.fetch_add(delivered as u64, Relaxed);
         results
@@ -236,15 +263,19 @@ impl Topics {
         &self,
         queue: &QueueRef,
         deliveries: &[Delivery<'_>],
-        destination: Destination,
+        destination: Destination<'_>,
     ) -> Vec<Result<(), Error>> {
         let _room = self.room_for(deliveries).await;
-        let (mut copies, is_dead) = (Vec::new(), destination == Destination::DeadLetterQueue);
-        for delivery in deliveries {
+        let (mut copies, is_dead) = (Vec::new(), destination != Destination::Subscriber);
+        for (at, delivery) in deliveries.iter().enumerate() {
             let record = &delivery.notification.record;
             let fits_raw = !is_dead || record.message.attributes.len() <= QUEUE_ATTRIBUTES_MAX;
             let job = Job {
                 encrypts: record.is_encrypted,
+                dead_letter: match destination {
+                    Destination::Subscriber => None,
+                    Destination::DeadLetterQueue(infos) => infos.get(at).cloned().map(Box::new),
+                },
                 ..Job::default()
             };
             match self
@@ -257,24 +288,15 @@ impl Topics {
         }
         let send = async {
             let is_fifo_queue = self.messages().resolve(queue).await?.is_fifo();
-            for ((copy, _), delivery) in copies.iter_mut().zip(deliveries) {
+            for ((copy, job), delivery) in copies.iter_mut().zip(deliveries) {
                 set_group(copy, delivery, is_fifo_queue, destination);
+                if job.dead_letter.is_some() {
+                    copy.dedup_id = Some(Mark::for_copy(*delivery).to_string());
+                }
             }
             self.messages().send_jobs(queue, copies, None).await
         };
-        let too_slow = |_| {
-            Err(Error::new(
-                ErrorCode::OutcomeUnknown,
-                "the queue did not respond in time",
-            ))
-        };
-        match timeout(SEND_TIMEOUT, Box::pin(send))
-            .await
-            .unwrap_or_else(too_slow)
-        {
-            Ok(results) => results.into_iter().map(|result| result.map(drop)).collect(),
-            Err(error) => vec![Err(error); deliveries.len()],
-        }
+        in_time(deliveries.len(), Box::pin(send)).await
     }
 
     /// Waits until the node may have these copies in flight, and charges them.
@@ -292,7 +314,29 @@ impl Topics {
     }
 }
 
-fn set_group(copy: &mut NewMessage, delivery: &Delivery<'_>, is_fifo_queue: bool, destination: Destination) {
+/// The result of each of the `count` copies that `send` sends.
+async fn in_time<T>(
+    count: usize,
+    send: impl Future<Output = Result<Vec<Result<T, Error>>, Error>>,
+) -> Vec<Result<(), Error>> {
+    let too_slow = |_| {
+        Err(Error::new(
+            ErrorCode::OutcomeUnknown,
+            "the queue did not respond in time",
+        ))
+    };
+    match timeout(SEND_TIMEOUT, send).await.unwrap_or_else(too_slow) {
+        Ok(results) => results.into_iter().map(|result| result.map(drop)).collect(),
+        Err(error) => vec![Err(error); count],
+    }
+}
+
+fn set_group(
+    copy: &mut NewMessage,
+    delivery: &Delivery<'_>,
+    is_fifo_queue: bool,
+    destination: Destination<'_>,
+) {
     let Notification { record, stamp, .. } = delivery.notification;
     if !(is_fifo_queue && is_fifo(&record.topic)) {
         copy.tenant.clone_from(&record.message.group_id);
@@ -302,6 +346,6 @@ fn set_group(copy: &mut NewMessage, delivery: &Delivery<'_>, is_fifo_queue: bool
     copy.dedup_id = match destination {
         Destination::Subscriber => record.message.dedup_id.clone(),
         // Subscriptions may share a dead-letter queue, and one's copy must not pass for a repeat of another's.
-        Destination::DeadLetterQueue => Some(format!("{}:{}", stamp.id, delivery.target.subscription)),
+        Destination::DeadLetterQueue(_) => Some(format!("{}:{}", stamp.id, delivery.target.subscription)),
     };
 }

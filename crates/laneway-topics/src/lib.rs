@@ -9,11 +9,13 @@
 //! * A message leaves an inbox or a backlog only after its next place has stored it, or after it was counted as dropped.
 //! * A FIFO copy goes straight to its queue only while the subscription's backlog is empty. Repeats keep their dedup id.
 //! * Inboxes and backlogs are ordinary message queues, so the engine has no state or command for topics.
+//! * A dead letter's source is its subscription's backlog, so a replay reaches only that subscription.
 //!
 //! **Deliberately absent**: permissions and protocols (`laneway-http`).
 
 mod attributes;
 mod backlog;
+mod dead_letter;
 mod directory;
 mod dispatcher;
 mod envelope;
@@ -25,6 +27,7 @@ mod ids;
 #[doc(hidden)]
 pub mod internal;
 mod janitor;
+mod lanes;
 mod progress;
 mod publish;
 mod queues;

@@ -16,7 +16,7 @@ use crate::ids::{hash_hex, new_id, sha256_hex};
 use crate::queues::{Holder, named};
 use crate::record::{Record, Target};
 use crate::topics::Topics;
-use crate::types::{Publish, Topic, TopicRef};
+use crate::types::{Endpoint, Publish, Topic, TopicRef};
 use crate::validate;
 
 /// The most that one send to a queue takes. The lists of subscribers can make a small publish larger.
@@ -114,18 +114,17 @@ impl Publisher {
                 ))));
                 continue;
             }
-            let targets: Vec<_> = matching.into_iter().map(|one| Target::of(one)).collect();
-            // A FIFO topic needs the inbox for its deduplication and sequence numbers, even without a subscriber.
-            let is_stored = topic.is_fifo() || !targets.is_empty();
+            let targets: Vec<_> = matching.iter().map(|one| Target::of(one)).collect();
+            // Deduplication and a FIFO topic's sequence numbers need the inbox, even without a subscriber.
+            let is_stored = topic.is_fifo() || message.dedup_id.is_some() || !targets.is_empty();
             plans.push(Ok(Plan {
                 filtered: (self.routes.subscriptions.len() - targets.len()) as u64,
                 is_stored,
             }));
-            let is_encrypted = targets.iter().any(|target| {
-                let find = || queues.local_queue(&named(&topic.project, target.queue.as_ref()?));
+            let is_encrypted = matching.iter().any(|one| {
                 *encrypted
-                    .entry(target.subscription)
-                    .or_insert_with(|| find().is_some_and(|queue| queue.is_encrypted()))
+                    .entry(one.id)
+                    .or_insert_with(|| self.is_encrypted(&one.endpoint))
             });
             if is_stored {
                 let record = self.to_inbox(Record {
@@ -146,18 +145,36 @@ impl Publisher {
         Ok((plans, stored))
     }
 
+    fn is_encrypted(&self, endpoint: &Endpoint) -> bool {
+        match endpoint {
+            Endpoint::Queue(name) => {
+                let queue = self
+                    .topics
+                    .messages()
+                    .local_queue(&named(&self.topic.project, name));
+                queue.is_some_and(|queue| queue.is_encrypted())
+            }
+            Endpoint::LaneQueue(name) => {
+                let queue = self.topics.0.node.known_queue(name);
+                queue.is_some_and(|queue| queue.settings.encryption_enabled)
+            }
+            Endpoint::Url(_) => false,
+        }
+    }
+
     /// A topic is one tenant of the standard inbox, so that topics take turns, or one group of the FIFO inbox.
     fn to_inbox(&self, mut record: Record) -> (NewMessage, Job) {
         let lane = Some(self.topic.id.to_string());
         if !self.topic.is_fifo() {
-            let (message, job) = record.to_message();
-            return (
-                NewMessage {
-                    tenant: lane,
-                    ..message
-                },
-                job,
-            );
+            // The project's standard topics share the inbox, and with it one set of dedup ids.
+            let given = record.message.dedup_id.take();
+            if record.targets.is_empty() {
+                record = Record::default();
+            }
+            let (mut message, job) = record.to_message();
+            message.tenant = lane;
+            message.dedup_id = given.map(|given| hash_hex(&(self.topic.id, given)));
+            return (message, job);
         }
         let Publish {
             body,

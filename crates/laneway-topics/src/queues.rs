@@ -31,7 +31,7 @@ pub(crate) enum Holder {
 impl Holder {
     pub(crate) fn backlog(subscription: &Subscription) -> Self {
         match subscription.endpoint {
-            Endpoint::Queue(_) => Self::QueueBacklog(subscription.id),
+            Endpoint::Queue(_) | Endpoint::LaneQueue(_) => Self::QueueBacklog(subscription.id),
             Endpoint::Url(_) => Self::UrlBacklog(subscription.id),
         }
     }

@@ -38,7 +38,7 @@ pub(crate) struct Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
     pub(crate) subscription: ResourceId,
-    /// `None` for a URL.
+    /// The message queue. `None` for a URL or a lane queue, which the subscription names.
     pub(crate) queue: Option<String>,
     pub(crate) raw: bool,
 }
@@ -57,7 +57,7 @@ impl Target {
             subscription: subscription.id,
             queue: match &subscription.endpoint {
                 Endpoint::Queue(name) => Some(name.clone()),
-                Endpoint::Url(_) => None,
+                Endpoint::Url(_) | Endpoint::LaneQueue(_) => None,
             },
             raw: subscription.settings.raw,
         }
@@ -99,6 +99,8 @@ pub(crate) struct Notification {
     pub(crate) stamp: Stamp,
     /// Attempts so far, including this one.
     pub(crate) receive_count: u32,
+    /// How often this copy was replayed from the dead-letter queue.
+    pub(crate) replays: u32,
     /// Its tenant in a standard inbox.
     pub(crate) tenant: Option<String>,
     /// What the copies for queues share: the raw body, and the envelope up to its last field.
@@ -116,13 +118,18 @@ pub(crate) struct Delivery<'a> {
 
 impl Notification {
     pub(crate) fn decode(message: &Message) -> Result<Self, codec::DecodeError> {
-        let record: Record = codec::decode(&message.body)?;
+        Ok(Self::new(codec::decode(&message.body)?, message, 0))
+    }
+
+    /// `message` is the one in the inbox or backlog.
+    pub(crate) fn new(record: Record, message: &Message, replays: u32) -> Self {
         let own = Stamp {
             id: message.id,
             published: message.sent,
             seq: message.seq,
         };
-        Ok(Self {
+        Self {
+            replays,
             stamp: record.stamp.unwrap_or(own),
             copy_bytes: copy_bytes(&record.message),
             record,
@@ -130,7 +137,7 @@ impl Notification {
             tenant: message.group_id.clone(),
             raw_body: OnceLock::new(),
             envelope_start: OnceCell::new(),
-        })
+        }
     }
 
     /// The size of one copy with its envelope, at most.

@@ -189,6 +189,7 @@ impl Topics {
                 validate::queue_name(name)?;
                 self.check_queue_type(&subscription.topic, name).await
             }
+            Endpoint::LaneQueue(name) => Box::pin(self.check_lane_queue(&subscription.topic, name)).await,
             Endpoint::Url(_) if subscription.topic.is_fifo() => {
                 Err(Error::invalid("only queues can subscribe to a fifo topic"))
             }

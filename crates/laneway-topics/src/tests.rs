@@ -19,6 +19,13 @@ fn rows_and_their_keys_are_golden() {
         let row: Row = serde_json::from_str(stored).unwrap();
         assert_eq!(serde_json::to_string(&row).unwrap(), stored);
     }
+    let lanes = Endpoint::LaneQueue("q".to_owned());
+    assert_eq!(serde_json::to_string(&lanes).unwrap(), r#"{"LaneQueue":"q"}"#);
+    assert_eq!(
+        codec::encode(&lanes),
+        b"\x01\x02\x01q",
+        "its row's key is a hash of this"
+    );
     let endpoint = Endpoint::Queue("q".to_owned());
     assert_eq!(
         topic_key(&TopicRef::new("p", "t")),

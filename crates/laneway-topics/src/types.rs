@@ -122,6 +122,8 @@ pub enum Endpoint {
     Queue(String),
     /// An `http` or `https` URL.
     Url(String),
+    /// The name of a lane queue. Needs feature level 4.
+    LaneQueue(String),
 }
 
 /// Omits a URL, which may hold a token.
@@ -129,6 +131,7 @@ impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Queue(name) => f.debug_tuple("Queue").field(name).finish(),
+            Self::LaneQueue(name) => f.debug_tuple("LaneQueue").field(name).finish(),
             Self::Url(_) => f.debug_tuple("Url").finish_non_exhaustive(),
         }
     }
@@ -210,7 +213,7 @@ pub struct Publish {
     pub attributes: Vec<Attribute>,
     /// Required in a FIFO topic. A standard topic passes it on as the tenant.
     pub group_id: Option<String>,
-    /// FIFO only. Required without content-based deduplication.
+    /// Required in a FIFO topic without content-based deduplication.
     pub dedup_id: Option<String>,
     /// Passed on to queues, like the next field.
     pub sender: Option<String>,

@@ -137,11 +137,6 @@ pub(crate) fn message(topic: &Topic, message: &Publish, reserved_prefix: &str) -
             message.dedup_id.is_some() || topic.settings.content_based_dedup,
             "a fifo topic needs a deduplication id or content-based deduplication",
         )?;
-    } else {
-        require(
-            message.dedup_id.is_none(),
-            "a deduplication id applies only to fifo topics",
-        )?;
     }
     attributes(&message.attributes, reserved_prefix).map_err(Error::InvalidAttribute)
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use laneway_node::budget::Charge;
 use laneway_node::internal::consumer::{Credit, Handler, Options, Outcome, Task, Visibility};
 use laneway_node::memory::MemoryKind;
-use laneway_node::messages::{Queue, ReceivedMessage};
+use laneway_node::messages::{Message, Queue, ReceivedMessage};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::error;
 
+use crate::dead_letter::Mark;
 use crate::queues::Holder;
 use crate::record::Notification;
 use crate::topics::Topics;
@@ -53,8 +54,21 @@ impl Worker {
         match self.holder.subscription() {
             _ if batch.is_empty() => Outcome::stalled(0),
             None => Box::pin(topics.fan_out(project, &self.queue, batch)).await,
-            Some(id) => Box::pin(topics.deliver_backlog(project, id, batch)).await,
+            Some(id) => Box::pin(topics.deliver_backlog(project, (id, &self.queue), batch)).await,
         }
+    }
+
+    /// `None` leaves the message in the queue, for a later attempt or for a node that can read it.
+    async fn read(&self, message: &Message) -> Option<Notification> {
+        if let Some(id) = self.holder.subscription()
+            && let Some(mark) = Mark::of(message)
+        {
+            let subscription = Box::pin(self.topics.find_subscription(&self.project, id)).await;
+            return Some(mark.replay(&*subscription.ok()??, message));
+        }
+        Notification::decode(message)
+            .inspect_err(|error| error!(queue = self.queue.name, %error, "a published message is unreadable"))
+            .ok()
     }
 }
 
@@ -92,13 +106,9 @@ impl Handler for Worker {
     ) -> Vec<Task> {
         let (mut receipts, mut notifications) = (Vec::new(), Vec::new());
         for ReceivedMessage { message, receipt, .. } in batch.drain(..) {
-            match Notification::decode(&message) {
-                Ok(notification) => {
-                    receipts.push(receipt);
-                    notifications.push(notification);
-                }
-                // It stays in the queue, where a node that can read it may find it.
-                Err(error) => error!(queue = self.queue.name, %error, "a published message is unreadable"),
+            if let Some(notification) = self.read(&message).await {
+                receipts.push(receipt);
+                notifications.push(notification);
             }
         }
         let bytes = notifications.iter().map(Notification::memory_bytes).sum();

@@ -10,6 +10,7 @@ use crate::value::Text;
 
 /// Body of a single ack.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = crate::failures::with_error_details)]
 pub struct AckRequest<'a> {
     /// Which message.
     #[serde(borrow, rename = "transactionId")]

@@ -1,6 +1,7 @@
 //! Bodies of the routes that span lane queues, message queues and tyo-mq realms. Times are RFC 3339.
 
 mod reports;
+mod workers;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ pub use reports::{
     AttentionReason, GroupReport, GroupReports, HistoryPoint, OverviewReport, QueueHistory, QueueReport,
     QueueReports, RealmSubscription, RealmSubscriptions, Unsettled,
 };
+pub use workers::{LiveWorker, QueueWorkers, UnattendedBacklog};
 
 /// Dead letters that one request replays or discards.
 pub const RESOLVE_MAX: usize = 1_000;

@@ -17,6 +17,7 @@ pub mod dead_letters;
 mod deployment;
 mod error;
 mod extend;
+pub mod failures;
 mod fetch;
 mod figures;
 mod group;
@@ -26,6 +27,7 @@ pub mod input;
 pub mod inspect;
 mod lanes;
 pub mod limits;
+pub mod lookup;
 mod message;
 mod metrics;
 mod openapi;
@@ -51,6 +53,7 @@ pub mod topics;
 mod traces;
 mod transaction;
 mod value;
+pub mod workflows;
 
 pub use ack::{AckBatchRequest, AckItem, AckRequest, AckResult, AckStatus};
 pub use cluster::{

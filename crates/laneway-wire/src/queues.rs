@@ -42,12 +42,14 @@ macro_rules! words {
         }
     };
 }
+pub(crate) use words;
 
 mod jobs;
 mod limits;
 mod message;
 mod queue;
 mod redrive;
+mod results;
 mod settle;
 mod subscription;
 
@@ -56,6 +58,7 @@ pub use jobs::{
     WaitingFor,
 };
 pub use limits::{JobCounts, KeyLimits, PriorityCounts, QueueLimits};
+pub(crate) use message::attributes;
 pub use message::{
     Attributes, MessageState, PeekPage, PeekedMessage, ReceiveOptions, ReceiveRequest, ReceiveResponse,
     ReceiveResults, ReceivedMessage, SendMessage, SendRequest, SendResponse, SendResult, WorkerHints,
@@ -65,9 +68,13 @@ pub use queue::{
     QueueType, RedrivePolicy, RetryPolicy,
 };
 pub use redrive::{OnExpired, Redrive, RedriveOptions, RedrivePage, RedriveRequest, RedriveStatus};
+pub use results::{
+    Deliveries, Delivery, JobAck, JobAckRequest, JobBatchResponse, JobSendResult, ProgressChange,
+    ProgressRequest, ReceivedJob,
+};
 pub use settle::{
-    DeadLetterRequest, Nack, NackRequest, ReceiptsRequest, Rejection, SettleResponse, SettleResult,
-    VisibilityChange, VisibilityRequest,
+    DeadLetterRequest, DetailedNack, DetailedNackRequest, Nack, NackRequest, ReceiptsRequest, Rejection,
+    SettleResponse, SettleResult, VisibilityChange, VisibilityRequest,
 };
 pub use subscription::{
     Subscription, SubscriptionDetails, SubscriptionDetailsPage, SubscriptionPage, SubscriptionPatch,

@@ -3,14 +3,15 @@
 //! Programs still use them, so they stay as they are. A new field goes only into the flat type that they convert
 //! to, which also documents their fields.
 
+mod extract;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Map, Value};
 
+use self::extract::Extract;
 use crate::controls::{LaneControls, LaneControlsPatch};
 use crate::queues::{
     DedupScope, JobCounts, OnExhausted, QueueCounts, QueueInfo, QueueLimits, QueueSettings, QueueType,
@@ -271,14 +272,10 @@ impl<T: JsonSchema> JsonSchema for WithOnExhausted<T> {
     }
 }
 
-/// With `#[serde(flatten)]`, `T` could not reject unknown keys.
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for WithOnExhausted<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut members = Map::deserialize(deserializer)?;
-        let alias = members.remove("on_exhausted");
-        let option = members.remove("onExhausted").or(alias).unwrap_or_default();
-        let on_exhausted = Option::deserialize(option).map_err(D::Error::custom)?;
-        let settings = T::deserialize(Value::Object(members)).map_err(D::Error::custom)?;
+        let mut on_exhausted = None;
+        let settings = T::deserialize(Extract(deserializer, &mut on_exhausted))?;
         Ok(Self::new(settings, on_exhausted))
     }
 }

@@ -22,6 +22,7 @@ mod schedules;
 mod state;
 mod stuck;
 mod topics;
+mod workflows;
 
 const TABLES: &[&[Operation]] = &[
     queen::OPERATIONS,
@@ -30,6 +31,7 @@ const TABLES: &[&[Operation]] = &[
     queues::OPERATIONS,
     schedules::OPERATIONS,
     topics::OPERATIONS,
+    workflows::OPERATIONS,
     inspect::OPERATIONS,
     stuck::OPERATIONS,
     admin::OPERATIONS,

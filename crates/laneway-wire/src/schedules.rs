@@ -171,6 +171,9 @@ pub struct Schedule {
     pub updated_at: String,
     /// The scheduled time of the last run that was sent. Manual runs do not count.
     pub last_run_at: Option<String>,
+    /// When a manual run last stored a message. Absent if none has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_manual_run_at: Option<String>,
     /// Why runs fail now; null once one succeeds.
     pub last_error: Option<String>,
     /// The next five runs. Empty while it is paused.

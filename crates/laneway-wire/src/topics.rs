@@ -144,11 +144,11 @@ pub struct PublishMessage {
     /// At most 100, of which a raw copy in a queue can carry 10. Filters see them as strings.
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     pub attributes: Attributes,
-    /// Required on FIFO topics. A standard topic passes it on to queues as the tenant.
+    /// Required on FIFO topics. It is the lane in a lane queue. A standard topic passes it on to message queues as the tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub group_id: Option<String>,
-    /// FIFO only, and required without `contentBasedDeduplication`. The same id within 5 minutes is a duplicate.
+    /// The same id within 5 minutes is a duplicate. Required on a FIFO topic without `contentBasedDeduplication`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
     pub dedup_id: Option<String>,
@@ -187,9 +187,12 @@ pub struct TopicRetryPolicy {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TopicSubscriptionRequest {
-    /// The name of a message queue, which need not exist yet. Creation needs this or `url`; immutable.
+    /// The name of a message queue, which must exist. Creation needs this, `laneQueue` or `url`; immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
+    /// The name of a lane queue, which must exist. A message's group is its lane. Immutable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_queue: Option<String>,
     /// An `http` or `https` URL of at most 2048 bytes. Not for FIFO topics; immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
@@ -223,6 +226,7 @@ impl fmt::Debug for TopicSubscriptionRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TopicSubscriptionRequest")
             .field("queue", &self.queue)
+            .field("lane_queue", &self.lane_queue)
             .finish_non_exhaustive()
     }
 }
@@ -236,8 +240,11 @@ pub struct TopicSubscription {
     pub id: String,
     /// The topic's name.
     pub topic: String,
-    /// The queue that gets the messages; null if a URL does.
+    /// The message queue that gets the messages; null if a lane queue or a URL does.
     pub queue: Option<String>,
+    /// The lane queue that gets the messages. Absent for other subscribers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_queue: Option<String>,
     /// For a caller who may not manage subscriptions to URLs, `***` replaces the path and query.
     pub url: Option<String>,
     /// Whether the message itself is delivered instead of a JSON envelope.

@@ -48,6 +48,7 @@ pub(crate) fn check(args: &DeployArgs) -> Result<()> {
     ];
     helm::lint("maintenance=true,onePerHost=false,tls.existingSecret=a,keys.existingSecret=b")?;
     helm::check_names()?;
+    helm::check_outbox()?;
     monitoring::lint(&dir)?;
     if args.kubernetes {
         let pods =

@@ -22,7 +22,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/vendor-completions/_laneway"),
 ];
 
-const UNIT: &str = "lib/systemd/system/laneway.service";
+const UNITS: [&str; 2] = ["laneway.service", "laneway-outbox.service"];
+const UNIT_DIR: &str = "lib/systemd/system";
 
 #[derive(Args, Debug)]
 pub(crate) struct DistArgs {
@@ -97,10 +98,10 @@ fn install(binary: &Path, prefix: &Path) -> Result<()> {
             repo::output(command(binary).args(["completions", shell]))?,
         )?;
     }
-    write(
-        prefix.join(UNIT),
-        repo::read(Path::new("cluster-config/laneway.service"))?,
-    )?;
+    for name in UNITS {
+        let unit = repo::read(&Path::new("cluster-config").join(name))?;
+        write(prefix.join(UNIT_DIR).join(name), unit)?;
+    }
     let docs = prefix.join("share/doc/laneway");
     write(docs.join("THIRD-PARTY-LICENSES"), licenses::notices()?)?;
     let manual = ["README.md", "CHANGELOG.md", "LICENSE", "docs", "cluster-config"];
@@ -127,9 +128,11 @@ fn debian_package(prefix: &Path, work: &Path, out: &Path) -> Result<String> {
     write(root.join("DEBIAN/conffiles"), conffiles)?;
     let usr = root.join("usr");
     fs::rename(prefix, &usr)?;
-    let unit = fs::read_to_string(usr.join(UNIT))?;
-    let (_manual_steps, unit) = unit.split_at(unit.find("[Unit]").context("the unit has no [Unit]")?);
-    write(usr.join(UNIT), unit.replace("/usr/local/", "/usr/"))?;
+    for path in UNITS.map(|name| usr.join(UNIT_DIR).join(name)) {
+        let unit = fs::read_to_string(&path)?;
+        let (_manual_steps, unit) = unit.split_at(unit.find("[Unit]").context("the unit has no [Unit]")?);
+        write(path, unit.replace("/usr/local/", "/usr/"))?;
+    }
     fs::copy(
         repo::root().join("LICENSE"),
         usr.join("share/doc/laneway/copyright"),

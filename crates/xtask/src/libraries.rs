@@ -3,7 +3,10 @@
 mod cluster;
 mod controls;
 mod faults;
+mod guest;
 mod handlers;
+mod jobs;
+mod kinds;
 mod packages;
 mod subject;
 
@@ -28,11 +31,18 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("slow-handler", EachQueue(handlers::slow_handler)),
     ("lost-lease", EachQueue(handlers::lost_lease)),
     ("revoked-key", EachQueue(handlers::revoked_key)),
+    ("transaction", EachQueue(kinds::transaction)),
+    ("wrong-kind", EachQueue(kinds::wrong_kind)),
     ("crash", EachQueue(controls::crash)),
     ("rate", EachQueue(controls::rate)),
     ("priority", EachQueue(controls::priority)),
     ("max-in-flight", EachQueue(controls::max_in_flight)),
     ("hoarding", EachQueue(controls::hoarding)),
+    ("paced", EachQueue(guest::paced)),
+    ("paused-schedule", EachQueue(guest::paused_schedule)),
+    ("killer", EachQueue(guest::killer)),
+    ("lock", EachQueue(guest::lock)),
+    ("jobs", EachQueue(jobs::jobs)),
     ("kills", WholeCluster(faults::kills)),
     ("hung-node", WholeCluster(faults::hung_node)),
     ("split", WholeCluster(faults::split)),

@@ -17,7 +17,8 @@ pub struct LanewayError {
 
 impl LanewayError {
     /// The broker's code, such as `unauthorized`. The client's own are `invalid_argument`, `connection_failed`,
-    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`, `wrong_type` and `lock_lost`.
+    /// `no_response`, `bad_response`, `delivery_timeout`, `shutdown_timeout`, `closed`, `wrong_type`, `lock_lost` and
+    /// `lock_timeout`.
     pub fn code(&self) -> &str {
         &self.code
     }
@@ -39,6 +40,11 @@ impl LanewayError {
 
     pub(crate) fn is_transient(&self) -> bool {
         self.transient
+    }
+
+    /// Whether it lasts until someone frees space or raises a quota.
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self.code.as_str(), "limit_reached" | "storage_full")
     }
 
     /// Whether the node could not be reached, or did not respond in time.

@@ -3,13 +3,15 @@
 //! A retry repeats the request unchanged under the same id. The broker then stores nothing twice, even in a queue that does
 //! not deduplicate, and needs no dedup id for each message.
 
-use laneway_wire::queues::{Attributes, BATCH_MAX, SendResponse};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use laneway_wire::queues::{BATCH_MAX, JobBatchResponse, JobSendResult};
 use laneway_wire::{PushItem, PushRequest, PushStatus, Text};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{Controls, NewMessage, Sent};
+use super::{NewMessage, SendMessage, Sent};
 use crate::failover::unique_id;
 use crate::handle::Kind;
 use crate::{Client, LanewayError, Queue};
@@ -85,23 +87,25 @@ impl Batch {
         None
     }
 
-    /// Retries until every message has its result. A rejected batch is halved until the invalid message is alone.
+    /// Retries until every message has its result. A rejected batch is halved until the message at fault is alone.
     pub(super) async fn recover(self, error: LanewayError) {
         let mut pending = vec![(self, Some(error))];
         while let Some((mut batch, failed)) = pending.pop() {
             let deadline = batch.items.iter().map(|item| item.deadline).max();
-            let result = batch
-                .queue
-                .cluster
-                .retry(failed, deadline, |client| batch.request(client))
-                .await;
+            let attempts = AtomicU32::new(failed.is_some().into());
+            let request = |client| {
+                attempts.fetch_add(1, Relaxed);
+                batch.request(client)
+            };
+            let result = batch.queue.cluster.retry(failed, deadline, request).await;
+            let is_repeat = attempts.into_inner() > 1;
             match result {
                 // A limit can also reject the repeat of a message that an earlier attempt stored.
                 Ok(results) => batch.finish(results.into_iter().map(|result| match result {
-                    Err(error) if error.is_transient() => Err(error.maybe_done()),
+                    Err(error) if is_repeat && error.is_transient() => Err(error.maybe_done()),
                     result => result,
                 })),
-                Err(error) if is_invalid(&error) && batch.items.len() > 1 => {
+                Err(error) if may_blame_one_message(&error) && batch.items.len() > 1 => {
                     let mut second = Self::new(&batch.queue);
                     second.items = batch.items.split_off(batch.items.len() / 2);
                     batch.id = unique_id();
@@ -129,7 +133,7 @@ impl Batch {
         }
         // The others may be stored, and the retry gets their results again.
         let mut errors = results.iter().filter_map(|result| result.as_ref().err());
-        match errors.find(|error| error.is_transient() && error.code() != "limit_reached") {
+        match errors.find(|error| error.is_transient() && !error.is_full()) {
             Some(error) => Err(error.clone().maybe_done()),
             None => Ok(results),
         }
@@ -151,6 +155,7 @@ impl Batch {
                 id: pushed.message_id,
                 offset,
                 duplicate: pushed.status == PushStatus::Duplicate,
+                job_id: None,
             }),
             None => Err(LanewayError::of_item(
                 &pushed.code.unwrap_or_default(),
@@ -161,32 +166,31 @@ impl Batch {
     }
 
     async fn send_messages(&self, client: &Client) -> Result<Vec<SendResult>, LanewayError> {
-        let messages = self.items.iter().map(|Item { message, .. }| SendMessage {
-            body: message.body.get(),
-            attributes: &message.attributes,
-            controls: &message.controls,
-            group_id: message.lane.as_deref(),
-            dedup_id: message.dedup_id.as_deref(),
-        });
+        let messages = self.items.iter().map(|item| item.message.encode());
         let request = SendRequest {
             messages: messages.collect(),
         };
-        let response: SendResponse = client.post(&self.queue.path("messages"), &request).await?;
-        let results = response.messages.into_iter().map(|result| match result.error {
-            Some(error) => Err(error.into()),
-            None => Ok(Sent {
-                id: result.message_id.unwrap_or_default(),
-                offset: result.seq.unwrap_or_default(),
-                duplicate: result.duplicate == Some(true),
-            }),
-        });
+        let response: JobBatchResponse = client.post(&self.queue.path("messages"), &request).await?;
+        let results = response
+            .messages
+            .into_iter()
+            .map(|JobSendResult { result, job_id, .. }| match result.error {
+                Some(error) => Err(error.into()),
+                None => Ok(Sent {
+                    id: result.message_id.unwrap_or_default(),
+                    offset: result.seq.unwrap_or_default(),
+                    duplicate: result.duplicate == Some(true),
+                    job_id,
+                }),
+            });
         Ok(results.collect())
     }
 }
 
-/// Whether the broker rejected the request's content. An earlier attempt had the same content, so it stored nothing either.
-fn is_invalid(error: &LanewayError) -> bool {
-    matches!(error.status(), Some(400 | 413))
+/// One invalid message, or one new lane over a quota, makes the broker reject all. An earlier attempt with invalid
+/// content stored nothing either, but one before the quota was reached may have.
+fn may_blame_one_message(error: &LanewayError) -> bool {
+    matches!(error.status(), Some(400 | 413)) || error.code() == "limit_reached" && !error.outcome_unknown()
 }
 
 /// The fields of a push's result that a producer needs.
@@ -203,18 +207,4 @@ struct Pushed {
 #[derive(Serialize)]
 struct SendRequest<'a> {
     messages: Vec<SendMessage<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct SendMessage<'a> {
-    body: &'a str,
-    #[serde(skip_serializing_if = "Attributes::is_empty")]
-    attributes: &'a Attributes,
-    #[serde(flatten)]
-    controls: &'a Controls,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    group_id: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dedup_id: Option<&'a str>,
 }

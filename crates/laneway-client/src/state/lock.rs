@@ -1,5 +1,7 @@
 //! Locks and semaphores with fencing tokens.
 
+mod hold;
+
 use std::time::Duration;
 
 use laneway_wire::state::{KvOperation, LockOperation, LockResult};
@@ -9,6 +11,8 @@ use super::{kv, number};
 use crate::failover::{RETRY_TIMEOUT, unique_id};
 use crate::handle::whole_seconds;
 use crate::{Client, Cluster, LanewayError};
+
+pub use hold::HeldLock;
 
 pub(super) const LOCK_LOST: &str = "lock_lost";
 
@@ -20,9 +24,11 @@ pub struct Lock {
     name: String,
     owner: Option<String>,
     limit: u32,
+    timeout: Option<Duration>,
 }
 
-/// The right to a lock for some time. Nothing renews it in the background, and if it is dropped it lasts until it expires.
+/// The right to a lock for some time. One from [`Lock::acquire`] does not renew itself, and if it is dropped it lasts
+/// until it expires.
 #[derive(Debug)]
 #[must_use = "a permit that is not released blocks others until it expires"]
 pub struct Permit {
@@ -34,6 +40,10 @@ pub struct Permit {
     token: u64,
     /// Counted from before the request, so it passes before the broker's deadline.
     held_until: Instant,
+    /// A renewal may have changed the token without a response.
+    is_token_unsure: bool,
+    /// A release was sent while it was held, and got no response.
+    may_be_released: bool,
 }
 
 impl Cluster {
@@ -44,6 +54,7 @@ impl Cluster {
             name: name.to_owned(),
             owner: None,
             limit: 1,
+            timeout: None,
         }
     }
 }
@@ -71,6 +82,8 @@ impl Lock {
             slot: 0,
             token: 0,
             held_until: Instant::now(),
+            is_token_unsure: false,
+            may_be_released: false,
         };
         let acquire = LockOperation {
             limit: Some(self.limit.into()),
@@ -102,21 +115,51 @@ impl Permit {
     /// Transient failures are retried until it expires. After one, the token may be outdated until a renewal succeeds.
     pub async fn renew(&mut self) -> Result<(), LanewayError> {
         let deadline = self.held_until.min(Instant::now() + RETRY_TIMEOUT);
-        if self.hold(&self.operation("renew"), deadline).await? {
+        self.is_token_unsure = true;
+        let is_held = self.hold(&self.operation("renew"), deadline).await?;
+        self.is_token_unsure = false;
+        if is_held {
             return Ok(());
         }
         self.held_until = Instant::now();
-        Err(LanewayError::new(
-            LOCK_LOST,
-            format!("lock {:?} has expired or was released", self.name),
-        ))
+        Err(self.lost())
     }
 
-    /// Frees it. False means that it was already lost, or that an attempt whose response never came has freed it.
-    pub async fn release(self) -> Result<bool, LanewayError> {
+    /// Like [`Self::unlock`], but it cannot be repeated.
+    pub async fn release(mut self) -> Result<bool, LanewayError> {
+        self.unlock().await
+    }
+
+    /// Frees it. False means that it was no longer held. If this fails or is cancelled, it can be called again.
+    pub async fn unlock(&mut self) -> Result<bool, LanewayError> {
+        if self.is_token_unsure
+            && let Err(error) = self.renew().await
+            && error.code() != LOCK_LOST
+        {
+            return Err(error);
+        }
+        let (was_held, mut may_be_released) = (self.is_held(), self.may_be_released);
+        // These are set first, so that they also hold if the call is cancelled.
+        self.may_be_released |= was_held;
+        self.held_until = Instant::now();
         let operation = &self.operation("release");
         let release = |client: Client| async move { client.lock_call(operation).await };
-        Ok(self.cluster.request(release).await?.released == Some(true))
+        let result = match self.cluster.request_at_most_once(release).await {
+            Err(error) if error.outcome_unknown() => {
+                may_be_released |= was_held;
+                self.cluster.request(release).await
+            }
+            result => result,
+        };
+        self.may_be_released = result.is_err() && may_be_released;
+        Ok(result?.released == Some(true) || may_be_released)
+    }
+
+    fn lost(&self) -> LanewayError {
+        LanewayError::new(
+            LOCK_LOST,
+            format!("lock {:?} has expired or was released", self.name),
+        )
     }
 
     /// A permit is a KV entry whose version is the token.

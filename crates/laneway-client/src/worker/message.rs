@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use laneway_wire::queues::{Attributes, WorkerHints};
+use laneway_wire::queues::{Attributes, ReceivedJob, WorkerHints};
 use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::Worker;
+use super::details::Details;
+use super::recording::Recording;
+use super::reports::Reports;
+use crate::{NewMessage, Queue};
 
 /// A delivered message.
 #[derive(Clone, Debug)]
@@ -25,6 +29,7 @@ pub(super) struct Content {
     pub(super) body: Box<str>,
     pub(super) attempt: u32,
     pub(super) attributes: Attributes,
+    pub(super) job: Option<Box<ReceivedJob>>,
 }
 
 /// The worker's hold on the messages of one run.
@@ -47,6 +52,9 @@ pub(super) struct Lease {
     pub(super) in_transaction: AtomicBool,
     pub(super) is_settled: AtomicBool,
     pub(super) lost: watch::Sender<bool>,
+    pub(super) reports: Reports,
+    /// Takes the place of the broker for a test's message.
+    pub(super) recording: Option<Recording>,
 }
 
 impl Lease {
@@ -63,12 +71,36 @@ impl Lease {
             in_transaction: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             lost: watch::Sender::new(false),
+            reports: Reports::default(),
+            recording: None,
         }
     }
 
     /// Cancels the running handler, and drops the rest of the run.
     pub(super) fn lose(&self) {
         self.lost.send_replace(true);
+    }
+}
+
+impl Queue {
+    /// A message to call a handler with in a test. Its transactions commit to the [`Recording`], without a request.
+    pub fn test_message(&self, message: NewMessage) -> (Message, Recording) {
+        let ((body, lane, attributes), recording) = (message.into_delivered(), Recording::default());
+        let mut lease = Lease::new(Arc::new(self.worker()), lane, WorkerHints::default());
+        (lease.receipts, lease.recording) = (vec![String::new()], Some(recording.clone()));
+        let content = Content {
+            id: String::new(),
+            body,
+            attempt: 1,
+            attributes,
+            job: None,
+        };
+        let message = Message {
+            content,
+            lease: Arc::new(lease),
+            index: 0,
+        };
+        (message, recording)
     }
 }
 
@@ -131,7 +163,11 @@ pub enum Failure {
 }
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for Failure {
+    #[track_caller]
     fn from(error: E) -> Self {
-        Self::Error(error.into().to_string())
+        let error = error.into();
+        let text = error.to_string();
+        Details::note::<E>(&*error, &text);
+        Self::Error(text)
     }
 }

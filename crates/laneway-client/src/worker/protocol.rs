@@ -6,13 +6,17 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use laneway_wire::limits::LANES_PER_POP_MAX;
-use laneway_wire::queues::{ReceiveOptions, ReceiveResults, SettleResponse, SettleResult, WorkerHints};
+use laneway_wire::queues::{
+    Deliveries, Delivery, JobAck, JobAckRequest, ProgressChange, ProgressRequest, ReceiveOptions,
+    SettleResponse, SettleResult, WorkerHints,
+};
 use laneway_wire::{AckBatchRequest, AckItem, AckResult, AckStatus, Text};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
+use super::details::Details;
 use super::message::{Content, Lease};
 use super::{Failure, SECONDS_MAX, Worker};
 use crate::failover::unique_id;
@@ -60,6 +64,7 @@ impl Worker {
         acks: &[Ack],
     ) -> Result<(Vec<Run>, Vec<Verdict>), LanewayError> {
         client.wants_hints = true;
+        client.worker.clone_from(&self.identity);
         let count = u32::try_from(count).expect("at most one batch");
         let wait_seconds = if acks.is_empty() { LONG_POLL_SECONDS } else { 0 };
         let wait = Duration::from_secs(wait_seconds.into());
@@ -68,22 +73,18 @@ impl Worker {
             request.max_messages = Some(count);
             request.wait_time = Some(wait_seconds);
             request.visibility_timeout = Some(self.lease_seconds);
-            request.ack = receipts(acks);
-            let response: ReceiveResults = client
+            // The acks of a receive take no results.
+            let mut verdicts = None;
+            if acks.iter().any(Ack::has_results) {
+                verdicts = Some(self.ack(client.clone(), acks).await?);
+            } else {
+                request.ack = receipts(acks);
+            }
+            let response: Deliveries = client
                 .post_waiting(&self.queue.path("receive"), &request, wait)
                 .await?;
-            let mut runs = Vec::new();
-            for message in response.messages {
-                let content = Content {
-                    id: message.message_id,
-                    body: message.body.into(),
-                    attempt: message.receive_count,
-                    attributes: message.attributes,
-                };
-                self.run_of(&mut runs, message.group_id, response.hints)
-                    .add(message.receipt, content);
-            }
-            return Ok((runs, verdicts_by_ack(acks, response.acks)));
+            let verdicts = verdicts.unwrap_or_else(|| verdicts_by_ack(acks, response.acks));
+            return Ok((self.runs_of(response.messages, response.hints), verdicts));
         }
         let pop = Pop {
             group: self.group.clone(),
@@ -108,6 +109,7 @@ impl Worker {
                 body: message.data.into(),
                 attempt: message.delivery_attempt,
                 attributes: Default::default(),
+                job: None,
             };
             run.add(message.transaction_id, content);
         }
@@ -118,6 +120,11 @@ impl Worker {
     pub(super) async fn ack(&self, client: Client, acks: &[Ack]) -> Result<Vec<Verdict>, LanewayError> {
         match self.queue.kind {
             Kind::Lane => ack_lanes(&client, &self.completions(acks)).await,
+            Kind::Message if acks.iter().any(Ack::has_results) => {
+                let response: SettleResponse =
+                    client.post(&self.queue.path("ack"), &with_results(acks)).await?;
+                Ok(verdicts_by_ack(acks, response.results))
+            }
             Kind::Message => {
                 let results = self.settle(&client, "ack", receipts(acks).into()).await?;
                 Ok(verdicts_by_ack(acks, results))
@@ -131,12 +138,12 @@ impl Worker {
         client: Client,
         lease: &Lease,
         index: usize,
-        failure: Option<&Failure>,
+        failure: Option<(&Failure, Option<&Details>)>,
         delay: Option<Duration>,
     ) -> Result<(), LanewayError> {
         let rest = index + usize::from(failure.is_some());
         if self.queue.kind == Kind::Lane {
-            let failed = failure.map(|failure| {
+            let failed = failure.map(|(failure, _)| {
                 let is_rejected = matches!(failure, Failure::DeadLetter(_));
                 let status = if is_rejected {
                     AckStatus::DeadLetter
@@ -150,7 +157,11 @@ impl Worker {
             });
             // A failure ends the lease by itself, unless a transaction with an unknown outcome has settled its message.
             let retry = (rest < lease.receipts.len()).then(|| lane_ack(lease, rest, AckStatus::Retry));
-            return all_decided(ack_lanes(&client, &self.batch(failed.into_iter().chain(retry))).await?);
+            let mut request = json!(self.batch(failed.into_iter().chain(retry)));
+            if let Some((_, Some(details))) = failure {
+                details.add_to(&mut request["acknowledgments"][0]);
+            }
+            return all_decided(ack_lanes(&client, &request).await?);
         }
         if rest < lease.receipts.len() {
             let results = self
@@ -158,7 +169,9 @@ impl Worker {
                 .await?;
             all_decided(results.into_iter().map(verdict))?;
         }
-        let Some(failure) = failure else { return Ok(()) };
+        let Some((failure, details)) = failure else {
+            return Ok(());
+        };
         let mut item = json!({"receipt": lease.receipts[index], "error": reason(failure)});
         if let Some(delay) = delay {
             item["delay"] = whole_seconds(delay).min(SECONDS_MAX).into();
@@ -168,16 +181,32 @@ impl Worker {
         } else {
             "nack"
         };
-        all_decided(
-            self.settle(&client, verb, json!([item]))
-                .await?
-                .into_iter()
-                .map(verdict),
-        )
+        let results = self.fail(&client, verb, item, details).await?;
+        all_decided(results.into_iter().map(verdict))
+    }
+
+    async fn fail(
+        &self,
+        client: &Client,
+        verb: &str,
+        item: serde_json::Value,
+        details: Option<&Details>,
+    ) -> Result<Vec<SettleResult>, LanewayError> {
+        if let Some(details) = details {
+            let mut detailed = item.clone();
+            details.add_to(&mut detailed);
+            match self.settle(client, verb, json!([detailed])).await {
+                // A broker before 0.4 refuses the fields, and the failure must be reported all the same.
+                Err(error) if matches!(error.status(), Some(400 | 413)) => {}
+                result => return result,
+            }
+        }
+        self.settle(client, verb, json!([item])).await
     }
 
     /// Renews the leases of one response, and marks those that have ended as lost.
-    pub(super) async fn renew(&self, client: Client, leases: &[&Lease]) -> Result<(), LanewayError> {
+    pub(super) async fn renew(&self, mut client: Client, leases: &[&Lease]) -> Result<(), LanewayError> {
+        client.worker.clone_from(&self.identity);
         let Some(first) = leases.first() else {
             return Ok(());
         };
@@ -202,11 +231,13 @@ impl Worker {
             .await?;
         let verdicts: Vec<_> = results.into_iter().map(verdict).collect();
         for ((lease, index), verdict) in held().zip(&verdicts) {
-            // The receipt of a handled message ends with its ack.
+            // The receipt of a handled message ends with its ack, and that of the running one with its transaction.
+            let is_committing = lease.in_transaction.load(SeqCst);
+            let ended = lease.handled.load(SeqCst) + usize::from(is_committing);
             if verdict
                 .as_ref()
                 .is_err_and(|error| error.code() == "receipt_expired")
-                && index >= lease.handled.load(SeqCst)
+                && index >= ended.max(lease.committed.load(SeqCst))
             {
                 lease.lose();
             }
@@ -260,6 +291,22 @@ impl Worker {
         }
     }
 
+    fn runs_of(self: &Arc<Self>, deliveries: Vec<Delivery>, hints: Option<WorkerHints>) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for Delivery { message, job, .. } in deliveries {
+            let content = Content {
+                id: message.message_id,
+                body: message.body.into(),
+                attempt: message.receive_count,
+                attributes: message.attributes,
+                job: job.map(Box::new),
+            };
+            self.run_of(&mut runs, message.group_id, hints)
+                .add(message.receipt, content);
+        }
+        runs
+    }
+
     /// The run of `lane`, which is added if it is new. A message without a lane has its own.
     fn run_of<'a>(
         self: &Arc<Self>,
@@ -278,6 +325,55 @@ impl Worker {
             });
         }
         &mut runs[index]
+    }
+}
+
+impl Lease {
+    /// Sends the running job's latest progress, unless the broker has it. Only this function retries by itself.
+    pub(super) async fn send_progress(&self) {
+        if self.reports.unsent_progress().is_none() {
+            return;
+        }
+        let worker = &self.worker;
+        let attempt = |client: Client| async move {
+            let unsent = self.reports.unsent_progress();
+            let Some((index, value)) = unsent.filter(|(index, _)| *index >= self.committed.load(SeqCst))
+            else {
+                return Ok(());
+            };
+            let mut change = ProgressChange::default();
+            (change.receipt, change.visibility_timeout) =
+                (self.receipts[index].clone(), worker.lease_seconds);
+            change.progress = Some((*value).to_owned());
+            let mut request = ProgressRequest::default();
+            request.receipts.push(change);
+            let response: SettleResponse = client.post(&worker.queue.path("visibility"), &request).await?;
+            response.results.into_iter().try_for_each(verdict)?;
+            self.reports.mark_sent(&value);
+            Ok::<_, LanewayError>(())
+        };
+        match worker.queue.cluster.retry(None, None, attempt).await {
+            // The job was cancelled, unless its own transaction has ended the receipt.
+            Err(error) if error.code() == "receipt_expired" => {
+                if !self.in_transaction.load(SeqCst) {
+                    self.lose();
+                }
+            }
+            Err(error) => tracing::warn!(queue = %worker.queue.name, %error, "progress was rejected"),
+            Ok(()) => {}
+        }
+    }
+}
+
+impl Ack {
+    fn has_results(&self) -> bool {
+        self.lease
+            .reports
+            .values()
+            .results
+            .range(self.messages.clone())
+            .next()
+            .is_some()
     }
 }
 
@@ -320,7 +416,7 @@ fn lane_ack(lease: &Lease, index: usize, status: AckStatus) -> AckItem<'_> {
     }
 }
 
-async fn ack_lanes(client: &Client, request: &AckBatchRequest<'_>) -> Result<Vec<Verdict>, LanewayError> {
+async fn ack_lanes(client: &Client, request: &(impl Serialize + Sync)) -> Result<Vec<Verdict>, LanewayError> {
     let results: Vec<AckResult<'static>> = client.post("/api/v1/ack/batch", request).await?;
     Ok(results.into_iter().map(lane_verdict).collect())
 }
@@ -343,6 +439,19 @@ fn receipts(acks: &[Ack]) -> Vec<String> {
         .iter()
         .flat_map(|ack| &ack.lease.receipts[ack.messages.clone()]);
     receipts.cloned().collect()
+}
+
+fn with_results(acks: &[Ack]) -> JobAckRequest {
+    let mut request = JobAckRequest::default();
+    for Ack { lease, messages, .. } in acks {
+        let values = lease.reports.values();
+        for index in messages.clone() {
+            let mut ack = JobAck::default();
+            (ack.receipt, ack.result) = (lease.receipts[index].clone(), values.results.get(&index).cloned());
+            request.receipts.push(ack);
+        }
+    }
+    request
 }
 
 /// Merges the results of each ack's receipts. A transient error comes first, so that the ack is repeated.

@@ -1,6 +1,5 @@
 //! The life of one response's messages: handling each run in order, renewing the leases, and settling.
 
-use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -13,6 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::details::Details;
 use super::message::{Content, Lease};
 use super::prefetch::Usage;
 use super::protocol::{Ack, Run};
@@ -26,6 +26,9 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// While a run goes on, its finished messages are acknowledged at this interval.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A renewal also tells the broker that a busy worker is alive.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const POSTPONE_MAX: Duration = Duration::from_secs(3600);
@@ -87,6 +90,7 @@ impl Shared {
                 handled: 0,
                 acked: 0,
                 acks: Vec::new(),
+                details: None,
             };
             leases.push(Arc::clone(&runner.lease));
             tasks.spawn(runner.run(run.messages));
@@ -112,7 +116,7 @@ impl Shared {
         let timeout = cluster.request_timeout.min(length / 4);
         let cluster = cluster.with_request_timeout(timeout);
         loop {
-            sleep_until(renewed + length / 3).await;
+            sleep_until(renewed + RENEWAL_INTERVAL_MAX.min(length / 3)).await;
             if renewed.elapsed() > length {
                 tracing::warn!(
                     queue = %self.worker.queue.name,
@@ -133,6 +137,26 @@ impl Shared {
                     return std::future::pending().await;
                 }
             }
+        }
+    }
+
+    async fn handle_and_describe(
+        &self,
+        message: Message,
+        lease: &Lease,
+    ) -> Result<(), (Failure, Option<Details>)> {
+        match Details::watch(self.handle(message, lease)).await {
+            (Some(Ok(())), _) => Ok(()),
+            // The handler may have recovered from the error that it converted last.
+            (Some(Err(Failure::Error(text))), last) => {
+                let details = last.filter(|(last, _)| *last == text);
+                Err((Failure::Error(text), details.map(|(_, details)| details)))
+            }
+            (Some(Err(failure)), _) => Err((failure, None)),
+            (None, panic) => Err((
+                Failure::Error("the handler panicked".to_owned()),
+                panic.map(|(_, details)| details),
+            )),
         }
     }
 
@@ -168,6 +192,8 @@ struct Runner {
     handled: usize,
     acked: usize,
     acks: Vec<oneshot::Receiver<()>>,
+    /// Of the failure that ended the run.
+    details: Option<Details>,
 }
 
 impl Runner {
@@ -229,12 +255,12 @@ impl Runner {
                 lease: Arc::clone(&lease),
                 index,
             };
-            let mut handling = pin!(AssertUnwindSafe(shared.handle(message, &lease)).catch_unwind());
+            let mut handling = pin!(shared.handle_and_describe(message, &lease));
             let mut may_cancel = true;
             let result = loop {
                 tokio::select! {
                     biased;
-                    result = &mut handling => break Some(result.unwrap_or_else(|_| Err("the handler panicked".into()))),
+                    result = &mut handling => break Some(result),
                     () = &mut cancelling => break None,
                     () = lost.wait_for(|lost| *lost).map(drop), if may_cancel => {
                         if !lease.in_transaction.load(SeqCst) {
@@ -253,9 +279,12 @@ impl Runner {
             lease.in_transaction.store(false, SeqCst);
             let is_cancelled = result.is_none();
             match result {
-                _ if lease.committed.load(SeqCst) > index => self.acked = index + 1,
+                _ if lease.committed.load(SeqCst) > index => self.skip_ack(index),
                 Some(Ok(())) => {}
-                Some(Err(failure)) => return Some(failure),
+                Some(Err((failure, details))) => {
+                    self.details = details;
+                    return Some(failure);
+                }
                 None => {
                     tracing::warn!(queue = %shared.worker.queue.name, lane = lease.lane, "handler was cancelled");
                     lease.lose();
@@ -269,6 +298,14 @@ impl Runner {
             }
         }
         None
+    }
+
+    /// A transaction has acknowledged this message. Only in a lane does that cover the messages before it.
+    fn skip_ack(&mut self, index: usize) {
+        if self.acked < index && self.shared.worker.queue.kind == Kind::Message {
+            self.report(None);
+        }
+        self.acked = index + 1;
     }
 
     fn report(&mut self, ended: Option<Usage>) {
@@ -291,6 +328,8 @@ impl Runner {
         if let Some(Failure::Error(error) | Failure::DeadLetter(error)) = &failure {
             tracing::warn!(queue = %worker.queue.name, lane = lease.lane, error, "handler failed");
         }
+        // The next attempt resumes from it.
+        lease.send_progress().await;
         let delay = match failure {
             Some(Failure::RetryAfter(delay)) => Some(delay),
             Some(Failure::Postpone(delay)) => Some(delay.min(POSTPONE_MAX)),
@@ -309,7 +348,8 @@ impl Runner {
                 () = lost.wait_for(|lost| *lost).map(drop) => {}
             }
         }
-        let give_back = |client| worker.give_back(client, lease, self.handled, failure.as_ref(), delay);
+        let failed = failure.as_ref().map(|failure| (failure, self.details.as_ref()));
+        let give_back = |client| worker.give_back(client, lease, self.handled, failed, delay);
         worker.queue.cluster.retry(None, None, give_back).await
     }
 }

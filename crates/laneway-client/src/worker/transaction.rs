@@ -1,4 +1,4 @@
-//! Acknowledging a message with pushes, KV writes and timers in one commit.
+//! Acknowledging a message with sends, KV writes and timers in one commit.
 
 use std::ops::RangeBounds;
 use std::sync::atomic::Ordering::SeqCst;
@@ -10,20 +10,29 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::Message;
+use super::recording::{Commit, RecordedSend};
 use crate::failover::RETRY_TIMEOUT;
 use crate::handle::Kind;
+use crate::producer::SendMessage;
 use crate::state::{kv, timers};
-use crate::{Client, Conflict, Expiry, LanewayError, NewTimer, Permit, Push};
+use crate::{Client, Conflict, Expiry, LanewayError, NewMessage, NewTimer, Permit, Push, Queue};
 
-/// Acknowledges a message of a lane queue, pushes to lane queues, and changes keys and timers, all or nothing.
+/// Acknowledges a message, sends to queues of either kind, and changes keys and timers, all or nothing.
 #[derive(Debug)]
 #[must_use = "a transaction does nothing until it is committed"]
 pub struct Transaction<'a> {
     message: &'a Message,
-    pushes: Vec<Push>,
+    /// A message that its kind of queue cannot store fails the commit.
+    sends: Vec<Result<Outgoing, LanewayError>>,
     /// A value that has no JSON form fails the commit.
     kv: Vec<Result<KvOperation, LanewayError>>,
     timers: Vec<TimerOperation>,
+}
+
+#[derive(Debug)]
+enum Outgoing {
+    Push(Push),
+    Message { queue: String, message: NewMessage },
 }
 
 impl Message {
@@ -31,7 +40,7 @@ impl Message {
     pub fn transaction(&self) -> Transaction<'_> {
         Transaction {
             message: self,
-            pushes: Vec::new(),
+            sends: Vec::new(),
             kv: Vec::new(),
             timers: Vec::new(),
         }
@@ -71,12 +80,75 @@ enum Operation<'a> {
     Push {
         items: [PushItem<'a>; 1],
     },
+    AckMessage {
+        queue: &'a str,
+        receipt: &'a str,
+    },
+    SendMessage {
+        queue: &'a str,
+        message: SendMessage<'a>,
+    },
+}
+
+impl Outgoing {
+    fn operation(&self) -> Operation<'_> {
+        match self {
+            Self::Push(push) => Operation::Push {
+                items: [PushItem {
+                    queue: Text::from(push.queue.as_str()),
+                    partition: push.lane.as_deref().map(Text::from),
+                    payload: &push.payload,
+                    transaction_id: push.transaction_id.as_deref().map(Text::from),
+                }],
+            },
+            Self::Message { queue, message } => Operation::SendMessage {
+                queue,
+                message: message.encode(),
+            },
+        }
+    }
+
+    fn into_recorded(self) -> Result<RecordedSend, LanewayError> {
+        Ok(match self {
+            Self::Push(push) => RecordedSend {
+                queue: push.queue,
+                lane: push.lane,
+                body: push.payload.get().to_owned(),
+                options: serde_json::json!({ "dedupId": push.transaction_id }),
+            },
+            Self::Message { queue, message } => {
+                let mut options = serde_json::to_value(message.encode())?;
+                if let Some(fields) = options.as_object_mut() {
+                    fields.retain(|name, _| name != "body" && name != "groupId");
+                }
+                let (body, lane, _) = message.into_delivered();
+                RecordedSend {
+                    queue,
+                    lane,
+                    body: body.into(),
+                    options,
+                }
+            }
+        })
+    }
 }
 
 impl<'a> Transaction<'a> {
-    /// Adds a message to push.
+    /// Adds a message to push. If only a message queue has the name, it goes there, with its lane as the group.
     pub fn push(mut self, push: Push) -> Self {
-        self.pushes.push(push);
+        self.sends.push(Ok(Outgoing::Push(push)));
+        self
+    }
+
+    /// Adds a message for a queue of either kind. A dedup id that the queue already has fails the commit with `duplicate`.
+    pub fn send(mut self, queue: &Queue, message: NewMessage) -> Self {
+        self.sends.push(match queue.kind {
+            Kind::Lane => message.into_push(&queue.name).map(Outgoing::Push),
+            Kind::Message => Ok(Outgoing::Message {
+                queue: queue.name.to_string(),
+                message: message.for_transaction(),
+            }),
+        });
         self
     }
 
@@ -151,36 +223,45 @@ impl<'a> Transaction<'a> {
     /// also one with an unknown outcome: the message comes again only if nothing was committed.
     pub async fn try_commit(self) -> Result<Result<(), Conflict>, LanewayError> {
         let (lease, index) = (&self.message.lease, self.message.index);
-        if lease.worker.queue.kind != Kind::Lane {
-            return Err(LanewayError::invalid("only lane queues have transactions"));
-        }
-        let ack = Operation::Ack {
-            transaction_id: &lease.receipts[index],
-            partition_id: &lease.lane_id,
-            lease_id: &lease.id,
-            consumer_group: lease.worker.group.as_deref(),
+        let (queue, receipt) = (&lease.worker.queue, &lease.receipts[index]);
+        let ack = match queue.kind {
+            Kind::Lane => Operation::Ack {
+                transaction_id: receipt,
+                partition_id: &lease.lane_id,
+                lease_id: &lease.id,
+                consumer_group: lease.worker.group.as_deref(),
+            },
+            Kind::Message => Operation::AckMessage {
+                queue: &queue.name,
+                receipt,
+            },
         };
-        let pushes = self.pushes.iter().map(|push| Operation::Push {
-            items: [PushItem {
-                queue: Text::from(push.queue.as_str()),
-                partition: push.lane.as_deref().map(Text::from),
-                payload: &push.payload,
-                transaction_id: push.transaction_id.as_deref().map(Text::from),
-            }],
-        });
+        let sends = self.sends.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let kv = self.kv.into_iter().collect::<Result<_, _>>()?;
+        if let Some(recording) = &lease.recording {
+            let sent = sends.into_iter().map(Outgoing::into_recorded);
+            let commit = Commit {
+                sent: sent.collect::<Result<_, _>>()?,
+                writes: kv,
+                timers: self.timers,
+            };
+            return recording.record(commit).map(Ok);
+        }
         let request = &Request {
-            operations: std::iter::once(ack).chain(pushes).collect(),
-            kv: self.kv.into_iter().collect::<Result<_, _>>()?,
+            operations: std::iter::once(ack)
+                .chain(sends.iter().map(Outgoing::operation))
+                .collect(),
+            kv,
             timers: self.timers,
         };
         let commit = |client: Client| async move {
             let response: Response = client.post("/api/v1/transaction", request).await?;
             response.outcome(request)
         };
-        let cluster = &lease.worker.queue.cluster;
+        let cluster = &queue.cluster;
         lease.in_transaction.store(true, SeqCst);
-        // Only the last ack ends the lease. While the lease lives, the broker accepts a repeated ack and commits again.
-        let outcome = if index + 1 == lease.receipts.len() {
+        // Only a lane's last ack ends its lease. While that lives, the broker accepts a repeated ack and commits again.
+        let outcome = if queue.kind == Kind::Message || index + 1 == lease.receipts.len() {
             cluster
                 .retry(None, Some(Instant::now() + RETRY_TIMEOUT), commit)
                 .await?
@@ -207,7 +288,7 @@ impl Response {
         if self.success {
             return Ok(Ok(()));
         }
-        // The index counts the ack and the pushes too.
+        // The index counts the ack and the sends too.
         let failed = self
             .failed_index
             .and_then(|index| index.checked_sub(request.operations.len()));

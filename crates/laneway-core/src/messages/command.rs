@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::JobOperation;
+use super::workflows::WorkflowCommand;
 use super::{
     Age, DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, Idempotency, Position, Queue, Receipt, ResourceId,
     Sent,
@@ -27,6 +28,9 @@ pub enum MessageCommand {
         replay_key: Option<u128>,
         operation: Operation,
     },
+    /// Needs feature level 4.
+    #[doc(hidden)]
+    Workflow(WorkflowCommand),
 }
 
 impl MessageCommand {
@@ -41,13 +45,19 @@ impl MessageCommand {
 
     /// The ranges of the entry's blob that the command stores.
     pub fn blocks_mut(&mut self) -> Vec<&mut Block> {
-        let Self::Queue { operation, .. } = self else {
-            return Vec::new();
+        let operation = match self {
+            Self::PutQueue(_) | Self::Trim => return Vec::new(),
+            Self::Workflow(command) => {
+                return command.jobs_mut().iter_mut().map(|job| &mut job.block).collect();
+            }
+            Self::Queue { operation, .. } => operation,
         };
         match operation {
-            Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+            Operation::Send(send)
+            | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
                 send.lanes.iter_mut().map(|lane| &mut lane.block).collect()
             }
+            Operation::Job(JobOperation::Report(_, values)) => values.iter_mut().flatten().collect(),
             Operation::DeadLetter { messages, .. } => {
                 messages.iter_mut().map(|moved| &mut moved.block).collect()
             }
@@ -88,6 +98,7 @@ impl MessageCommand {
                 | JobOperation::Cancel(_)
                 | JobOperation::Expire
                 | JobOperation::Supersede
+                | JobOperation::SettleExpired(_)
                 | JobOperation::Retention(_)
                 | JobOperation::ForgetSource(_),
             ) => Vec::new(),
@@ -150,7 +161,7 @@ pub struct Transfer {
 }
 
 /// Appends messages, all or none.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SendBatch {
     /// Version of the queue row that the messages were validated against.
     pub version: CatalogVersion,
@@ -159,7 +170,7 @@ pub struct SendBatch {
     pub lanes: Vec<SendLane>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SendLane {
     pub slot: Slot,
     /// Empty in a standard queue.
@@ -169,7 +180,7 @@ pub struct SendLane {
     pub block: Block,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SendItem {
     /// `None` uses the queue's delay.
     pub delay_seconds: Option<u32>,

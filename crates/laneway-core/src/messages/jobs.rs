@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     Delivery, DeliveryState, ExpiredPrefix, Import, LaneName, Operation, Position, Receive, SendBatch,
-    Transfer,
+    SendLane, Settle, Transfer,
 };
 use crate::command::Block;
 use crate::ids::{CatalogVersion, MessageId, QueueId, Slot};
@@ -26,6 +26,9 @@ pub const GROUP_MARK: char = '\0';
 /// The group of the lane in which a slot's messages wait until they are due. Retention spares that lane.
 pub const SCHEDULED_GROUP: &str = "\0later";
 
+/// Begins the group of a [`SendLane`] that holds dead letters. See [`dead_letter_group`].
+const DEAD_LETTER_PREFIX: &str = "\0from";
+
 /// The state of a scheduled message. No lease deadline ends it, because its due time is a wall time.
 pub(crate) const SCHEDULED: DeliveryState = DeliveryState::Delayed(LeaseTime(u64::MAX));
 
@@ -37,6 +40,29 @@ pub fn lane_group(priority: u8, key: &str) -> String {
     match priority {
         0 => key.to_owned(),
         _ => format!("{GROUP_MARK}{priority}{key}"),
+    }
+}
+
+/// The group of a [`SendLane`] whose messages are stored in `group` as dead letters of `source`. Needs feature
+/// level 4.
+pub fn dead_letter_group(source: QueueId, group: &str) -> String {
+    format!("{DEAD_LETTER_PREFIX}{source}:{group}")
+}
+
+impl SendLane {
+    /// The lane that takes the messages.
+    #[doc(hidden)]
+    pub fn name(&self) -> LaneName {
+        let dead_letters = || {
+            let (source, group) = self.group.strip_prefix(DEAD_LETTER_PREFIX)?.split_once(':')?;
+            Some((Some(QueueId(source.parse().ok()?)), group))
+        };
+        let (source, group) = dead_letters().unwrap_or((None, self.group.as_str()));
+        LaneName {
+            slot: self.slot,
+            source,
+            group: group.to_owned(),
+        }
     }
 }
 
@@ -92,19 +118,38 @@ pub enum JobOperation {
     ForgetSource(u128),
     /// Deletes delayed messages whose replacement is due, a bounded number at a time. Needs feature level 4.
     Supersede,
+    /// Like `Send`, with the seconds for which each item's job record is kept, if it is a job. Needs feature level 4.
+    SendKept(SendBatch, Vec<JobItem>, Vec<Option<u32>>),
+    /// Settles with at most one frame for each receipt: an ack's is the job's result, and any other's is its progress.
+    /// Needs feature level 4.
+    Report(Settle, Vec<Option<Block>>),
+    /// Settles messages that a reader found to be too old, so an ack fails their jobs. Needs feature level 4.
+    SettleExpired(Settle),
 }
 
 impl Operation {
     #[doc(hidden)]
     pub fn as_send(&self) -> Option<&SendBatch> {
-        let (Self::Send(send) | Self::Job(JobOperation::Send(send, _))) = self else {
+        let (Self::Send(send) | Self::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..))) =
+            self
+        else {
             return None;
         };
         Some(send)
     }
+
+    #[doc(hidden)]
+    pub fn as_settle(&self) -> Option<&Settle> {
+        let (Self::Settle(settle)
+        | Self::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle))) = self
+        else {
+            return None;
+        };
+        Some(settle)
+    }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Due {
     At(WallTime),
     AfterSeconds(u32),
@@ -120,7 +165,7 @@ impl Due {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobItem {
     /// The seed of the message's id. With `unique`, it is the hash of the unique key.
     pub seed: u128,
@@ -131,14 +176,14 @@ pub struct JobItem {
     pub once: Option<Once>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OnDuplicate {
     Ignore,
     Replace,
 }
 
 /// Stores a message only if `sequence` is above the last one of its source, however long ago that was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Once {
     pub source: u128,
     pub sequence: u64,

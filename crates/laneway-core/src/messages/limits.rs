@@ -10,35 +10,53 @@ use super::{Queue, QueuePatch};
 /// How late a delivery may reach its consumer without crowding the ones after it.
 const HEADROOM_US: u64 = 250_000;
 
-/// A token bucket of `count` tokens. Its whole state is a debt: the time until it is full again, in microseconds.
+/// A token bucket. Its whole state is a debt: the time until it is full again, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rate {
     pub count: u32,
     pub per_seconds: u32,
+    /// The size of the bucket, up to `count`, which is the default. With 0, no span of `per_seconds` has more
+    /// than `count` deliveries. The stored form cannot gain a field, so this is stored and sent beside it.
+    #[serde(skip)]
+    pub burst: Option<u32>,
 }
 
 impl Rate {
     pub const COUNT_MAX: u32 = 1_000_000;
     pub const PER_SECONDS_MAX: u32 = 86_400;
 
-    /// The debt of an empty bucket.
-    pub fn per_us(self) -> u64 {
-        u64::from(self.per_seconds) * 1_000_000
+    pub const fn new(count: u32, per_seconds: u32) -> Self {
+        Self {
+            count,
+            per_seconds,
+            burst: None,
+        }
     }
 
-    /// The time in which one token is refilled.
-    pub fn interval_us(self) -> u64 {
-        self.cost_us(1)
+    #[must_use]
+    pub fn with_burst(self, burst: Option<u32>) -> Self {
+        let burst = burst.map(|burst| burst.min(self.count));
+        Self { burst, ..self }
+    }
+
+    /// The debt of an empty bucket.
+    pub fn capacity_us(self) -> u64 {
+        self.cost_us(self.burst.unwrap_or(self.count).max(1)) + self.slack_us()
+    }
+
+    /// The highest debt that spending can leave.
+    pub fn debt_us_max(self) -> u64 {
+        self.spend(0, self.available(0)).max(self.capacity_us())
     }
 
     pub fn available(self, debt_us: u64) -> u32 {
-        let tokens = self.per_us().saturating_sub(debt_us) * u64::from(self.count) / self.per_us();
+        let tokens = self.capacity_us().saturating_sub(debt_us) * u64::from(self.count) / self.period_us();
         u32::try_from(tokens).expect("at most count")
     }
 
     /// The time until a token is available.
     pub fn wait_us(self, debt_us: u64) -> u64 {
-        (debt_us + self.interval_us()).saturating_sub(self.per_us())
+        (debt_us + self.cost_us(1)).saturating_sub(self.capacity_us())
     }
 
     /// The debt after taking `tokens`. A bucket that was nearly full starts to refill a little late.
@@ -46,12 +64,31 @@ impl Rate {
         if tokens == 0 {
             return debt_us;
         }
-        let headroom_us = HEADROOM_US.min((self.per_us() - self.interval_us()) / 2);
+        let headroom_us = HEADROOM_US.min((self.capacity_us() - self.cost_us(1)) / 2);
         debt_us.max(headroom_us) + self.cost_us(tokens)
     }
 
     fn cost_us(self, tokens: u32) -> u64 {
-        (u64::from(tokens) * self.per_us()).div_ceil(u64::from(self.count))
+        (u64::from(tokens) * self.period_us()).div_ceil(u64::from(self.count))
+    }
+
+    /// The time in which `count` tokens are refilled.
+    fn period_us(self) -> u64 {
+        self.per_us() + self.slack_us()
+    }
+
+    /// A bucket of one token would lose all the time by which a receive is late, and so stay far below a fast
+    /// rate. A rate without a burst may therefore save up this much, and refills that much more slowly.
+    fn slack_us(self) -> u64 {
+        if self.burst == Some(0) {
+            (self.per_us() / 12).min(2 * HEADROOM_US)
+        } else {
+            0
+        }
+    }
+
+    fn per_us(self) -> u64 {
+        u64::from(self.per_seconds) * 1_000_000
     }
 }
 
@@ -78,7 +115,7 @@ impl Queue {
     #[doc(hidden)]
     pub fn limit(&self) -> Limit {
         Limit {
-            rate: self.get(Setting::RATE),
+            rate: self.rate(Setting::RATE, Setting::BURST),
             in_flight_max: self.get(Setting::IN_FLIGHT_MAX),
         }
     }
@@ -86,9 +123,13 @@ impl Queue {
     #[doc(hidden)]
     pub fn key_limit(&self) -> Limit {
         Limit {
-            rate: self.get(Setting::KEY_RATE),
+            rate: self.rate(Setting::KEY_RATE, Setting::KEY_BURST),
             in_flight_max: self.get(Setting::KEY_IN_FLIGHT_MAX),
         }
+    }
+
+    fn rate(&self, rate: Setting<Rate>, burst: Setting<u32>) -> Option<Rate> {
+        Some(self.get(rate)?.with_burst(self.get(burst)))
     }
 
     /// Whether a receive depends on what other partitions hold, so that it needs a grant.
@@ -109,8 +150,10 @@ impl QueuePatch {
     #[doc(hidden)]
     pub fn set_limits(&mut self, queue: Limit, per_key: Option<Limit>) {
         self.set(Setting::RATE, queue.rate);
+        self.set(Setting::BURST, queue.rate.and_then(|rate| rate.burst));
         self.set(Setting::IN_FLIGHT_MAX, queue.in_flight_max);
         self.set(Setting::KEY_RATE, per_key.and_then(|limit| limit.rate));
+        self.set(Setting::KEY_BURST, per_key.and_then(|limit| limit.rate?.burst));
         self.set(
             Setting::KEY_IN_FLIGHT_MAX,
             per_key.and_then(|limit| limit.in_flight_max),
@@ -129,7 +172,7 @@ mod tests {
     #[test]
     fn bucket_keeps_its_rate_in_every_span_and_reaches_it() {
         for (count, per_seconds) in [(1, 1), (2, 1), (3, 1), (200, 1), (7, 60), (300_000, 1)] {
-            let rate = Rate { count, per_seconds };
+            let rate = Rate::new(count, per_seconds);
             let (mut debt, mut now, mut taken) = (0, 0, Vec::new());
             while now < 20 * rate.per_us() {
                 let tokens = rate.available(debt);
@@ -149,5 +192,72 @@ mod tests {
             }
             assert!(taken.iter().map(|(_, tokens)| tokens).sum::<u64>() >= 19 * u64::from(count));
         }
+    }
+
+    /// The time of each token that a consumer takes who comes up to 30 ms late, and sometimes pauses.
+    fn deliveries(rate: Rate, pauses: bool) -> Vec<u64> {
+        let (mut debt, mut now, mut times) = (0, 0, Vec::new());
+        for round in 0_u64.. {
+            if now >= 20 * rate.per_us() {
+                break;
+            }
+            let available = rate.available(debt);
+            assert!(available > 0, "{rate:?} has no token after its wait");
+            let tokens = if pauses && round % 3 == 0 { 1 } else { available };
+            times.extend((0..tokens).map(|_| now));
+            debt = rate.spend(debt, tokens);
+            assert!(debt <= rate.debt_us_max(), "{rate:?}");
+            let lull = if pauses && round % 50 == 49 {
+                rate.per_us()
+            } else {
+                0
+            };
+            let pause = rate.wait_us(debt) + round % 7 * 5_000 + lull;
+            (now, debt) = (now + pause, debt.saturating_sub(pause));
+        }
+        times
+    }
+
+    #[test]
+    fn without_a_burst_no_period_has_more_than_the_count() {
+        for (count, per_seconds) in [(1, 1), (10, 20), (30, 86_400), (25, 1), (200, 1), (5_000, 1)] {
+            let rate = Rate::new(count, per_seconds).with_burst(Some(0));
+            let count = count as usize;
+            for times in [deliveries(rate, false), deliveries(rate, true)] {
+                let shortest = times.windows(count + 1).map(|span| span[count] - span[0]).min();
+                assert!(shortest > Some(rate.per_us()), "{rate:?}: {shortest:?}");
+            }
+            assert!(deliveries(rate, false).len() >= 18 * count, "{rate:?}");
+        }
+    }
+
+    #[test]
+    fn burst_is_the_most_that_comes_on_top_of_the_rate() {
+        for (count, per_seconds, burst) in [(10, 20, 1), (10, 20, 3), (7, 60, 7), (300, 1, 20)] {
+            let rate = Rate::new(count, per_seconds).with_burst(Some(burst));
+            assert_eq!(rate.available(0), burst);
+            let times = deliveries(rate, true);
+            for (first, start) in times.iter().enumerate() {
+                for (sum, end) in (1..).zip(&times[first..]) {
+                    assert!(sum <= u64::from(burst) + (end - start) * u64::from(count) / rate.per_us());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn bursts_have_their_own_entries_and_need_level_4() {
+        let limit = |burst| Limit {
+            rate: Some(Rate::new(5, 60).with_burst(Some(burst))),
+            in_flight_max: None,
+        };
+        let mut patch = QueuePatch::default();
+        patch.set_limits(limit(0), Some(limit(3)));
+        let keys = ["laneway.rate", "laneway.burst", "laneway.keyBurst"];
+        assert_eq!(
+            keys.map(|key| patch.metadata[key].as_deref()),
+            ["5/60", "0", "3"].map(Some)
+        );
+        assert!(patch.required_levels().contains(&(4, "burst")));
     }
 }

@@ -43,6 +43,8 @@ settings! {
         IN_FLIGHT_MAX: u32 = "laneway.maxInFlight", (3, "limits");
         KEY_RATE: Rate = "laneway.keyRate", (3, "limits");
         KEY_IN_FLIGHT_MAX: u32 = "laneway.keyMaxInFlight", (3, "limits");
+        BURST: u32 = "laneway.burst", (4, "burst");
+        KEY_BURST: u32 = "laneway.keyBurst", (4, "burst");
         ON_EXHAUSTED: Park = "laneway.onExhausted", (3, "parking");
     }
     flags {
@@ -81,7 +83,7 @@ impl SettingValue for Rate {
         let (count, per_seconds) = text.split_once('/')?;
         let (count, per_seconds) = (count.parse().ok()?, per_seconds.parse().ok()?);
         ((1..=Self::COUNT_MAX).contains(&count) && (1..=Self::PER_SECONDS_MAX).contains(&per_seconds))
-            .then_some(Self { count, per_seconds })
+            .then_some(Self::new(count, per_seconds))
     }
 
     fn text(self) -> String {

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::{JOBS_MAX, Unchanged};
+use super::workflows::{RECORDS_MAX, WorkflowReply};
 use super::{BATCH_MESSAGES_MAX, Imported, Position, TRACKED_MESSAGES_MAX};
 use crate::ids::{LaneId, Offset, ParseIdError};
 use crate::parking::Intervened;
@@ -30,6 +31,8 @@ pub enum MessageReply {
     /// For each message that was to be moved or cancelled, its due time.
     #[doc(hidden)]
     Changed(Vec<Result<WallTime, Unchanged>>),
+    #[doc(hidden)]
+    Workflow(WorkflowReply),
 }
 
 /// Why a command changed nothing.
@@ -39,7 +42,7 @@ pub enum Rejection {
     QueueGone,
     #[error("the queue changed during the request; retry")]
     Outdated,
-    #[error("a send with the same key is being committed; retry")]
+    #[error("a send with the same key, or a transaction with this message, is being committed; retry")]
     KeyPending,
     #[error("the partition has reached lanes_max message groups")]
     LanesFull,
@@ -56,6 +59,9 @@ pub enum Rejection {
     #[doc(hidden)]
     #[error("the queue has {JOBS_MAX} scheduled, unique, expiring or retried messages in one partition")]
     JobsFull,
+    #[doc(hidden)]
+    #[error("the partition has {RECORDS_MAX} records of jobs and workflows; keep them for a shorter time")]
+    RecordsFull,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::{Job, JobQueue, KeyRate, SlotKey};
+use super::workflows::{JobId, JobRecord, Workflow, WorkflowId};
 use super::{Imported, MessageReply, Queue, RedriveCounts, ResourceId};
 use crate::ids::{LaneId, Offset, PartitionId, QueueId, Slot};
 use crate::parking::Parking;
@@ -57,10 +58,11 @@ impl Position {
 }
 
 /// When a message's retention began. Sorts messages in sent order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Age {
     pub since: WallTime,
-    /// The offset it had then, which orders the messages of one batch.
+    /// The offset it had then, which orders the messages of one batch. From feature level 4 it may also hold a
+    /// tag of the message's id.
     pub rank: Offset,
 }
 
@@ -85,6 +87,10 @@ pub enum MessageKey {
     /// The last sequence number of a source of messages, such as a schedule.
     #[doc(hidden)]
     Source(SlotKey),
+    #[doc(hidden)]
+    JobRecord(JobId),
+    #[doc(hidden)]
+    Workflow(WorkflowId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -107,6 +113,10 @@ pub enum MessageRow {
     KeyRate(KeyRate),
     #[doc(hidden)]
     Source(u64),
+    #[doc(hidden)]
+    JobRecord(Box<JobRecord>),
+    #[doc(hidden)]
+    Workflow(Box<Workflow>),
 }
 
 /// A queue in one partition.
@@ -235,6 +245,10 @@ pub enum MessageState {
 }
 
 impl DeliveryState {
+    /// A prepared transaction will acknowledge the message. It still counts as in flight, and no deadline ends that.
+    #[doc(hidden)]
+    pub const PREPARED: Self = Self::InFlight(LeaseTime(u64::MAX));
+
     /// `None` for a settled message.
     pub fn public(self) -> Option<MessageState> {
         match self {

@@ -286,6 +286,9 @@ impl PartitionMachine {
         if let Some(signal) = verdict.charged.filter(|_| context.is_some()) {
             self.record_nack(ack.lane, group, signal.offset, error_of(ack, context, signal));
         }
+        if let Some(signal) = verdict.charged.or(verdict.parks).or(verdict.files) {
+            self.record_failure(ack.lane, group, signal.offset, error_of(ack, context, signal));
+        }
         if let Some(signal) = verdict.files {
             changes.push(self.file(filing(ack, context, signal, retries_used)));
         }

@@ -343,10 +343,11 @@ impl PartitionMachine {
         }
         let (mut changes, mut effects) = (Vec::new(), Vec::new());
         let gone = self.let_go(finish.id, &prepared.held, finish.commit, &mut effects);
+        let parts = self.finish_messages(finish, &mut effects);
         let end = if finish.commit {
             let payload_at = finish.block.at;
             let bundle = &prepared.bundle;
-            let bundled = self.carry_out_bundle(
+            let mut bundled = self.carry_out_bundle(
                 bundle,
                 contexts.as_deref(),
                 payload_at,
@@ -354,6 +355,9 @@ impl PartitionMachine {
                 &mut changes,
                 &mut effects,
             );
+            bundled
+                .pushes
+                .extend(self.commit_messages(parts, &mut changes, &mut effects));
             self.note_decision(finish);
             BundleEnd::Committed(Some(bundled))
         } else {

@@ -163,6 +163,7 @@ impl PartitionMachine {
         let lanes: Vec<LaneId> = index.lanes.iter().copied().collect();
         for &lane in &lanes {
             self.clear_failures(lane, gone);
+            self.forget_histories(lane, gone, Offset(u64::MAX));
             self.set_parking(lane, gone, None);
             for number in gone.0..=last {
                 self.unindex_group(queue, lane, GroupNumber(number));

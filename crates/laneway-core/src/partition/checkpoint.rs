@@ -136,7 +136,7 @@ impl PartitionMachine {
         self.index_kept()?;
         self.check_parking()?;
         self.tables.messages.finish_load()?;
-        self.tables.state.finish_load()?;
+        self.tables.state.finish_load(self.tables.messages.values())?;
         for row in self.tables.bundles.values() {
             self.index.add_bundle(row);
         }

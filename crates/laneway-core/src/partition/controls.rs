@@ -1,6 +1,7 @@
 //! The rows and commands of [`crate::controls`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::PartitionMachine;
 use super::dead_letter::Filing;
@@ -9,11 +10,13 @@ use crate::command::Trim;
 use crate::controls::{
     ControlCommand, ControlKey, ControlRow, Controls, ControlsRow, DeadLetterExpired, REASON_EXPIRED,
 };
+use crate::history::{History, HistoryKey};
 use crate::ids::{CatalogVersion, LaneId, Offset, QueueId};
 use crate::parking::Parking;
 use crate::reply::{Outcome, Reply};
 use crate::rows::RowKey;
 use crate::settings::QueueRow;
+use crate::time::WallTime;
 
 #[derive(Debug, Default)]
 pub(super) struct ControlTable {
@@ -22,6 +25,14 @@ pub(super) struct ControlTable {
     pub(super) exhausted: BTreeSet<LaneId>,
     /// Derived: the weight of all corrected payloads.
     pub(super) correction_bytes: u64,
+    /// Derived: the histories of each queue that has any.
+    histories: BTreeMap<QueueId, QueueHistories>,
+}
+
+#[derive(Debug, Default)]
+struct QueueHistories {
+    bytes: usize,
+    by_age: BTreeSet<(WallTime, HistoryKey)>,
 }
 
 impl ControlTable {
@@ -34,7 +45,14 @@ impl ControlTable {
         match (key, &row) {
             (ControlKey::Queue(_), ControlRow::Queue(_))
             | (ControlKey::Parks(_), ControlRow::Parks)
-            | (ControlKey::Parking(_), ControlRow::Parking(_)) => {}
+            | (ControlKey::Parking(_), ControlRow::Parking(_))
+            | (ControlKey::KeepsHistories, ControlRow::KeepsHistories) => {}
+            (ControlKey::History(own), ControlRow::History(history)) => {
+                self.remove(key);
+                let index = self.histories.entry(history.queue).or_default();
+                index.bytes += history.bytes();
+                index.by_age.insert((history.changed, own));
+            }
             (ControlKey::Failures(lane), ControlRow::Failures(groups)) => {
                 if groups
                     .values()
@@ -60,7 +78,43 @@ impl ControlTable {
         }
         let removed = self.rows.remove(&key)?;
         self.correction_bytes -= correction_weight(&removed);
+        if let (ControlKey::History(own), ControlRow::History(history)) = (key, &removed) {
+            let index = self.histories.get_mut(&history.queue).expect("it was indexed");
+            index.bytes -= history.bytes();
+            index.by_age.remove(&(history.changed, own));
+            if index.by_age.is_empty() {
+                self.histories.remove(&history.queue);
+            }
+        }
         Some(removed)
+    }
+
+    pub(super) fn has_histories(&self) -> bool {
+        !self.histories.is_empty()
+    }
+
+    pub(super) fn history(&self, key: HistoryKey) -> Option<&History> {
+        let ControlRow::History(history) = self.get(ControlKey::History(key))? else {
+            return None;
+        };
+        Some(history)
+    }
+
+    pub(super) fn first_history(&self, keys: &Range<HistoryKey>) -> Option<HistoryKey> {
+        let keys = ControlKey::History(keys.start)..ControlKey::History(keys.end);
+        let (ControlKey::History(key), _) = self.rows.range(keys).next()? else {
+            return None;
+        };
+        Some(*key)
+    }
+
+    /// The queue's history that changed longest ago, if together they exceed `bytes_max`.
+    pub(super) fn oldest_history_beyond(&self, queue: QueueId, bytes_max: usize) -> Option<HistoryKey> {
+        let index = self
+            .histories
+            .get(&queue)
+            .filter(|index| index.bytes > bytes_max)?;
+        index.by_age.first().map(|(_, key)| *key)
     }
 
     /// The parking rows from a lane on, by lane and group name.
@@ -95,12 +149,10 @@ fn correction_weight(row: &ControlRow) -> u64 {
 
 impl PartitionMachine {
     pub fn controls(&self, queue: QueueId) -> Controls {
-        match self.tables.controls.get(ControlKey::Queue(queue)) {
-            Some(ControlRow::Queue(controls)) => *controls,
-            Some(ControlRow::Failures(_) | ControlRow::Parks | ControlRow::Parking(_)) | None => {
-                Controls::default()
-            }
-        }
+        let Some(ControlRow::Queue(controls)) = self.tables.controls.get(ControlKey::Queue(queue)) else {
+            return Controls::default();
+        };
+        *controls
     }
 
     pub(super) fn apply_control(&mut self, command: ControlCommand) -> Outcome {
@@ -110,6 +162,7 @@ impl PartitionMachine {
             ControlCommand::DeadLetterExpired(expired) => self.dead_letter_expired(expired),
             ControlCommand::PutParking(queue, row) => self.put_parking(&queue, row),
             ControlCommand::Intervene(intervention) => self.intervene(intervention),
+            ControlCommand::History(command) => self.apply_history(command),
         }
     }
 

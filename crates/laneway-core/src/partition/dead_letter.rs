@@ -3,6 +3,7 @@
 use super::PartitionMachine;
 use crate::command::redirect::FinishRedirect;
 use crate::command::{Ack, DeleteDeadLetter, NackContext, REASON_UNACKED, ReplayDeadLetter};
+use crate::history::HistoryKey;
 use crate::ids::{DeadLetterId, LaneId, Offset};
 use crate::reply::{DeadLetter, Outcome, Refusal, Replayed, Reply, StoreChange};
 use crate::rows::RowKey;
@@ -49,6 +50,10 @@ impl PartitionMachine {
         let id = DeadLetterId::new(meta.partition, meta.dead_letter_next);
         meta.dead_letter_next += 1;
         meta.dead_lettered += 1;
+        let mut histories = self.histories();
+        if let Some(history) = histories.take(HistoryKey::in_lane(lane, &filing.group, offset)) {
+            histories.put(HistoryKey::DeadLetter(lane, id), history);
+        }
         let queue = self.tables.lanes[&lane].queue;
         let row = DeadLetter {
             id,
@@ -144,6 +149,7 @@ impl PartitionMachine {
     pub(super) fn remove_dead_letter(&mut self, row: &DeadLetter) -> Option<StoreChange> {
         let (lane, offset) = (row.lane, row.offset);
         self.remove_row(RowKey::DeadLetter(row.id));
+        self.histories().take(HistoryKey::DeadLetter(lane, row.id));
         self.index.pins.remove(&(lane, offset, row.id));
         let queues = &mut self.index.queues;
         let queue = queues

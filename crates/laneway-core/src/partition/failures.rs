@@ -167,10 +167,10 @@ impl PartitionMachine {
     }
 
     fn lane_failures(&self, lane: LaneId) -> Option<&BTreeMap<String, Failures>> {
-        match self.tables.controls.get(ControlKey::Failures(lane))? {
-            ControlRow::Failures(groups) => Some(groups),
-            ControlRow::Queue(_) | ControlRow::Parks | ControlRow::Parking(_) => None,
-        }
+        let ControlRow::Failures(groups) = self.tables.controls.get(ControlKey::Failures(lane))? else {
+            return None;
+        };
+        Some(groups)
     }
 
     pub(super) fn failures_of(&self, lane: LaneId, group: GroupNumber) -> Option<&Failures> {
@@ -188,10 +188,10 @@ impl PartitionMachine {
         );
         self.uncount_lane(lane);
         self.touch(RowKey::Controls(key));
-        let mut groups = match self.tables.controls.remove(key) {
-            Some(ControlRow::Failures(groups)) => groups,
-            Some(ControlRow::Queue(_) | ControlRow::Parks | ControlRow::Parking(_)) | None => BTreeMap::new(),
-        };
+        let mut groups = BTreeMap::new();
+        if let Some(ControlRow::Failures(old)) = self.tables.controls.remove(key) {
+            groups = old;
+        }
         edit(groups.entry(name).or_default());
         groups.retain(|_, failures| *failures != Failures::default());
         if groups.is_empty() {

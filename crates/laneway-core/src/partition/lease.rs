@@ -27,6 +27,7 @@ impl PartitionMachine {
                 "lane {lane}: {lease:?} is still live at {now:?}"
             );
             self.record_expiry(lane, group);
+            self.record_lapse(lane, group);
             self.meta_mut().leases_expired += 1;
             self.end_lease(lane, group);
         }

@@ -3,10 +3,12 @@
 use super::PartitionMachine;
 use super::tables::Tables;
 use crate::command::{Bundle, Command, Push};
+use crate::controls::ControlCommand;
+use crate::history::HistoryCommand;
 use crate::ids::QueueId;
 use crate::memory::{Gauge, Growth, ROW_BYTES, content_bytes, count, row_bytes};
 use crate::rows::{LaneRow, RowKey};
-use crate::state::{Action, Key, Kind, StateCommand, StatePart, StateRow};
+use crate::state::{Action, Key, Kind, MessagePart, StateCommand, StatePart, StateRow, Transaction};
 
 /// A lane with its indexes and its entry in the payload store, without its name and groups.
 const LANE_BYTES: u64 = 512;
@@ -151,16 +153,23 @@ impl PartitionMachine {
     pub fn growth(&self, command: &Command) -> Growth {
         let of_push = |push: &Push| self.push_growth(push.queue, &push.lane, push.items.len());
         let of_bundle = |bundle: &Bundle| bundle.pushes.iter().map(of_push).fold(Growth::None, Growth::and);
+        let of_transaction =
+            |it: &Transaction| of_bundle(it.lanes.bundle()).and(self.state_growth(&it.state));
         match command {
             Command::Push(push) => of_push(push),
             Command::Bundle(bundle) => of_bundle(bundle),
             Command::BundleV2(bundle) => of_bundle(&bundle.command),
             Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
             Command::PrepareBundleV2(prepare) => of_bundle(&prepare.command.bundle),
-            Command::State(StateCommand::Transact(transaction)) => {
-                of_bundle(transaction.lanes.bundle()).and(self.state_growth(&transaction.state))
+            Command::State(StateCommand::Transact(transaction)) => of_transaction(transaction),
+            Command::State(StateCommand::TransactMessages(transaction, parts)) => {
+                let growths = parts.iter().map(MessagePart::growth);
+                growths.fold(of_transaction(transaction), Growth::and)
             }
             Command::Messages(command) => command.growth(),
+            Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
+                Growth::New(RECORD_BYTES + count(details.bytes()))
+            }
             // Consumers.
             Command::Claim(_)
             | Command::Ack(_)

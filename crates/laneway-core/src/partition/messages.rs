@@ -14,6 +14,7 @@ mod index;
 mod intervene;
 mod jobs;
 mod memory;
+mod moved;
 mod parking;
 mod query;
 mod queues;
@@ -25,18 +26,24 @@ mod split;
 mod stuck;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod transfer;
 mod trim;
 mod usage;
+mod workflows;
 
 pub use index::MessageCounts;
 pub use query::MessageView;
 
 use std::collections::BTreeMap;
 
+use super::controls::ControlTable;
+use super::history::Histories;
+use super::state::{StateTable, Values};
 use super::{Limits, PartitionMachine};
 use crate::ids::{LaneId, QueueId};
 use crate::messages::jobs::{Job, JobQueue, KeyRate, SlotKey};
+use crate::messages::workflows::{JobEnd, JobId, JobRecord, Workflow, WorkflowId};
 use crate::messages::{
     Delivery, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageKey, MessageLane, MessageReply, Operation,
     Position, QueueState, Rejection,
@@ -49,6 +56,9 @@ use crate::tracker::Tracker;
 use expiring::Expiring;
 use index::Index;
 use redrive::HoldKind;
+
+/// Jobs that any command starts, skips, cancels or forgets beside its own work.
+const ROUND_JOBS_MAX: usize = 1_024;
 
 /// The state of a partition's message queues.
 #[derive(Debug, Default)]
@@ -64,6 +74,8 @@ pub struct MessageTables {
     job_queues: BTreeMap<QueueId, JobQueue>,
     key_rates: BTreeMap<SlotKey, KeyRate>,
     sources: BTreeMap<SlotKey, u64>,
+    records: BTreeMap<JobId, Box<JobRecord>>,
+    workflows: BTreeMap<WorkflowId, Workflow>,
     /// Derived: the weight of all corrected payloads.
     correction_bytes: u64,
     index: Index,
@@ -72,6 +84,10 @@ pub struct MessageTables {
 /// Write access to the tables for one command.
 struct Engine<'a> {
     tables: &'a mut MessageTables,
+    /// Holds the histories of failures.
+    controls: &'a mut ControlTable,
+    /// Holds the results and progress of jobs.
+    state: &'a mut StateTable,
     tracker: &'a mut Tracker<RowKey, Row>,
     limits: &'a Limits,
     now: Stamps,
@@ -81,6 +97,8 @@ struct Engine<'a> {
     may_park: Vec<LaneId>,
     /// Unique keys that [`Self::release_successors`] has yet to look at.
     freed_keys: Vec<(QueueId, u128)>,
+    /// How a job ends if its message is deleted now.
+    job_end: JobEnd,
 }
 
 impl PartitionMachine {
@@ -95,8 +113,12 @@ impl PartitionMachine {
         {
             return Outcome::reply(Reply::Messages(MessageReply::Done));
         }
+        if self.waits_for_transaction(&command) {
+            return Outcome::reply(Reply::Messages(MessageReply::Rejected(Rejection::KeyPending)));
+        }
         let mut engine = self.message_engine();
         let mut reply = engine.apply(command).unwrap_or_else(MessageReply::Rejected);
+        engine.run_round(ROUND_JOBS_MAX);
         engine.release_successors();
         engine.update_parking();
         let Engine { changes, effects, .. } = engine;
@@ -132,12 +154,15 @@ impl PartitionMachine {
         Engine {
             now: self.tables.meta.stamps,
             tables: &mut self.tables.messages,
+            controls: &mut self.tables.controls,
+            state: &mut self.tables.state,
             tracker: &mut self.tracker,
             limits: &self.limits,
             changes: Vec::new(),
             effects: Vec::new(),
             may_park: Vec::new(),
             freed_keys: Vec::new(),
+            job_end: JobEnd::Cancelled,
         }
     }
 }
@@ -147,6 +172,7 @@ impl Engine<'_> {
         match command {
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
             MessageCommand::Trim => self.trim(),
+            MessageCommand::Workflow(command) => return Ok(self.run_workflow(command)),
             MessageCommand::Queue {
                 queue,
                 replay_key,
@@ -163,6 +189,7 @@ impl Engine<'_> {
     }
 
     fn run(&mut self, queue: QueueId, operation: Operation) -> Result<MessageReply, Rejection> {
+        self.job_end = JobEnd::of(&operation);
         match operation {
             Operation::Send(send) => return self.send(queue, send).map(MessageReply::Sent),
             Operation::Receive(receive) => {
@@ -216,6 +243,21 @@ impl Engine<'_> {
                 .insert(key, self.replay_deadline(), reply.clone());
         }
         Ok(reply)
+    }
+
+    fn histories(&mut self) -> Histories<'_> {
+        Histories {
+            table: self.controls,
+            tracker: self.tracker,
+            now: self.now.wall,
+        }
+    }
+
+    fn values(&mut self) -> Values<'_> {
+        Values {
+            table: self.state,
+            tracker: self.tracker,
+        }
     }
 
     fn replay_deadline(&self) -> LeaseTime {

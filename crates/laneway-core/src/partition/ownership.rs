@@ -6,7 +6,7 @@ use crate::controls::ControlCommand;
 use crate::ids::{PartitionId, Slot};
 use crate::messages::jobs::JobOperation;
 use crate::messages::{MessageCommand, Operation};
-use crate::state::{CursorMove, StateCommand, StatePart};
+use crate::state::{CursorMove, MessagePart, StateCommand, Transaction};
 
 impl PartitionMachine {
     pub(super) fn owns_slots_of(&self, command: &Command) -> bool {
@@ -17,6 +17,10 @@ impl PartitionMachine {
         let owns_push = |push: &Push| owns(Slot::of(push.queue, &push.lane));
         let owns_bundle = |bundle: &Bundle| {
             bundle.pushes.iter().all(owns_push) && bundle.acks.iter().all(|ack| owns(ack.lane.slot()))
+        };
+        let owns_transaction = |Transaction { lanes, state, .. }: &Transaction| {
+            let keys = state.operations.iter().map(|operation| operation.key.slot());
+            owns_bundle(lanes.bundle()) && keys.chain(state.moves.iter().map(CursorMove::slot)).all(owns)
         };
         match command {
             Command::Push(push) => owns_push(push),
@@ -30,14 +34,11 @@ impl PartitionMachine {
             Command::PrepareBundle(prepare)
             | Command::PrepareBundleV2(WithNacks { command: prepare, .. }) => owns_bundle(&prepare.bundle),
             Command::Messages(MessageCommand::Queue { operation, .. }) => owns_operation(operation, owns),
+            Command::Messages(MessageCommand::Workflow(command)) => owns(command.slot()),
             Command::Controls(ControlCommand::Intervene(intervention)) => owns(intervention.lane.slot()),
-            Command::State(StateCommand::Transact(transaction)) => {
-                let StatePart {
-                    operations, moves, ..
-                } = &transaction.state;
-                let keys = operations.iter().map(|operation| operation.key.slot());
-                owns_bundle(transaction.lanes.bundle())
-                    && keys.chain(moves.iter().map(CursorMove::slot)).all(owns)
+            Command::State(StateCommand::Transact(transaction)) => owns_transaction(transaction),
+            Command::State(StateCommand::TransactMessages(transaction, parts)) => {
+                owns_transaction(transaction) && parts.iter().flat_map(MessagePart::slots).all(owns)
             }
             // These act only on the rows that are here.
             Command::Messages(MessageCommand::PutQueue(_) | MessageCommand::Trim)
@@ -78,7 +79,8 @@ impl PartitionMachine {
 
 fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
     match operation {
-        Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+        Operation::Send(send)
+        | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
             send.lanes.iter().all(|lane| owns(lane.slot))
         }
         Operation::Import(import)
@@ -86,7 +88,8 @@ fn owns_operation(operation: &Operation, owns: impl Fn(Slot) -> bool) -> bool {
         | Operation::Job(JobOperation::Import(import, ..)) => {
             import.messages.iter().all(|copy| owns(copy.slot))
         }
-        Operation::Settle(settle) => settle
+        Operation::Settle(settle)
+        | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => settle
             .receipts
             .iter()
             .all(|(receipt, _)| owns(receipt.position.lane.slot())),

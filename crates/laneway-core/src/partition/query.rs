@@ -308,7 +308,7 @@ impl PartitionMachine {
             .iter()
             .map(|pin| (pin.0, pin.1))
             .chain(self.messages().pins())
-            .chain(self.tables.state.pins())
+            .chain(self.tables.state.pins(self.messages().values()))
     }
 
     /// Every lane with its head, ascending, those that await a sweep included: what stores must still know of.

@@ -124,18 +124,21 @@ impl PartitionMachine {
             | RowKey::Messages(MessageKey::Lane(lane) | MessageKey::Parking(lane)) => Some(lane.slot()),
             RowKey::Messages(MessageKey::Page(at) | MessageKey::Job(at)) => Some(at.lane.slot()),
             RowKey::Messages(MessageKey::KeyRate(key) | MessageKey::Source(key)) => Some(key.slot),
+            RowKey::Messages(MessageKey::JobRecord(id)) => Some(id.slot()),
+            RowKey::Messages(MessageKey::Workflow(id)) => Some(id.slot()),
+            RowKey::Controls(ControlKey::History(key)) => Some(key.lane().slot()),
             RowKey::DeadLetter(id) => Some(self.tables.dead_letters[&id].lane.slot()),
             RowKey::Settled(number) => Some(self.tables.settled[&number].lane.slot()),
             RowKey::Meta
             | RowKey::Split
             | RowKey::Queue(_)
-            | RowKey::Controls(ControlKey::Queue(_) | ControlKey::Parks(_))
+            | RowKey::Controls(ControlKey::Queue(_) | ControlKey::Parks(_) | ControlKey::KeepsHistories)
             | RowKey::Group(..)
             | RowKey::Tombstone(_)
             | RowKey::Request(_)
             | RowKey::Bundle(_)
             | RowKey::NackContexts(_)
-            | RowKey::State(StateKey::Prepared(_))
+            | RowKey::State(StateKey::Prepared(_) | StateKey::PreparedMessages(_))
             | RowKey::Messages(
                 MessageKey::LaneCounter
                 | MessageKey::Queue(_)

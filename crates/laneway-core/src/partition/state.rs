@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 pub use query::{ScopeSize, StateCounts};
 pub(super) use table::StateTable;
+pub(super) use values::Values;
 
 use self::evaluate::Evaluation;
 use super::PartitionMachine;
@@ -25,8 +26,8 @@ use crate::ids::{BundleId, LaneId};
 use crate::reply::{Effect, Outcome, Refusal, Reply};
 use crate::rows::RowKey;
 use crate::state::{
-    Changes, Clock, Key, Kind, LaneWork, PreparedChanges, Record, StateCommand, StateKey, StatePart,
-    StateReply, StateRow, StreamScope, Transaction, Value,
+    Changes, Clock, Key, Kind, LaneWork, MessagePart, PreparedChanges, Record, StateCommand, StateKey,
+    StatePart, StateReply, StateRow, StreamScope, Transaction, Value,
 };
 
 /// Records that one command drops.
@@ -35,7 +36,8 @@ const DROP_MAX: usize = 2_000;
 impl PartitionMachine {
     pub(super) fn apply_state(&mut self, command: StateCommand) -> Outcome {
         match command {
-            StateCommand::Transact(transaction) => self.transact(*transaction),
+            StateCommand::Transact(transaction) => self.transact(*transaction, Vec::new()),
+            StateCommand::TransactMessages(transaction, parts) => self.transact(*transaction, parts),
             StateCommand::Claim(claim) => self.claim_idle(&claim),
             StateCommand::DropStreamState { query, generation } => {
                 let stale = self.stale_stream_state(query, generation).take(DROP_MAX);
@@ -45,13 +47,17 @@ impl PartitionMachine {
         }
     }
 
-    fn transact(&mut self, Transaction { lanes, state, frames }: Transaction) -> Outcome {
+    fn transact(
+        &mut self,
+        Transaction { lanes, state, frames }: Transaction,
+        mut parts: Vec<MessagePart>,
+    ) -> Outcome {
         if let Some(reply) = state.request.as_ref().and_then(|key| self.kept_answer(key)) {
             return Outcome::reply(reply.clone());
         }
         let mut outcome = Outcome::reply(Reply::Ticked);
         self.take_riders(lanes.bundle(), &mut outcome.effects);
-        let evaluation = match self.check_transaction(&lanes, &state) {
+        let evaluation = match self.check_transaction(&lanes, &parts, &state) {
             Ok(evaluation) => evaluation,
             Err(reply) => {
                 return Outcome {
@@ -62,14 +68,23 @@ impl PartitionMachine {
         };
         let is_accepted = evaluation.is_accepted(&state);
         let (changes, reads, results, settled) = evaluation.finish();
-        let changes_anything =
-            is_accepted && (changes != Changes::default() || *lanes.bundle() != Bundle::default());
+        let uses_queues = *lanes.bundle() != Bundle::default() || !parts.is_empty();
+        let changes_anything = is_accepted && (changes != Changes::default() || uses_queues);
+        parts.iter_mut().for_each(|part| part.shift(frames.at));
         let mut bundled = None;
         match lanes {
             _ if !is_accepted => {}
             LaneWork::Whole(WithNacks { command, contexts }) => {
                 let (stores, effects, gone) = (&mut outcome.changes, &mut outcome.effects, BTreeSet::new());
-                bundled = Some(self.carry_out_bundle(&command, Some(&contexts), 0, &gone, stores, effects));
+                let done = bundled.insert(self.carry_out_bundle(
+                    &command,
+                    Some(&contexts),
+                    0,
+                    &gone,
+                    stores,
+                    effects,
+                ));
+                done.pushes.extend(self.commit_messages(parts, stores, effects));
                 self.reserve_versions(&changes);
                 self.commit(&changes, frames.at, &gone, effects);
             }
@@ -81,6 +96,7 @@ impl PartitionMachine {
                     reads,
                     frames_at,
                 };
+                self.prepare_messages(prepare.command.id, parts);
                 self.prepare_state(prepare, prepared, &mut outcome.effects);
             }
         }
@@ -98,7 +114,12 @@ impl PartitionMachine {
     }
 
     /// The error is the reply. Acks and pushes are checked first, because clients must hear of their failures first.
-    fn check_transaction(&self, lanes: &LaneWork, state: &StatePart) -> Result<Evaluation, Box<Reply>> {
+    fn check_transaction(
+        &mut self,
+        lanes: &LaneWork,
+        parts: &[MessagePart],
+        state: &StatePart,
+    ) -> Result<Evaluation, Box<Reply>> {
         let duplicates = if state.drops_duplicates {
             Duplicates::Drop
         } else {
@@ -109,7 +130,9 @@ impl PartitionMachine {
             LaneWork::Prepare(prepare) => self.check_prepare(&prepare.command, duplicates),
         };
         checked.map_err(Reply::Refused)?;
-        let evaluated = self.evaluate(state, self.stamps());
+        let evaluated = self
+            .check_messages(parts)
+            .and_then(|()| self.evaluate(state, self.stamps()));
         Ok(evaluated.map_err(|rejection| Reply::State(StateReply::Rejected(rejection)))?)
     }
 
@@ -145,7 +168,8 @@ impl PartitionMachine {
 
     fn reserve_versions(&mut self, changes: &Changes) {
         for record in changes.writes.iter().filter_map(|(_, record)| record.as_ref()) {
-            let state = self.slot_state_mut(record.id.slot);
+            let mut values = self.values();
+            let state = values.slot_state_mut(record.id.slot);
             let last = match record.id.clock {
                 Clock::Lease => &mut state.token_last,
                 Clock::Wall | Clock::Due => &mut state.version_last,
@@ -169,7 +193,7 @@ impl PartitionMachine {
                 && let Value::Pending(mut block) = record.value
             {
                 block.at += frames_at;
-                Arc::make_mut(record).value = Value::Stored(self.store_value(record.id.slot, block));
+                Arc::make_mut(record).value = Value::Stored(self.values().store(record.id.slot, block));
             }
             self.replace_record(key, record);
         }
@@ -189,7 +213,7 @@ impl PartitionMachine {
             self.remove_row(RowKey::State(StateKey::Record(old.id)));
             let kept = new.as_ref().and_then(|new| new.value.offset());
             if let Some(offset) = old.value.offset().filter(|offset| Some(*offset) != kept) {
-                self.release_value(old.id.slot, offset);
+                self.values().release(old.id.slot, offset);
             }
         }
         if let Some(new) = new {
@@ -197,7 +221,7 @@ impl PartitionMachine {
         }
     }
 
-    fn put_state_row(&mut self, key: StateKey, row: StateRow) {
+    pub(super) fn put_state_row(&mut self, key: StateKey, row: StateRow) {
         self.touch(RowKey::State(key));
         assert!(!self.tables.state.contains(key), "{key:?} would be used twice");
         self.tables.state.put(key, row);

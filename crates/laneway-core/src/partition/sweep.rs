@@ -78,6 +78,7 @@ impl PartitionMachine {
             self.remove_row(RowKey::LaneStart(id));
         }
         self.remove_control_row(ControlKey::Failures(id));
+        self.histories().forget_lane(id);
         self.forget_addressees(id, lane.tail);
         self.drop_stream_state(id);
         self.remove_control_row(ControlKey::Parking(id));

@@ -10,6 +10,7 @@ mod claim;
 mod controls;
 mod dead_letter;
 mod fuzz;
+mod history;
 mod holds;
 mod kept;
 mod lease;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Decimal, Key, Record};
+use super::{Decimal, Key, MessageFailure, MessagePart, Record};
 use crate::command::{Block, Bundle, PrepareBundle, RequestKey, WithNacks};
 use crate::ids::{LaneId, LeaseId, Offset, QueueId, Slot};
 use crate::reply::Bundled;
@@ -19,6 +19,8 @@ pub enum StateCommand {
         query: u64,
         generation: u64,
     },
+    /// Like `Transact`, with at most one part for each message queue. Needs feature level 4.
+    TransactMessages(Box<Transaction>, Vec<MessagePart>),
 }
 
 /// A transaction that uses the state store, as far as it concerns one partition.
@@ -253,4 +255,6 @@ pub enum Rejection {
     LaneUnknown,
     /// The cursor move with this index has no live lease, or does not fit its lane.
     Move(u32),
+    /// The message part with this index cannot be applied.
+    Messages(u32, MessageFailure),
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Decimal, Key};
+use super::{Decimal, Key, PreparedMessages};
 use crate::command::Block;
 use crate::ids::{BundleId, LaneId, Offset, Slot};
 use crate::time::{Stamps, WallTime};
@@ -126,6 +126,7 @@ pub enum StateKey {
     Slot(Slot),
     Record(RecordId),
     Prepared(BundleId),
+    PreparedMessages(BundleId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -133,6 +134,7 @@ pub enum StateRow {
     Slot(SlotState),
     Record(Arc<Record>),
     Prepared(Arc<PreparedChanges>),
+    PreparedMessages(Arc<PreparedMessages>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

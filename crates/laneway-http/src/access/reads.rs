@@ -1,9 +1,11 @@
-//! Audit events for receives and fetches. They are frequent, so only the first from a queue in each window is recorded.
+//! Audit events for receives, fetches and results. They are frequent, so only the first from a queue in each
+//! window is recorded.
 //!
 //! Without authentication there is no caller to name, and nothing is recorded.
 
 use futures_util::future::join_all;
 use laneway_node::access::AuditAction;
+use laneway_node::internal::workflows::JobId;
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
@@ -15,7 +17,21 @@ pub(crate) fn record_receive<F>(gateway: &Gateway, source: &str, describe: impl 
 where
     F: Future<Output = (String, String)> + Send + 'static,
 {
-    let (access, action) = (gateway.node.access(), AuditAction::Receive);
+    record_in_background(gateway, AuditAction::Receive, source, describe);
+}
+
+/// Records that a job's result or progress was read. Applications do that as often as they receive.
+pub(crate) fn record_job_read(gateway: &Gateway, queue: &str, job: JobId) {
+    record_in_background(gateway, AuditAction::Peek, queue, || {
+        std::future::ready((queue.to_owned(), format!("result or progress of job {job}")))
+    });
+}
+
+fn record_in_background<F>(gateway: &Gateway, action: AuditAction, source: &str, describe: impl FnOnce() -> F)
+where
+    F: Future<Output = (String, String)> + Send + 'static,
+{
+    let access = gateway.node.access();
     let Some(caller) = gateway
         .caller()
         .filter(|caller| access.is_first_read(caller, action, source))

@@ -16,7 +16,8 @@ pub(crate) fn check_subscription(
     }
     caller.check_queue(topic)?;
     match endpoint {
-        Endpoint::Queue(name) => caller.check_queue(name)?,
+        Endpoint::LaneQueue(_) if !caller.in_default_project() => return Err(Denied::Project),
+        Endpoint::Queue(name) | Endpoint::LaneQueue(name) => caller.check_queue(name)?,
         Endpoint::Url(_) => caller.check(Permission::SubscriptionsManage)?,
     }
     dead_letter_queue.map_or(Ok(()), |name| caller.check_queue(name))

@@ -25,6 +25,13 @@ pub(super) fn throttled(page: &mut Page, messages: &Messages) {
 }
 
 #[rustfmt::skip]
+pub(super) fn workflows(page: &mut Page, messages: &Messages) {
+    page.add_all(&[], &[
+        ("workflows_parked", messages.parked_workflows(), "Workflows that wait for a dead letter's replay, in the partitions that this node leads."),
+    ]);
+}
+
+#[rustfmt::skip]
 pub(super) async fn queues(page: &mut Page, messages: &Messages, queues: &[Arc<Queue>]) -> Result<(), Error> {
     for (queue, counts) in queues.iter().zip(messages.job_counts(queues).await?) {
         let labels = [("project", &*queue.project), ("queue", &*queue.name)];

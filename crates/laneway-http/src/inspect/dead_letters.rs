@@ -9,20 +9,22 @@ use laneway_core::time::WallTime;
 use laneway_node::access::{LaneObject, Permission};
 use laneway_node::budget::{reserve_for_listing, reserve_for_payloads};
 use laneway_node::inspect::{Kind, Scope};
-use laneway_node::internal::{Audience, Source};
+use laneway_node::internal::{Audience, FailureSubject, Source};
 use laneway_node::triage::{Action, Filter, LetterId, SortKey};
 use laneway_node::{DeadLetterRef, Destination};
 use laneway_wire::dead_letters::{LetterReplay, ReplayedLetter};
+use laneway_wire::failures::{LetterDetails, LetterDetailsPage};
 use laneway_wire::inspect::{self as wire, RESOLVE_MAX};
 use serde_json::value::RawValue;
 
+use super::lookup::dead_letter_of;
 use super::{error_group, kind_name, page, scope};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::{Segments, quoted};
 use crate::queues::call::Call;
-use crate::{json, stamp};
+use crate::{failures, json, stamp};
 
 const RETRY_ADVICE: &str = "retry it: a dead letter that was already replayed is not found";
 
@@ -72,6 +74,13 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         .inspector()
         .letters(one_queue(&call)?, filter, cursor, page.limit as usize)
         .await?;
+    let kind = one_queue(&call)?.kind;
+    let subjects = page
+        .letters
+        .iter()
+        .map(|letter| FailureSubject::of_letter(kind?, letter.id))
+        .collect();
+    let failures = failures::read(&call.gateway, subjects).await?;
     let messages = page.letters.into_iter().map(|letter| wire::Letter {
         id: letter.id.to_string(),
         message_id: letter.message_id,
@@ -83,10 +92,11 @@ pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response,
         preview: String::from_utf8_lossy(&letter.preview).into_owned(),
         payload_bytes: letter.payload_bytes,
     });
-    let body = wire::Letters {
-        messages: messages.collect(),
-        next_cursor: page.next.map(format_cursor),
-    };
+    let mut body = LetterDetailsPage::default();
+    let messages = messages
+        .zip(failures)
+        .map(|(letter, failures)| LetterDetails::new(letter, failures));
+    (body.messages, body.next_cursor) = (messages.collect(), page.next.map(format_cursor));
     Ok(json::response(StatusCode::OK, &body))
 }
 
@@ -129,7 +139,7 @@ async fn resolve(gateway: Gateway, request: Request, action: Action) -> Result<R
     Ok(json::response(StatusCode::OK, &body))
 }
 
-/// Replays one dead letter of any kind, perhaps with a new payload.
+/// Replays one dead letter of any kind, by its own id or its message's, perhaps with a new payload.
 pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let id = Segments::of(request.uri().path()).get(3);
     let call = Call::read(gateway, request, &["kind", "queue"]).await?;
@@ -144,16 +154,15 @@ pub(crate) async fn replay_one(gateway: Gateway, request: Request) -> Result<Res
         .payload
         .map(|text| checked_payload(source.kind, text))
         .transpose()?;
+    let letter = match id.trim().parse() {
+        Ok(message) if source.kind != Kind::Realm => dead_letter_of(&call, message).await?.to_string(),
+        _ => id.trim().to_owned(),
+    };
     let existed = if source.kind == Kind::Lane {
-        replay_row(&call, &source, row_id(&id)?, payload, audience).await?
+        replay_row(&call, &source, row_id(&letter)?, payload, audience).await?
     } else {
-        replay_message(
-            &call,
-            &source,
-            id.trim().parse().map_err(|_| invalid("id", &id))?,
-            payload,
-        )
-        .await?
+        let letter = letter.parse().map_err(|_| invalid("id", &id))?;
+        replay_message(&call, &source, letter, payload).await?
     };
     if !existed {
         let message = format!(

@@ -6,6 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use laneway_node::access::{Denied, Permission};
+use laneway_node::inspect::Kind;
 use laneway_node::internal::{Figures, QueueReport};
 use laneway_wire::inspect::{self as wire, AttentionReason};
 
@@ -21,6 +22,7 @@ const ATTENTION_AGE_MS: u64 = 60_000;
 const ATTENTION_UNSETTLED_AGE_MS: u64 = 3_600_000;
 const ATTENTION_LISTED: usize = 10;
 const BUSIEST_LISTED: usize = 5;
+const TWINS_LISTED: usize = 100;
 
 const PERMISSIONS: [(&str, Permission); 15] = [
     ("send", Permission::Send),
@@ -64,10 +66,10 @@ pub(crate) async fn overview(gateway: Gateway, request: Request) -> Result<Respo
         .inspector()
         .overview_report(call.caller())
         .await?;
-    let total = Figures::total(&queues);
+    let (total, twins) = (Figures::total(&queues), twins(&queues));
     let mut queues: Vec<_> = queues.into_iter().map(report).collect();
     let mut body = wire::OverviewReport::default();
-    body.queues = queues.len();
+    (body.queues, body.twins) = (queues.len(), twins);
     (body.load, body.unsettled) = (load(total.depth), unsettled(total.unsettled));
 
     let mut attention: Vec<_> = queues.iter().filter(|queue| !queue.reasons.is_empty()).collect();
@@ -180,6 +182,17 @@ pub(crate) async fn nodes(gateway: Gateway, request: Request) -> Result<Response
     ))
 }
 
+/// The names that a lane queue and a message queue share. `queues` is ordered by name.
+fn twins(queues: &[QueueReport]) -> Vec<String> {
+    let has = |same: &[QueueReport], kind| same.iter().any(|queue| queue.summary.kind == kind);
+    queues
+        .chunk_by(|left, right| left.summary.name == right.summary.name)
+        .filter(|same| has(same, Kind::Lane) && has(same, Kind::Message))
+        .map(|same| same[0].summary.name.clone())
+        .take(TWINS_LISTED)
+        .collect()
+}
+
 fn report(queue: QueueReport) -> wire::QueueReport {
     let mut row = wire::QueueReport::default();
     row.reasons = reasons(&queue);
@@ -222,7 +235,7 @@ fn reasons(queue: &QueueReport) -> Vec<AttentionReason> {
 
 #[cfg(test)]
 mod tests {
-    use laneway_node::inspect::{Depth, Kind, QueueSummary};
+    use laneway_node::inspect::{Depth, QueueSummary};
     use laneway_node::internal::Unsettled;
 
     use super::*;

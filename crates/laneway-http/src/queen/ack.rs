@@ -14,6 +14,7 @@ use laneway_wire::{AckBatchRequest, AckResult};
 
 use crate::access::{caller, scope};
 use crate::error::ApiError;
+use crate::failures::describe_acks;
 use crate::gateway::Gateway;
 use crate::json;
 use crate::names::{check_group, check_transaction_id, quoted, request_id};
@@ -23,6 +24,7 @@ pub(crate) async fn single(gateway: Gateway, request: Request) -> Result<Respons
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_single(request_id(&parts.headers)?, &received.bytes)?;
     scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
+    describe_acks(&gateway, &request.items, &received.bytes, false).await;
     answer(&gateway, request).await
 }
 
@@ -30,6 +32,7 @@ pub(crate) async fn batch(gateway: Gateway, request: Request) -> Result<Response
     let (parts, received) = gateway.receive(request).await?;
     let request = parse_batch(request_id(&parts.headers)?, &received.bytes)?;
     scope::check_acks(&gateway, caller(&parts.extensions), &request.items).await?;
+    describe_acks(&gateway, &request.items, &received.bytes, true).await;
     answer(&gateway, request).await
 }
 

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use crate::audit_note::unless_dry_run;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::gateway::body::Received;
 use crate::json;
 use crate::names::{Segments, check_names};
 
@@ -32,7 +33,9 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 }
 
 pub(crate) async fn patch(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let (queue, body): (_, wire::LaneControlsPatch) = read(&gateway, request).await?;
+    let (queue, received) = receive(&gateway, request).await?;
+    let body: wire::LaneControlsPatch = json::parse(&json::settings::without_repeats(&received.bytes))?;
+    drop(received);
     let patch = ControlsPatch {
         paused: body.paused,
         backoff_ms: within("retryBackoffMs", body.retry_backoff_ms, BACKOFF_MS)?,
@@ -109,11 +112,17 @@ pub(super) fn queue_of(request: &Request) -> Result<String, ApiError> {
     Ok(queue)
 }
 
-/// The queue and the body. A query is rejected: ignoring `?dryRun=true` would delete messages.
+/// The queue and the body.
 pub(super) async fn read<T: DeserializeOwned>(
     gateway: &Gateway,
     request: Request,
 ) -> Result<(String, T), ApiError> {
+    let (queue, received) = receive(gateway, request).await?;
+    Ok((queue, json::parse(&received.bytes)?))
+}
+
+/// A query is rejected: ignoring `?dryRun=true` would delete messages.
+async fn receive(gateway: &Gateway, request: Request) -> Result<(String, Received), ApiError> {
     let queue = queue_of(&request);
     let (parts, received) = gateway.receive(request).await?;
     if parts.uri.query().is_some_and(|query| !query.is_empty()) {
@@ -121,10 +130,7 @@ pub(super) async fn read<T: DeserializeOwned>(
             "this route takes its options in a JSON body, not in the query; nothing was done",
         ));
     }
-    Ok((
-        queue?,
-        json::parse_settings(&received.bytes, |body| json::parse(body))?,
-    ))
+    Ok((queue?, received))
 }
 
 pub(super) fn within<T: TryFrom<i64> + PartialOrd + Display>(

@@ -48,10 +48,12 @@ pub(crate) async fn set(gateway: Gateway, request: Request) -> Result<Response, 
         Some(Int(given.per.into())),
         1..=Rate::PER_SECONDS_MAX,
     )?;
-    let rate = Rate {
-        count: given.count,
-        per_seconds: given.per,
-    };
+    within(
+        "burst",
+        given.burst.map(|burst| Int(burst.into())),
+        0..=given.count,
+    )?;
+    let rate = Rate::new(given.count, given.per).with_burst(given.burst);
     Ok(AuditNote::body(&given, false).on_result(change(&gateway, names, Some(rate)).await))
 }
 
@@ -98,7 +100,8 @@ impl Rates {
             .0
             .binary_search_by_key(&(queue, group), |rate| (&rate.queue, &rate.group));
         let found = found.ok().map(|at| &self.0[at]);
-        let rate = found.map(|found| WireRate::new(found.rate.count, found.rate.per_seconds));
+        let rate = found.map(|found| found.rate);
+        let rate = rate.map(|rate| WireRate::new(rate.count, rate.per_seconds).with_burst(rate.burst));
         WithRate::new(row, rate, found.is_some_and(|found| found.throttled))
     }
 

@@ -22,6 +22,7 @@ use laneway_wire::limits::{
 
 use crate::error::ApiError;
 use crate::gateway::Gateway;
+use crate::kinds;
 use crate::names::{Segments, check_group, check_name, check_names};
 use crate::query::{Query, integer};
 use crate::stamp;
@@ -106,6 +107,9 @@ async fn answer(
     }
     let group = Arc::clone(&pop.group);
     let queue = queue_name(&pop.source);
+    if !queue.is_empty() {
+        kinds::reject_message_queues(gateway, request, std::iter::once(&*queue)).await?;
+    }
     // A shutdown ends the wait and not the pop: messages settled at delivery must reach the client that is here for them.
     let again = if pop.auto_ack {
         POP_AGAIN_AUTO_ACK

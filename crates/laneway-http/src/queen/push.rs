@@ -23,8 +23,8 @@ use super::{binary, headers};
 use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::json;
 use crate::names::{check_names, check_transaction_id, request_id};
+use crate::{json, kinds};
 
 /// Text of a result, roughly: two ids, a queue name, the rest.
 const RESULT_BYTES: usize = 256;
@@ -48,6 +48,8 @@ pub(crate) async fn push(gateway: Gateway, request: Request) -> Result<Response,
         (request, false)
     };
     scope::check_pushes(caller(&parts.extensions), &request.items)?;
+    let queues = request.items.iter().map(|item| &*item.queue);
+    kinds::reject_message_queues(&gateway, &parts, queues).await?;
     headers::fit_to_level(&gateway, &mut request.items).await?;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.items);
     let items = request.items.clone();

@@ -1,5 +1,7 @@
 //! `POST /api/v1/transaction`
 
+mod messages;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use laneway_core::ids::{BundleId, parse_uuid};
 use laneway_core::reply::AckedItem;
-use laneway_node::access::Permission;
-use laneway_node::internal::state::{Aborted, Committed, Transacted};
+use laneway_node::access::{Denied, Permission};
+use laneway_node::internal::state::{Aborted, Committed, MessageOp, Transacted};
 use laneway_node::{AckItem, PushItem, PushReply, Rollback, TransactRequest};
 use laneway_wire::input::{is_empty_value, with_extensions};
 use laneway_wire::limits::TRANSACTION_BYTES_MAX;
@@ -25,6 +27,7 @@ use laneway_wire::{
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use self::messages::Kind;
 use super::ack::{Groups, refusal_text};
 use super::push::{self, Lanes};
 use super::spans::TracedPush;
@@ -34,23 +37,19 @@ use crate::access::{caller, scope};
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::gateway::body::Received;
-use crate::json;
+use crate::{json, kinds};
 
 /// A body that can be put to the node.
 #[derive(Debug)]
 pub(crate) struct Parsed {
     request: TransactRequest,
-    /// Where the results come from, in order of writing: the next ack or the next push.
+    messages: Vec<MessageOp>,
+    /// Where the results come from, in order of writing.
     order: Vec<Kind>,
     /// The answer is to have counts in place of results.
     counts: bool,
     riders: Riders,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Ack,
-    Push,
+    has_riders: bool,
 }
 
 /// Why a body is answered with a rollback, or with an error.
@@ -74,40 +73,38 @@ impl From<ApiError> for Unfit {
 
 pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (parts, mut received) = gateway.receive(request).await?;
-    let Parsed {
-        mut request,
-        order,
-        counts,
-        riders,
-    } = match read(&gateway, &parts, &mut received) {
+    let mut parsed = match read(&gateway, &parts, &mut received) {
         Ok(parsed) => parsed,
         Err(Unfit::Body(error)) => return Err(error),
         Err(Unfit::Operation(error)) => return Ok(rolled_back(BundleId(0), "bad_request", error)),
     };
-    let caller = caller(&parts.extensions);
-    if !request.pushes.is_empty() {
-        caller.check(Permission::Send)?;
-    }
-    scope::check_pushes(caller, &request.pushes)?;
-    scope::check_acks(&gateway, caller, &request.acks).await?;
+    Box::pin(parsed.admit(&gateway, &parts)).await?;
+    let Parsed {
+        mut request,
+        messages,
+        order,
+        counts,
+        riders,
+        ..
+    } = parsed;
     headers::fit_to_level(&gateway, &mut request.pushes).await?;
     gateway.bodies.charge(&mut received, riders.decoded_bytes())?;
-    let riders = match Box::pin(riders.admit(&gateway, caller)).await? {
+    let mut riders = match Box::pin(riders.admit(&gateway, caller(&parts.extensions))).await? {
         Ok(riders) => riders,
         Err(error) => return Ok(rolled_back(BundleId(0), "queue_not_found", error)),
     };
+    riders.state.messages = messages;
     let traced = TracedPush::start(&gateway, &parts.headers, &mut request.pushes);
     let Transacted { id, outcome } = gateway.node.state().transact(&request, &riders.state).await?;
-    let Committed {
-        acks,
-        pushes,
-        results: of_state,
-        ..
-    } = match outcome {
+    let committed = match outcome {
         Ok(committed) => committed,
         Err(Aborted::Precondition(at, result)) => return riders.precondition(id, order.len(), at, &result),
         Err(Aborted::Lanes(rollback)) => {
             let (reason, error) = rollback_text(&request, rollback);
+            return Ok(rolled_back(id, reason, error));
+        }
+        Err(Aborted::Message(at, why)) => {
+            let (reason, error) = messages::rollback_text(&riders.state.messages[at], &why);
             return Ok(rolled_back(id, reason, error));
         }
         Err(Aborted::Move(_) | Aborted::LaneUnknown) => {
@@ -116,15 +113,15 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
         }
     };
     if let Some(traced) = traced {
-        traced.finish(&request.pushes, &pushes);
+        traced.finish(&request.pushes, &committed.pushes);
     }
-    let counts = counts.then(|| count(&acks, &pushes));
+    let counts = counts.then(|| count(&committed, &riders.state.messages));
     let mut results = if counts.is_none() {
-        lane_results(&request, &order, acks, &pushes)
+        queue_results(&request, &riders.state.messages, &order, &committed)
     } else {
         Vec::new()
     };
-    let of_state = Box::pin(riders.results(&gateway, order.len(), &of_state)).await?;
+    let of_state = Box::pin(riders.results(&gateway, order.len(), &committed.results)).await?;
     results.extend(of_state.into_iter().map(AnyResult::State));
     Ok(json::response(
         StatusCode::OK,
@@ -137,19 +134,59 @@ pub(crate) async fn transact(gateway: Gateway, request: Request) -> Result<Respo
     ))
 }
 
-fn lane_results<'a>(
+impl Parsed {
+    /// Sends pushes to message queues if the request asks for that, and checks the caller's rights to acks and messages.
+    async fn admit(&mut self, gateway: &Gateway, parts: &Parts) -> Result<(), ApiError> {
+        let (caller, request) = (caller(&parts.extensions), &mut self.request);
+        if !request.pushes.is_empty() || self.messages.iter().any(MessageOp::is_send) {
+            caller.check(Permission::Send)?;
+        }
+        scope::check_pushes(caller, &request.pushes)?;
+        if kinds::is_checked(&parts.headers) {
+            messages::redirect(
+                gateway,
+                caller,
+                &mut self.order,
+                &mut request.pushes,
+                &mut self.messages,
+            )
+            .await?;
+        }
+        // Lanes and the state store exist only in the default project.
+        let uses_lanes = !(request.acks.is_empty() && request.pushes.is_empty() && request.leases.is_empty());
+        if !caller.in_default_project() && (uses_lanes || self.has_riders || self.messages.is_empty()) {
+            return Err(Denied::Project.into());
+        }
+        scope::check_acks(gateway, caller, &request.acks).await?;
+        messages::admit(gateway, parts, &mut self.messages).await?;
+        kinds::reject_message_queues(gateway, parts, self.riders.scheduled_queues().into_iter()).await
+    }
+}
+
+fn queue_results<'a>(
     request: &'a TransactRequest,
+    ops: &[MessageOp],
     order: &[Kind],
-    acks: Vec<AckedItem>,
-    pushes: &[PushReply],
+    committed: &Committed,
 ) -> Vec<AnyResult<'a>> {
-    let mut acks = request.acks.iter().zip(acks);
-    let mut pushes = request.pushes.iter().zip(pushes);
+    let mut acks = request.acks.iter().zip(&committed.acks);
+    let mut pushes = request.pushes.iter().zip(&committed.pushes);
+    let mut ops = ops
+        .iter()
+        .enumerate()
+        .map(|(at, op)| (op, committed.sent.get(&at), committed.jobs.get(&at).copied()));
     let results = order.iter().enumerate().filter_map(|(index, kind)| match kind {
-        Kind::Ack => acks.next().map(|(item, acked)| ack_result(index, item, acked)),
-        Kind::Push => pushes.next().map(|(item, reply)| push_result(index, item, reply)),
+        Kind::Ack => acks
+            .next()
+            .map(|(item, acked)| AnyResult::Lane(ack_result(index, item, *acked))),
+        Kind::Push => pushes
+            .next()
+            .map(|(item, reply)| AnyResult::Lane(push_result(index, item, reply))),
+        Kind::Message | Kind::Redirected => ops
+            .next()
+            .map(|(op, sent, job)| messages::result(index, *kind, op, sent, job)),
     });
-    results.map(AnyResult::Lane).collect()
+    results.collect()
 }
 
 /// Reads and checks a body of either form.
@@ -181,13 +218,20 @@ fn check_size(bytes: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn count(acks: &[AckedItem], pushes: &[PushReply]) -> TransactionCounts {
+fn count(
+    Committed {
+        acks, pushes, sent, ..
+    }: &Committed,
+    ops: &[MessageOp],
+) -> TransactionCounts {
     let is_duplicate = |reply: &&PushReply| matches!(reply, PushReply::Duplicate(_));
-    let duplicate = pushes.iter().filter(is_duplicate).count();
+    let duplicate =
+        pushes.iter().filter(is_duplicate).count() + sent.values().filter(|sent| sent.duplicate).count();
+    let sends = ops.iter().filter(|op| op.is_send()).count();
     TransactionCounts {
-        pushed: pushes.len() - duplicate,
+        pushed: pushes.len() + sends - duplicate,
         duplicate,
-        acked: acks.len(),
+        acked: acks.len() + ops.len() - sends,
     }
 }
 
@@ -283,15 +327,12 @@ pub(crate) fn parse(
         .filter(|raw| !is_empty_value(raw.get()));
     let riders = given.kv.is_some() || given.timers.is_some() || positions.is_some();
     if given.operations.is_none() && given.required_leases.is_none() && !riders {
-        // An empty transaction is one; a misspelt one had better not succeed.
-        let members: BTreeMap<Cow<'_, str>, Option<IgnoredAny>> = json::parse(body)?;
-        if let Some((other, _)) = members.iter().find(|(_, value)| value.is_some()) {
-            let text = format!("there is {other:?} but no \"operations\"; nothing was done");
-            return Err(Unfit::Operation(text));
-        }
+        check_empty(body)?;
     }
     let mut parsed = Parsed {
         request: TransactRequest::default(),
+        messages: messages::parse(body, &given)?,
+        has_riders: riders,
         order: Vec::new(),
         counts: false,
         riders: Riders::parse(&given, positions, producer.as_ref())
@@ -329,9 +370,10 @@ pub(crate) fn parse(
                     parsed.request.pushes.push(item);
                 }
             }
+            Some(messages::SEND | messages::ACK) => parsed.order.push(Kind::Message),
             other => {
                 let text = format!(
-                    "operations[{at}].type is {:?}: it must be \"push\" or \"ack\"; nothing was done",
+                    "operations[{at}].type is {:?}: it must be \"push\" or \"ack\", or for a message queue \"sendMessage\" or \"ackMessage\"; nothing was done",
                     other.unwrap_or_default()
                 );
                 return Err(Unfit::Operation(text));
@@ -339,6 +381,16 @@ pub(crate) fn parse(
         }
     }
     Ok(parsed)
+}
+
+/// An empty transaction is one; a misspelt one had better not succeed.
+fn check_empty(body: &Bytes) -> Result<(), Unfit> {
+    let members: BTreeMap<Cow<'_, str>, Option<IgnoredAny>> = json::parse(body)?;
+    if let Some((other, _)) = members.iter().find(|(_, value)| value.is_some()) {
+        let text = format!("there is {other:?} but no \"operations\"; nothing was done");
+        return Err(Unfit::Operation(text));
+    }
+    Ok(())
 }
 
 /// The headers of one item of a push, or else those of the whole operation.

@@ -5,6 +5,7 @@ use axum::http::request::Parts;
 use laneway_node::RequestError;
 use laneway_node::access::Principal;
 use laneway_node::messages::{Error, ErrorCode, Messages, PageRequest, QueueKey, QueueRef, ResourceId};
+use laneway_node::spans::TraceParent;
 use laneway_wire::queues::{
     BATCH_MAX, ErrorDetail, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_KEY_HEADER, PAGE_DEFAULT, PAGE_MAX,
 };
@@ -71,12 +72,35 @@ impl Call {
     }
 
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
-        json::parse_settings(&self.body.bytes, parse)
+        parse(&self.body.bytes)
+    }
+
+    /// A body whose lists may have more items than a batch.
+    pub(crate) fn long_body<T: DeserializeOwned>(
+        &self,
+        items_max: usize,
+        too_many: fn(usize) -> ApiError,
+    ) -> Result<T, ApiError> {
+        json::parse_limited(&self.body.bytes, items_max, too_many)
+    }
+
+    pub(crate) fn trace_parent(&self) -> Option<TraceParent> {
+        self.gateway.trace_parent(&self.parts.headers)
+    }
+
+    /// A part of the path, where `v1` is part 0.
+    pub(crate) fn segment(&self, at: usize) -> Result<String, ApiError> {
+        Segments::of(self.parts.uri.path()).get(at)
+    }
+
+    /// The body of a call that creates or changes a queue.
+    pub(crate) fn settings<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
+        parse(&json::settings::without_repeats(&self.body.bytes))
     }
 
     /// The queue in the path, if the caller may use it.
     pub(crate) async fn queue(&self) -> Result<QueueRef, ApiError> {
-        let text = Segments::of(self.parts.uri.path()).get(2)?;
+        let text = self.segment(2)?;
         self.authorize(&text, ErrorCode::QueueNotFound).await
     }
 
@@ -99,7 +123,7 @@ impl Call {
 
     /// The last part of `/v1/queues/{id}/<collection>/{item}`.
     pub(crate) fn item(&self) -> Result<String, ApiError> {
-        Ok(Segments::of(self.parts.uri.path()).get(4)?.to_string())
+        self.segment(4)
     }
 
     /// That part as an id. A malformed id fails with `missing`.

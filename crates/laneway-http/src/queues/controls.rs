@@ -1,4 +1,4 @@
-//! The settings that need feature level 3: parking, limits, dead-lettering on expiry and encryption.
+//! The settings that need a feature level: parking, limits, dead-lettering on expiry and encryption.
 
 use laneway_node::internal::{Flag, JobCounts, Limit, Rate};
 use laneway_node::messages::{Queue, QueuePatch, QueueType};
@@ -78,10 +78,18 @@ fn limit(field: &str, rate: Option<wire::Rate>, in_flight_max: Option<u32>) -> R
             )));
         }
     }
-    let rate = rate.map(|rate| Rate {
-        count: rate.count,
-        per_seconds: rate.per,
-    });
+    if let Some(wire::Rate {
+        count,
+        burst: Some(burst),
+        ..
+    }) = rate
+        && burst > count
+    {
+        return Err(ApiError::bad_request(format!(
+            "{field}.rate.burst must be between 0 and the count, {count}, not {burst}"
+        )));
+    }
+    let rate = rate.map(|rate| Rate::new(rate.count, rate.per).with_burst(rate.burst));
     Ok(Limit { rate, in_flight_max })
 }
 
@@ -131,7 +139,7 @@ fn limits(queue: &Queue) -> wire::QueueLimits {
         (
             limit
                 .rate
-                .map(|rate| wire::Rate::new(rate.count, rate.per_seconds)),
+                .map(|rate| wire::Rate::new(rate.count, rate.per_seconds).with_burst(rate.burst)),
             limit.in_flight_max,
         )
     };

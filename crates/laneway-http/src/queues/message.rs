@@ -5,10 +5,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use laneway_node::access::Permission;
-use laneway_node::internal::{Due, Job, JobState, Unchanged, Unique};
+use laneway_node::internal::workflows::JobContext;
+use laneway_node::internal::{Due, JobState, Unchanged};
 use laneway_node::messages::{
-    Attribute, Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, ReceiveRequest,
-    ReceivedMessage, WallTime,
+    Message, MessageId, MessageState, NewMessage, PeekedMessage, Queue, ReceiveRequest, ReceivedMessage,
+    WallTime,
 };
 use laneway_node::{ErrorClass, RequestError, budget};
 use laneway_wire::limits::WANT_HINTS_HEADER;
@@ -19,14 +20,15 @@ use super::settle;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
 use crate::names::quoted;
+use crate::sending::{due, new_message};
 use crate::{json, stamp};
 
 /// Approximate size of a received message in JSON, without its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 400;
 
 pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
-    let trace_parent = gateway.trace_parent(request.headers());
     let call = Call::read(gateway, request, &[]).await?;
+    let trace_parent = call.trace_parent();
     let body: wire::JobBatch = call.body()?;
     let queue = call.queue().await?;
     let mut messages = Vec::with_capacity(body.messages.len());
@@ -43,22 +45,22 @@ pub(crate) async fn send(gateway: Gateway, request: Request) -> Result<Response,
     }
     let results = call
         .messages()
-        .send_jobs(&queue, messages, call.idempotency_key()?)
+        .send_kept(&queue, messages, call.idempotency_key()?)
         .await?;
     let results = results.into_iter().map(|result| {
-        let sent = result.as_ref().ok();
-        wire::SendResult {
+        let sent = result.as_ref().ok().map(|(sent, _)| sent);
+        let job_id = result.as_ref().ok().and_then(|(_, job)| *job);
+        let result = wire::SendResult {
             message_id: sent.map(|sent| sent.id.to_string()),
             seq: sent.map(|sent| sent.seq),
             duplicate: sent.map(|sent| sent.duplicate),
             error: result.err().map(|error| call.item_error("send", error)),
-        }
+        };
+        wire::JobSendResult::new(result, job_id.map(|id| id.to_string()))
     });
-    let messages = results.collect();
-    Ok(json::response(
-        StatusCode::CREATED,
-        &wire::SendResponse { messages },
-    ))
+    let mut response = wire::JobBatchResponse::default();
+    response.messages = results.collect();
+    Ok(json::response(StatusCode::CREATED, &response))
 }
 
 pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -73,10 +75,10 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         ..ReceiveRequest::default()
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
-    let mut response = wire::ReceiveResults::default();
+    let mut response = wire::Deliveries::default();
     let received = if body.ack.is_empty() {
         call.messages()
-            .receive_until(&queue, request, key, shutdown)
+            .receive_jobs(&queue, request, key, shutdown)
             .await?
     } else {
         call.caller().check(Permission::Settle)?;
@@ -86,7 +88,8 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
             ));
         }
         let echoes = settle::echoes(body.ack.iter());
-        let both = call.messages().ack_and_receive(&queue, body.ack, request, key);
+        let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
+        let both = call.messages().ack_and_receive(&queue, acks, request, key);
         let (outcomes, received) = Box::pin(both).await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received
@@ -98,12 +101,12 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     let prefix = call.messages().attribute_prefix();
     response.messages = received
         .into_iter()
-        .map(|received| received_message(received, prefix))
+        .map(|(received, job)| wire::Delivery::new(received_message(received, prefix), job.map(received_job)))
         .collect();
     let bytes = response
         .messages
         .iter()
-        .map(|message| message.body.len() + MESSAGE_OVERHEAD_BYTES)
+        .map(|delivery| delivery.message.body.len() + MESSAGE_OVERHEAD_BYTES)
         .sum();
     Ok(json::response_of_size(StatusCode::OK, &response, bytes))
 }
@@ -193,44 +196,6 @@ async fn change(call: &Call, due: Option<Due>) -> Result<(MessageId, WallTime), 
     .into())
 }
 
-fn due(delay: Option<u32>, deliver_at: Option<&str>) -> Result<Option<Due>, String> {
-    match (delay, deliver_at) {
-        (Some(_), Some(_)) => Err("deliverAt and delay cannot be combined".to_owned()),
-        (None, Some(text)) => stamp::parse(text).map(|time| Some(Due::At(time))).ok_or_else(|| {
-            format!(
-                "deliverAt must be an RFC 3339 time such as 2027-01-31T09:00:00Z, not {}",
-                quoted(text)
-            )
-        }),
-        (delay, None) => Ok(delay.map(Due::AfterSeconds)),
-    }
-}
-
-fn new_message(message: wire::JobMessage) -> Result<(NewMessage, Job), String> {
-    if message.on_duplicate.is_some() && message.unique_key.is_none() {
-        return Err("onDuplicate needs a uniqueKey".to_owned());
-    }
-    let replaces = message.on_duplicate == Some(wire::OnDuplicate::Replace);
-    let job = Job {
-        due: due(message.delay, message.deliver_at.as_deref())?,
-        priority: message.priority.unwrap_or(0),
-        unique: message.unique_key.map(|key| Unique { key, replaces }),
-        ttl_ms: message.ttl.map(|seconds| u64::from(seconds) * 1000),
-        ..Job::default()
-    };
-    let attributes = message.attributes.into_iter();
-    let message = NewMessage {
-        body: message.body.into(),
-        attributes: attributes
-            .map(|(name, value)| Attribute::text(name, value))
-            .collect(),
-        group_id: message.group_id,
-        dedup_id: message.dedup_id,
-        ..NewMessage::default()
-    };
-    Ok((message, job))
-}
-
 fn peeked_job(peeked: PeekedMessage, job: JobState, prefix: &str) -> wire::PeekedJob {
     let mut shown = wire::PeekedJob::from(peeked_message(peeked, prefix));
     (shown.priority, shown.unique_key) = (job.priority, job.unique_key);
@@ -255,6 +220,14 @@ fn received_message(received: ReceivedMessage, prefix: &str) -> wire::ReceivedMe
     }
 }
 
+fn received_job(context: JobContext) -> wire::ReceivedJob {
+    let mut job = wire::ReceivedJob::default();
+    (job.id, job.step) = (context.id.to_string(), context.step);
+    job.workflow = context.workflow.map(|id| id.to_string());
+    job.progress = context.progress.as_deref().and_then(json::raw);
+    job
+}
+
 fn peeked_message(peeked: PeekedMessage, prefix: &str) -> wire::PeekedMessage {
     let message = peeked.message;
     wire::PeekedMessage {
@@ -274,7 +247,7 @@ fn peeked_message(peeked: PeekedMessage, prefix: &str) -> wire::PeekedMessage {
     }
 }
 
-fn attributes(message: &Message, prefix: &str) -> wire::Attributes {
+pub(crate) fn attributes(message: &Message, prefix: &str) -> wire::Attributes {
     let sent = message.attributes.iter().map(|attribute| {
         // Other protocols can store binary values, which JSON cannot hold.
         let is_binary = attribute

@@ -20,7 +20,7 @@ use crate::{json, sqs, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let mut body: wire::QueueSettings = call.body()?;
+    let mut body: wire::QueueSettings = call.settings()?;
     let name = body
         .name
         .take()
@@ -68,7 +68,7 @@ pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, 
 
 pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let body: wire::QueueSettings = call.body()?;
+    let body: wire::QueueSettings = call.settings()?;
     let queue = call.queue().await?;
     let current = call.messages().queue(&queue).await?;
     if body.name.as_ref().is_some_and(|name| *name != current.name) {

@@ -3,11 +3,14 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use laneway_node::messages::{SettleAction, SettleError, SettleRequest};
+use bytes::Bytes;
+use laneway_node::messages::{Error, ErrorCode, SettleAction, SettleError, SettleRequest};
 use laneway_wire::queues as wire;
+use serde_json::value::RawValue;
 
 use super::call::Call;
 use crate::error::ApiError;
+use crate::failures::describe_nacks;
 use crate::gateway::Gateway;
 use crate::json;
 
@@ -16,9 +19,12 @@ const ECHO_BYTES_MAX: usize = 1024;
 
 pub(crate) async fn ack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::ReceiptsRequest { receipts } = call.body()?;
-    let actions = receipts.into_iter().map(|receipt| (receipt, SettleAction::Ack));
-    settle(&call, actions.collect()).await
+    let wire::JobAckRequest { receipts, .. } = call.body()?;
+    let items = receipts
+        .into_iter()
+        .map(|ack| ((ack.receipt, SettleAction::Ack), ack.result.map(text)));
+    let (actions, results) = items.unzip();
+    settle(&call, actions, results).await
 }
 
 pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
@@ -27,23 +33,46 @@ pub(crate) async fn release(gateway: Gateway, request: Request) -> Result<Respon
     let actions = receipts
         .into_iter()
         .map(|receipt| (receipt, SettleAction::Release));
-    settle(&call, actions.collect()).await
+    settle(&call, actions.collect(), Vec::new()).await
 }
 
 pub(crate) async fn nack(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::NackRequest { receipts } = call.body()?;
+    let wire::DetailedNackRequest { receipts, .. } = call.body()?;
+    let queue = call.queue().await?;
+    let details = receipts
+        .iter()
+        .map(|nack| {
+            (
+                nack.receipt.as_str(),
+                nack.error_class.as_deref(),
+                nack.stack.as_deref(),
+            )
+        })
+        .collect();
+    describe_nacks(&call.gateway, &queue, details).await;
     let actions = receipts.into_iter().map(|nack| {
         let (delay_seconds, error) = (nack.delay, nack.error);
         (nack.receipt, SettleAction::Nack { delay_seconds, error })
     });
-    settle(&call, actions.collect()).await
+    settle(&call, actions.collect(), Vec::new()).await
 }
 
 pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
     let wire::DeadLetterRequest { receipts, .. } = call.body()?;
     let queue = call.queue().await?;
+    let details = receipts
+        .iter()
+        .map(|item| {
+            (
+                item.receipt.as_str(),
+                item.error_class.as_deref(),
+                item.stack.as_deref(),
+            )
+        })
+        .collect();
+    describe_nacks(&call.gateway, &queue, details).await;
     let echoes = echoes(receipts.iter().map(|item| &item.receipt));
     let receipts = receipts.into_iter().map(|item| (item.receipt, item.error));
     let outcomes = call
@@ -56,15 +85,28 @@ pub(crate) async fn dead_letter(gateway: Gateway, request: Request) -> Result<Re
 
 pub(crate) async fn visibility(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let call = Call::read(gateway, request, &[]).await?;
-    let wire::VisibilityRequest { receipts } = call.body()?;
-    let actions = receipts.into_iter().map(|change| {
+    let wire::ProgressRequest { receipts, .. } = call.body()?;
+    let items = receipts.into_iter().map(|change| {
         let seconds = change.visibility_timeout;
-        (change.receipt, SettleAction::Visibility { seconds })
+        (
+            (change.receipt, SettleAction::Visibility { seconds }),
+            change.progress.map(text),
+        )
     });
-    settle(&call, actions.collect()).await
+    let (actions, progress) = items.unzip();
+    settle(&call, actions, progress).await
 }
 
-async fn settle(call: &Call, receipts: Vec<(String, SettleAction)>) -> Result<Response, ApiError> {
+fn text(value: Box<RawValue>) -> Bytes {
+    String::from(Box::<str>::from(value)).into()
+}
+
+/// `values` is empty, or has the result or progress that comes with each receipt.
+async fn settle(
+    call: &Call,
+    receipts: Vec<(String, SettleAction)>,
+    values: Vec<Option<Bytes>>,
+) -> Result<Response, ApiError> {
     let queue = call.queue().await?;
     let echoes = echoes(receipts.iter().map(|(receipt, _)| receipt));
     let request = SettleRequest {
@@ -73,7 +115,7 @@ async fn settle(call: &Call, receipts: Vec<(String, SettleAction)>) -> Result<Re
     };
     let outcomes = call
         .messages()
-        .settle(&queue, request, call.idempotency_key()?)
+        .report(&queue, request, values, call.idempotency_key()?)
         .await?;
     let results = results(call, echoes, outcomes);
     Ok(json::response(StatusCode::OK, &wire::SettleResponse { results }))
@@ -96,7 +138,17 @@ pub(super) fn results(
         .map(|(receipt, outcome)| wire::SettleResult {
             receipt,
             ok: outcome.is_ok(),
-            error: outcome.err().map(|error| call.item_error("settle", error.into())),
+            error: outcome.err().map(|error| item_error(call, error.into())),
         })
         .collect()
+}
+
+fn item_error(call: &Call, error: Error) -> wire::ErrorDetail {
+    // Only a result or a progress can be too large here, and neither is a message.
+    let is_too_large = error.code == ErrorCode::MessageTooLarge;
+    let mut detail = call.item_error("settle", error);
+    if is_too_large {
+        "payload_too_large".clone_into(&mut detail.code);
+    }
+    detail
 }

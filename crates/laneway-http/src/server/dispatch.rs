@@ -166,7 +166,7 @@ async fn handle(gateway: &Gateway, route: &Route, request: Request) -> Response 
     let span = debug_span!("request", verb = route.label, request_id);
     let bytes = expected_body_bytes(&request);
     let gateway_of_caller = gateway.for_caller(caller(request.extensions()));
-    let mut handler = super::partial::start_handler(route, gateway_of_caller, request);
+    let mut handler = super::worker::start_handler(route, gateway_of_caller, request);
     let handled = pin!(offload_future(bytes, handler.as_mut()).instrument(span));
     let collected = pin!(warning::collect(handled));
     let response = pin!(async {

@@ -28,6 +28,7 @@ fn is_essential(route: &Route) -> bool {
         Cluster | Keys | Monitor | Purge | RedrivesCancel => true,
         Settle => path != "/api/v1/traces",
         QueuesUpdate if path.ends_with("/pause") || path.ends_with("/resume") => true,
+        Permission::Send if path.ends_with("/cancel") => true,
         _ => method == "delete" || is_probe(path),
     }
 }

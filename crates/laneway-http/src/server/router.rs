@@ -54,6 +54,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     routes.extend(laneway_wire::queues_routes!(bind));
     routes.extend(laneway_wire::schedules_routes!(bind));
     routes.extend(laneway_wire::topics_routes!(bind));
+    routes.extend(laneway_wire::workflows_routes!(bind));
     routes.extend(laneway_wire::inspect_routes!(bind));
     routes.extend(laneway_wire::stuck_routes!(bind));
     routes.extend(laneway_wire::admin_routes!(bind));

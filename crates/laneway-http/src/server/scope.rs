@@ -86,7 +86,8 @@ pub(super) async fn check_route(
     if path.starts_with("/v1/") {
         return Ok(());
     }
-    if !caller.in_default_project() {
+    // A transaction may use only message queues, which every project has. Its handler checks that.
+    if !caller.in_default_project() && path != "/api/v1/transaction" {
         return Err(Denied::Project.into());
     }
     if !caller.has_patterns() || CHECKED_BY_HANDLER.contains(&path) {

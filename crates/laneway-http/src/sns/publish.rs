@@ -1,6 +1,6 @@
 //! Publish and PublishBatch.
 
-use laneway_topics::internal::{Publish, Publisher};
+use laneway_topics::internal::{Error, Publish, Publisher};
 use serde_json::{Value, json};
 
 use super::arn;
@@ -53,6 +53,11 @@ async fn publish(
     let (mut messages, mut parsed) = (Vec::new(), Vec::new());
     for entry in entries {
         match parse(entry) {
+            // Only `/v1` deduplicates on a standard topic.
+            Ok(message) if !is_fifo && message.dedup_id.is_some() => {
+                let text = "a deduplication id applies only to fifo topics";
+                parsed.push(Err(Error::Invalid(text.to_owned()).into()));
+            }
             Ok(mut message) => {
                 message.sender = call.caller.subject().as_deref().map(str::to_owned);
                 message.trace_header = call.trace_header().map(str::to_owned);

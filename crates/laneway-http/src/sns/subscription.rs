@@ -100,7 +100,7 @@ pub(super) async fn get(call: &Call, params: Params) -> Result<Value> {
     let found = find(call, &params).await?;
     let mut all = summary(call, call.gateway.topics()?, &found);
     all["PendingConfirmation"] = found.is_pending().into();
-    all["ConfirmationWasAuthenticated"] = matches!(found.endpoint, Endpoint::Queue(_)).into();
+    all["ConfirmationWasAuthenticated"] = (!matches!(found.endpoint, Endpoint::Url(_))).into();
     attributes::describe_subscription(call, &found.settings, &mut all);
     Ok(json!({"Attributes": all}))
 }
@@ -161,6 +161,8 @@ fn summary(call: &Call, topics: &Topics, subscription: &Subscription) -> Value {
             let given = attributes::stored(&subscription.settings.metadata, "Endpoint");
             ("sqs", given.map_or_else(|| call.arn(name), str::to_owned))
         }
+        // As `sqs` it would pass for a message queue of the same name.
+        Endpoint::LaneQueue(name) => ("lane-queue", name.clone()),
         Endpoint::Url(url) => {
             let is_https = url
                 .get(..6)

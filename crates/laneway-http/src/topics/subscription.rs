@@ -15,14 +15,15 @@ use crate::access::subscriptions::{check_subscription, visible_url};
 use crate::audit_note::AuditNote;
 use crate::error::ApiError;
 use crate::gateway::Gateway;
-use crate::names::{Segments, quoted};
+use crate::names::{Segments, check_names, quoted};
 use crate::queues::call::{Call, NoFields, PAGING};
 use crate::{json, sns, stamp};
 
 pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
     let (call, topic) = read(gateway, request, &[]).await?;
     let body: wire::TopicSubscriptionRequest = call.body()?;
-    let endpoint = endpoint(&body)?.ok_or_else(|| ApiError::bad_request("queue or url is required"))?;
+    let endpoint =
+        endpoint(&body)?.ok_or_else(|| ApiError::bad_request("queue or url is required, or laneQueue"))?;
     check_change(&call, &topic.name, &endpoint, &body)?;
     require_queue(&call, "queue", body.queue.clone()).await?;
     require_queue(&call, "deadLetterQueue", body.dead_letter_queue.clone().value()).await?;
@@ -68,7 +69,9 @@ pub(crate) async fn update(gateway: Gateway, request: Request) -> Result<Respons
     let mut body: wire::TopicSubscriptionRequest = call.body()?;
     check_change(&call, &found.topic.name, &found.endpoint, &body)?;
     if endpoint(&body)?.is_some_and(|given| given != found.endpoint) {
-        return Err(ApiError::bad_request("queue and url cannot be changed"));
+        return Err(ApiError::bad_request(
+            "laneQueue, queue and url cannot be changed",
+        ));
     }
     if body.pending.is_some_and(|given| given != found.is_pending()) {
         return Err(ApiError::bad_request("pending cannot be changed"));
@@ -111,9 +114,16 @@ async fn find(gateway: Gateway, request: Request) -> Result<(Call, Subscription)
 }
 
 fn endpoint(body: &wire::TopicSubscriptionRequest) -> Result<Option<Endpoint>, ApiError> {
-    match (body.queue.clone(), body.url.clone()) {
-        (Some(_), Some(_)) => Err(ApiError::bad_request("give queue or url, not both")),
-        (queue, url) => Ok(queue.map(Endpoint::Queue).or_else(|| url.map(Endpoint::Url))),
+    match (body.queue.clone(), body.url.clone(), body.lane_queue.clone()) {
+        (Some(_), Some(_), _) => Err(ApiError::bad_request("give queue or url, not both")),
+        (queue, url, None) => Ok(queue.map(Endpoint::Queue).or_else(|| url.map(Endpoint::Url))),
+        (None, None, Some(name)) => {
+            check_names(&name, None, None)?;
+            Ok(Some(Endpoint::LaneQueue(name)))
+        }
+        _ => Err(ApiError::bad_request(
+            "laneQueue cannot be combined with queue or url",
+        )),
     }
 }
 
@@ -125,10 +135,11 @@ fn check_change(
 ) -> Result<(), ApiError> {
     let dead_letter_queue = body.dead_letter_queue.clone().value();
     check_subscription(call.caller(), topic, endpoint, dead_letter_queue.as_deref())?;
-    if matches!((endpoint, &body.retry), (Endpoint::Queue(_), Given::Value(_))) {
+    let is_queue = !matches!(endpoint, Endpoint::Url(_));
+    if is_queue && matches!(body.retry, Given::Value(_)) {
         return Err(ApiError::bad_request("retry applies only to a url"));
     }
-    if matches!(endpoint, Endpoint::Queue(_)) && body.pending == Some(true) {
+    if is_queue && body.pending == Some(true) {
         return Err(ApiError::bad_request("pending applies only to a url"));
     }
     let attributes = body.sns_attributes.as_ref();
@@ -140,7 +151,10 @@ fn check_change(
 /// SNS accepts a queue that does not exist. Here a mistyped name must not drop every copy.
 async fn require_queue(call: &Call, field: &str, name: Option<String>) -> Result<(), ApiError> {
     let Some(name) = name else { return Ok(()) };
-    let problem = format!("{field} {} is not the name of a message queue", quoted(&name));
+    let mut problem = format!("{field} {} is not the name of a message queue", quoted(&name));
+    if field == "queue" && call.caller().in_default_project() && call.gateway.node.has_lane_queue(&name) {
+        problem += " but of a lane queue: give it as laneQueue. In a library pass the lane queue object, and in ctl add --lane-queue";
+    }
     let queue = QueueRef {
         project: call.caller().project().to_owned(),
         key: QueueKey::Name(name),
@@ -200,6 +214,7 @@ fn to_wire(call: &Call, subscription: Subscription, status: SubscriptionStatus) 
     shown.topic = subscription.topic.name;
     match subscription.endpoint {
         Endpoint::Queue(name) => shown.queue = Some(name),
+        Endpoint::LaneQueue(name) => shown.lane_queue = Some(name),
         Endpoint::Url(url) => shown.url = Some(visible_url(call.caller(), &url)),
     }
     let settings = subscription.settings;

@@ -97,6 +97,21 @@ async fn rates_of_one_queue_are_limited() {
 }
 
 #[tokio::test]
+async fn burst_bounds_a_pop_and_survives_a_restart() {
+    let broker = Broker::start().await;
+    fill(&broker, "q", 1).await;
+    for (burst, expected) in [(3, 3), (0, 1)] {
+        let rate = json!({"count": 10, "per": 86_400, "burst": burst});
+        let group = format!("g{burst}");
+        assert_eq!(set(&broker, &group, "q", &rate.to_string()).await["rate"], rate);
+        let query = format!("consumerGroup={group}&subscriptionMode=all&batch=10");
+        assert_eq!(messages(&broker.pop("q", &query).await).len(), expected);
+    }
+    let broker = broker.restart().await;
+    assert_eq!(broker.get(&path("g3", "q")).await.json()["rate"]["burst"], 3);
+}
+
+#[tokio::test]
 async fn every_kind_of_pop_is_limited() {
     let broker = Broker::start().await;
     fill(&broker, "shop.q", 8).await;

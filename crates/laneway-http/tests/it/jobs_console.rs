@@ -40,7 +40,7 @@ async fn a_message_says_why_it_waits() {
             ("queue?queue=jobs", "It waits for the in-flight limit."),
             ("queue?queue=jobs", "Messages of a higher priority go first."),
             ("queue?queue=jobs", "It is not due yet."),
-            ("queue?queue=jobs&tab=jobs", ">Throttling<"),
+            ("queue?queue=jobs&tab=limits", ">Throttling<"),
             ("queue?queue=jobs&tab=jobs", ">Priority 9<"),
         ],
     )

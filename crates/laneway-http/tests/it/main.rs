@@ -19,6 +19,7 @@ mod input;
 mod jobs_console;
 mod journal;
 mod lanes;
+mod live_workers;
 mod metrics;
 mod names;
 mod pop;

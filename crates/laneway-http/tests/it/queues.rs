@@ -3,11 +3,15 @@
 mod access;
 mod delivery;
 mod errors;
+mod failures;
 mod inspect;
 mod jobs;
+mod kinds;
+mod lookup;
 mod order;
 mod redrive;
 mod workers;
+mod workflows;
 
 use laneway_http::{HttpOptions, HttpSettings};
 use laneway_node::{Node, NodeSettings};

@@ -179,10 +179,9 @@ async fn manual_run_is_idempotent_for_both_kinds_of_queue() {
             ids.push(response.expect(200).json()["messageId"].take());
         }
         assert!(ids[0] == ids[1] && ids[1] != ids[2], "{ids:?}");
-        assert_eq!(
-            broker.get(&format!("/v1/schedules/{name}")).await.json()["lastRunAt"],
-            Value::Null
-        );
+        let schedule = broker.get(&format!("/v1/schedules/{name}")).await.json();
+        assert_eq!(schedule["lastRunAt"], Value::Null);
+        assert!(schedule["lastManualRunAt"].as_str() >= schedule["createdAt"].as_str());
     }
     assert_eq!(
         broker.get("/v1/queues/q").await.json()["approximate"]["visible"],
@@ -260,6 +259,27 @@ async fn bad_definition_names_its_field_and_stores_nothing() {
     }
     let error = call(&broker, 429, "PUT /v1/schedules/a", large(65_536)).await;
     assert_eq!(error["error"]["code"], "limit_reached");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn put_keeps_a_pause_only_if_it_asks_to() {
+    let broker = with_queues(Broker::start().await).await;
+    for (status, query, changes, is_paused) in [
+        (201, "?keepPaused=true", json!({}), false),
+        (200, "?keepPaused=true", json!({"paused": true}), true),
+        (200, "?keepPaused=true", json!({"cron": "@daily"}), true),
+        (200, "?keepPaused=true", json!({"paused": false}), false),
+        (200, "", json!({"paused": true}), true),
+        (200, "", json!({}), false),
+    ] {
+        let (line, body) = (format!("PUT /v1/schedules/a{query}"), spec(changes));
+        let put = call(&broker, status, &line, body.clone()).await;
+        assert_eq!(
+            (&put["paused"], &put["cron"]),
+            (&json!(is_paused), &body["cron"]),
+            "{line} {body}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,7 @@
 mod kv;
 mod locks;
 mod memory;
+mod message_queues;
 mod messages;
 mod streams;
 mod timers;

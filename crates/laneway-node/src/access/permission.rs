@@ -56,6 +56,9 @@ pub enum Permission {
     SchedulesList,
     /// Change, delete and run schedules. Changing and running also need [`Self::Send`].
     SchedulesManage,
+    /// Read jobs and workflows. Whoever has [`Self::Peek`] or [`Self::Send`] has this too.
+    #[doc(hidden)]
+    JobsRead,
 }
 
 impl Permission {
@@ -95,7 +98,7 @@ impl Permission {
             Self::Send | Self::Routing => "queues.messages.send",
             Self::Receive => "queues.messages.receive",
             Self::Settle => "queues.messages.settle",
-            Self::Peek => "queues.messages.peek",
+            Self::Peek | Self::JobsRead => "queues.messages.peek",
             Self::Purge | Self::DeadLettersDelete => "queues.messages.purge",
             Self::RedrivesStart => "queues.redrives.start",
             Self::RedrivesList => "queues.redrives.list",
@@ -120,6 +123,7 @@ impl Permission {
         match resolve_alias(grant, str::eq) {
             "admin" => true,
             _ if self == Routing => Send.is_granted_by(grant) || Receive.is_granted_by(grant),
+            _ if self == JobsRead => Peek.is_granted_by(grant) || Send.is_granted_by(grant),
             _ if matches!(self, Keys | Cluster) => false,
             "operator" => true,
             "read-write" => !matches!(

@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use laneway_core::ids::{PartitionId, QueueId};
+use laneway_core::ids::{DeadLetterId, PartitionId, QueueId};
 use laneway_core::partition::PartitionMachine;
 use laneway_core::reply::DeadLetter;
+use laneway_replica::Replicas;
 use laneway_replica::partition::{PartitionHandle, Running};
 use serde::{Deserialize, Serialize};
 
 use super::filter::Predicate;
-use super::listing::ReadDeadLetter;
-use super::step::Stepped;
-use super::{DeadLetters, Found, Page};
+use super::{DeadLetters, Found, Page, Stepped};
 use crate::api::triage::{Letter, LetterId, preview};
-use crate::api::{DeadLetterRef, ErrorClass, RequestError};
+use crate::api::{DeadLetterInfo, DeadLetterRef, ErrorClass, RequestError};
 use crate::lanes::Lanes;
-use crate::lanes::dead_letters::{Audience, delete_row, has_replayed, named, prepare_replay};
+use crate::lanes::dead_letters::{
+    Audience, Named, delete_row, has_replayed, named, prepare_replay, read_message,
+};
 use crate::routing::AtLeader;
 use crate::routing::join::{join_all, try_join_all};
 
@@ -170,6 +171,31 @@ impl AtLeader<DeadLetters> for ReadLetter {
                 preview: preview(&info.message.payload),
                 payload_bytes: info.message.payload.len(),
             }
+        }))
+    }
+}
+
+/// One dead letter with its message; `None` when it is gone.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadDeadLetter(pub(super) DeadLetterId);
+
+impl AtLeader for ReadDeadLetter {
+    const WRITES: bool = false;
+    type Answer = Option<DeadLetterInfo>;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        partition.until_serving().await?;
+        let find = move |running: &Running| named(running, running.machine.dead_letter(self.0)?);
+        let Some(Named { row, queue, lane }) = partition.look(find).await? else {
+            return Ok(None);
+        };
+        let message = read_message(partition, &row).await?;
+        Ok(message.map(|message| DeadLetterInfo {
+            row,
+            queue,
+            lane_name: lane,
+            message,
         }))
     }
 }

@@ -10,10 +10,9 @@ use laneway_replica::position::At;
 use serde::{Deserialize, Serialize};
 
 use super::filter::{Filter, Predicate};
-use super::lanes::matches;
+use super::lanes::{ReadDeadLetter, matches};
 use crate::api::{DeadLetterFilter, DeadLetterInfo, RequestError};
 use crate::lanes::Lanes;
-use crate::lanes::dead_letters::{Named, named, read_message};
 use crate::lanes::reports::page::{Page, Row, candidates_for};
 use crate::routing::AtLeader;
 use crate::routing::join::try_join_all;
@@ -137,30 +136,5 @@ impl AtLeader for NewestIn {
                 .collect()
         };
         replicas.own_partition(group)?.look_linear_at(find).await
-    }
-}
-
-/// One dead letter with its message; `None` when it is gone.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct ReadDeadLetter(pub(super) DeadLetterId);
-
-impl AtLeader for ReadDeadLetter {
-    const WRITES: bool = false;
-    type Answer = Option<DeadLetterInfo>;
-
-    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Self::Answer, RequestError> {
-        let partition = replicas.own_partition(group)?;
-        partition.until_serving().await?;
-        let find = move |running: &Running| named(running, running.machine.dead_letter(self.0)?);
-        let Some(Named { row, queue, lane }) = partition.look(find).await? else {
-            return Ok(None);
-        };
-        let message = read_message(partition, &row).await?;
-        Ok(message.map(|message| DeadLetterInfo {
-            row,
-            queue,
-            lane_name: lane,
-            message,
-        }))
     }
 }

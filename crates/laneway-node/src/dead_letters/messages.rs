@@ -6,13 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use laneway_core::ids::{Offset, PartitionId, QueueId};
 use laneway_core::internal::jobs::{JobOperation, MovedKey};
-use laneway_core::messages::{MessageCommand, MessageReply, Operation, Position, Rejection, Transfer};
+use laneway_core::messages::{
+    MessageCommand, MessageReply, Operation, Position, Rejection, Transfer, uuid_v7,
+};
+use laneway_raft::FeatureLevel;
 use laneway_storage::codec::Envelope;
 use serde::{Deserialize, Serialize};
 
 use super::filter::Predicate;
-use super::step::Stepped;
-use super::{DeadLetters, Found, Holder, Kind, Page};
+use super::{DeadLetters, Found, Holder, Kind, Page, Stepped};
 use crate::api::triage::{Action, Letter, LetterId, preview};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::messages::leader::Leader;
@@ -27,6 +29,10 @@ const PAGE_ROWS_MAX: usize = 1_024;
 
 /// What each message adds to [`Page::bytes`], beyond its body.
 pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 512;
+
+/// With so many job rows in the partition, a replayed message gets none. They take memory, and have a limit that
+/// sends need.
+const INDEXED_REPLAYS_MAX: usize = 100_000;
 
 const BUSY: &str = "a consumer or a redrive holds the dead letter";
 const KEY_TAKEN: &str = "another message in the source queue has the dead letter's uniqueKey";
@@ -163,6 +169,7 @@ impl DeadLetters {
             leader.replicas.check_disk()?;
             let positions = receipts.iter().map(|receipt| receipt.position).collect();
             let stored = leader.read(positions, MOVE_BYTES_MAX).await?;
+            let indexes_ids = kind == Kind::Message && self.may_index_ids(&leader).await?;
             stepped.next = receipts
                 .get(stored.len())
                 .map(|receipt| letter_id(receipt.position));
@@ -187,7 +194,8 @@ impl DeadLetters {
                         .admit_send(&source, [(lane, growth)].into_iter())
                         .await?;
                 }
-                keys.extend(stored.moved_key(receipt.position));
+                let id_key = indexes_ids.then(|| stored.id_key(receipt.position));
+                keys.extend(stored.moved_key(receipt.position).or(id_key));
                 let block = self.renewed(kind, stored)?.copy_to(&mut blob);
                 let to = Some((source.queue_id(), block));
                 transfers.push(Transfer { receipt, to });
@@ -197,6 +205,12 @@ impl DeadLetters {
             transfer(&leader, queue, (transfers, keys), blob, &mut stepped).await?;
         }
         Ok(stepped)
+    }
+
+    /// Whether replayed messages get the rows by which their ids find them.
+    async fn may_index_ids(&self, leader: &Leader<'_>) -> Result<bool, RequestError> {
+        Ok(self.lanes.router.feature_level() >= FeatureLevel::RELEASE_0_4
+            && leader.query(|tables, _| tables.job_rows()).await? < INDEXED_REPLAYS_MAX)
     }
 
     async fn source_queue(
@@ -286,11 +300,16 @@ async fn transfer(
     blob: Vec<u8>,
     stepped: &mut Stepped,
 ) -> Result<(), RequestError> {
-    let (count, has_keys) = (transfers.len() as u64, !keys.is_empty());
-    let operation = if has_keys {
-        Operation::Job(JobOperation::Transfer(transfers, keys))
-    } else {
+    let is_id = |moved: &MovedKey| {
+        moved
+            .sent
+            .is_some_and(|sent| uuid_v7(sent, moved.key) == moved.key)
+    };
+    let (count, has_keys) = (transfers.len() as u64, !keys.iter().all(is_id));
+    let operation = if keys.is_empty() {
         Operation::Transfer(transfers)
+    } else {
+        Operation::Job(JobOperation::Transfer(transfers, keys))
     };
     stepped.processed = transferred(
         leader

@@ -13,8 +13,7 @@ use tokio::time::Instant;
 
 use super::filter::{Cutoffs, Filter, Predicate};
 use super::search::has_dead_letters;
-use super::task::Action;
-use super::{DeadLetters, Holder, Kind, START, lanes};
+use super::{DeadLetters, Holder, Kind, START, Stepped, lanes};
 use crate::api::RequestError;
 use crate::api::triage::{self, LetterId};
 use crate::lanes::dead_letters::Audience;
@@ -93,32 +92,11 @@ impl Counted {
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Stepped<Cursor = LetterId> {
-    pub(super) processed: u64,
-    pub(super) next: Option<Cursor>,
-    /// Why a dead letter was left in place.
-    pub(super) skipped: Option<String>,
-}
-
-impl Default for Stepped {
-    fn default() -> Self {
-        Self {
-            processed: 0,
-            next: None,
-            skipped: None,
-        }
-    }
-}
-
-impl<Cursor> Stepped<Cursor> {
-    fn map<T>(self, convert: impl FnOnce(Cursor) -> T) -> Stepped<T> {
-        Stepped {
-            processed: self.processed,
-            next: self.next.map(convert),
-            skipped: self.skipped,
-        }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Move each dead letter to the tail of the lane or queue that it came from.
+    Replay,
+    Discard,
 }
 
 impl DeadLetters {

@@ -16,7 +16,7 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 
 use super::filter::Filter;
-use super::step::{Extension, Job, Selection};
+use super::step::{Action, Extension, Job, Selection};
 use super::{DeadLetters, Kind};
 use crate::api::triage::LetterId;
 use crate::api::{ErrorClass, ErrorCode, RequestError};
@@ -27,13 +27,6 @@ use crate::routing::{unexpected, unreadable};
 /// Limits on the tasks of one project.
 const RUNNING_MAX: usize = 16;
 const FINISHED_KEPT: usize = 100;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
-    /// Move each dead letter to the tail of the lane or queue that it came from.
-    Replay,
-    Discard,
-}
 
 #[derive(Clone, Debug)]
 pub struct NewTask {

@@ -23,7 +23,7 @@ use super::queues::{Figures, partition_readings};
 use super::timeline::{Counter, Point, Timeline};
 use super::{Inspector, Kind, Member, Scope};
 use crate::background::{Runner, Task};
-use crate::messages::{DEFAULT_PROJECT, Error, ErrorCode};
+use crate::messages::{DEFAULT_PROJECT, Error};
 use crate::routing::Verb;
 use crate::routing::partial::{counts_are_partial, with_partial_reads};
 
@@ -167,19 +167,7 @@ impl Inspector {
     #[doc(hidden)]
     pub fn queue_history<'a>(&'a self, scope: Scope<'a>) -> BoxFuture<'a, Result<Vec<QueuePoint>, Error>> {
         Box::pin(async move {
-            let members = self.members(scope).await?;
-            let Some(first) = members.first() else {
-                return Err(Error::new(
-                    ErrorCode::QueueNotFound,
-                    "there is no such queue or realm",
-                ));
-            };
-            if members.iter().any(|member| member.kind != first.kind) {
-                return Err(Error::new(
-                    ErrorCode::InvalidRequest,
-                    "several kinds of queue have this name: give the kind",
-                ));
-            }
+            let members = self.members_of_one(scope).await?;
             let (figures, _) = self.measure(&members, false).await?;
             let now = QueuePoint {
                 at: self.now(),

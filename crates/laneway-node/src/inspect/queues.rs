@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use laneway_core::ids::QueueId;
 use serde::{Deserialize, Serialize};
 
-use super::timeline::{Counter, Point, Readings};
+use super::timeline::{Counter, Depth, Point, Readings};
 use super::{Inspector, Kind, Member, Scope};
 use crate::access::{Permission, Principal};
 use crate::api::unsettled::Unsettled;
@@ -15,15 +15,6 @@ use crate::api::{GroupInfo, RequestError};
 use crate::lanes::reports::backlog::Backlogs;
 use crate::messages::{Error, Queue, QueueCounts};
 use crate::routing::partial::counts_are_partial;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Depth {
-    /// Messages that wait for a consumer, including delayed ones.
-    pub backlog: u64,
-    pub in_flight: u64,
-    pub dead_letters: u64,
-    pub oldest_age_ms: u64,
-}
 
 impl Depth {
     /// The sum over queues. A dead-letter queue's messages count as the dead letters of their sources.

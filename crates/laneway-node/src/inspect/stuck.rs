@@ -27,7 +27,10 @@ pub struct Located {
 
 impl Inspector {
     /// The lane queues and message queues in a scope.
-    async fn queues_with_heads(&self, scope: Scope<'_>) -> Result<BTreeMap<QueueId, Member>, RequestError> {
+    pub(super) async fn queues_with_heads(
+        &self,
+        scope: Scope<'_>,
+    ) -> Result<BTreeMap<QueueId, Member>, RequestError> {
         self.router
             .require_level(FeatureLevel::RELEASE_0_3, "listing or freeing stuck lanes")
             .await?;

@@ -4,10 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
-
-use super::Depth;
+use serde::{Deserialize, Serialize};
 
 const WINDOW_SECONDS: u64 = 600;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Depth {
+    /// Messages that wait for a consumer, including delayed ones.
+    pub backlog: u64,
+    pub in_flight: u64,
+    pub dead_letters: u64,
+    pub oldest_age_ms: u64,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Block, Command, DeleteDeadLetter, ReplayDeadLetter, RequestKey};
-use laneway_core::ids::{DeadLetterId, LaneId, MessageId, Offset, PartitionId};
+use laneway_core::ids::{DeadLetterId, MessageId, PartitionId};
 use laneway_core::journal::Position;
 use laneway_core::reply::{DeadLetter, Refusal, Replayed, Reply};
 use laneway_core::time::WallTime;
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Lanes;
 use super::names::check_request_id;
-use super::pop::to_message;
 use super::push::check_bytes;
+use super::stored::read_some;
 use crate::api::{
     DeadLetterRef, Destination, ErrorClass, ErrorCode, PoppedMessage, PushItem, ReplayReply, RequestError,
     RequestId,
@@ -534,26 +534,6 @@ pub(crate) async fn read_message(
     Ok(read_some(partition, row.lane, row.offset, row.offset.plus(1))
         .await?
         .pop())
-}
-
-/// The messages of `[from, to)` that are still stored.
-pub(super) async fn read_some(
-    partition: &Arc<PartitionHandle>,
-    lane: LaneId,
-    from: Offset,
-    to: Offset,
-) -> Result<Vec<PoppedMessage>, RequestError> {
-    let stores = partition.stores()?;
-    let vfs = Arc::clone(&stores.vfs);
-    let read = move || stores.payloads.read(lane, from, to, u64::MAX);
-    let messages = run_blocking(&*vfs, read)
-        .await
-        .map_err(|error| unreadable(&error))?;
-    let messages = messages.map_err(|error| unreadable(&error))?;
-    Ok(messages
-        .into_iter()
-        .map(|message| to_message(lane, message))
-        .collect())
 }
 
 fn request_key(id: Option<RequestId>, part: u32, verb: &str, which: &DeadLetterRef) -> Option<RequestKey> {

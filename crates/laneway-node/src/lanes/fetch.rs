@@ -17,7 +17,7 @@ use laneway_storage::payload::{PayloadError, PayloadStore};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::pop::to_message;
+use super::stored::to_message;
 use super::{Lanes, payloads};
 use crate::api::{FetchRead, FetchRefusal, FetchRequest, Fetched, RequestError};
 use crate::budget::{self, Grant};

@@ -24,7 +24,6 @@ use crate::waiting::Waiter;
 pub(crate) use deliver::Claim;
 #[cfg(test)]
 pub(crate) use deliver::Delivered;
-pub(crate) use deliver::to_message;
 use round::Round;
 pub(super) use sources::SourceCache;
 use sources::{PopQueue, Sources};
@@ -101,6 +100,7 @@ impl Lanes {
             Duration::from_millis(self.replicas.limits.leader_wait_ms),
         );
         let mut sources = self.sources(&request, None, timeout).await?;
+        self.record_contact(&request, &sources);
         let mut waiter = self.waiters.wait_for(sources.interest.clone());
         let mut stop_waiting = pin!(stop_waiting);
         let mut parking_slot = None;

@@ -40,7 +40,7 @@ const PARTS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// When a push encrypts its payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Encrypt {
+pub(crate) enum Encrypt {
     IfQueueDoes,
     Always,
 }
@@ -104,7 +104,7 @@ impl Lanes {
         self.push_with(request, Encrypt::IfQueueDoes)
     }
 
-    pub(super) async fn push_with(
+    pub(crate) async fn push_with(
         &self,
         request: PushRequest,
         encrypt: Encrypt,

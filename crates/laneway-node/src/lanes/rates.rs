@@ -74,6 +74,24 @@ struct Row {
     rate: Rate,
 }
 
+impl Row {
+    /// A burst follows the row, which needs feature level 4.
+    fn encode(&self) -> Vec<u8> {
+        match self.rate.burst {
+            Some(burst) => codec::encode(&(self, burst)),
+            None => codec::encode(self),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes).ok().or_else(|| {
+            let (Self { group, rate }, burst) = codec::decode::<(Self, u32)>(bytes).ok()?;
+            let rate = rate.with_burst(Some(burst));
+            Some(Self { group, rate })
+        })
+    }
+}
+
 /// A rate as a gateway read it. It travels with each request, because the leader's replica of the catalog may lag.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Limit {
@@ -90,7 +108,7 @@ impl Limit {
         Some(Self {
             key,
             slot: Slot::of(queue, group),
-            rate: codec::decode::<Row>(&entry.value).ok()?.rate,
+            rate: Row::decode(&entry.value)?.rate,
             revision: entry.revision,
         })
     }
@@ -110,6 +128,12 @@ impl LaneControls {
         if rate.is_some() {
             let level = FeatureLevel::RELEASE_0_3;
             lanes.router.require_level(level, "a group's rate").await?;
+        }
+        if rate.is_some_and(|rate| rate.burst.is_some()) {
+            lanes
+                .router
+                .require_level(FeatureLevel::RELEASE_0_4, "burst")
+                .await?;
         }
         lanes.registry().sync(TABLE).await?;
         let old = Limit::read(&lanes.replicas.catalog.machine(), queue, group);
@@ -176,7 +200,7 @@ impl Lanes {
             if queue.is_some_and(|queue| queue != name) {
                 return None;
             }
-            let Row { group, rate } = codec::decode(&entry.value).ok()?;
+            let Row { group, rate } = Row::decode(&entry.value)?;
             let rate = GroupRate {
                 queue: name.clone(),
                 group,
@@ -211,7 +235,7 @@ impl Lanes {
         let write = Write {
             table: TABLE,
             key: key.0,
-            value: row.map(|row| codec::encode(&row).into()),
+            value: row.map(|row| row.encode().into()),
             if_revision: None,
             ttl_seconds: None,
         };
@@ -236,16 +260,17 @@ mod tests {
 
     #[test]
     fn row_is_golden() {
-        let row = Row {
+        let mut row = Row {
             group: "mail".to_owned(),
-            rate: Rate {
-                count: 100,
-                per_seconds: 60,
-            },
+            rate: Rate::new(100, 60),
         };
         let stored = b"\x01\x04mail\x64\x3c";
-        assert_eq!(codec::encode(&row), stored);
-        assert_eq!(codec::decode::<Row>(stored).unwrap(), row);
+        assert_eq!(row.encode(), stored);
+        assert_eq!(Row::decode(stored).unwrap(), row);
+        row.rate.burst = Some(7);
+        let with_burst = b"\x01\x04mail\x64\x3c\x07";
+        assert_eq!(row.encode(), with_burst);
+        assert_eq!(Row::decode(with_burst).unwrap(), row);
         assert_eq!(Key::new(QueueId(7), "mail").0, 0x7_3ba6_9ecf_cd2d_bc3f);
     }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Lanes;
-use super::dead_letters::read_some;
+use super::stored::read_some;
 use crate::api::{AckItem, AckOutcome, AckReply, AckRequest, RequestError};
 use crate::routing::AtLeader;
 use crate::routing::join::join_all;

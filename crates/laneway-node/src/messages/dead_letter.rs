@@ -1,16 +1,25 @@
 //! Copying exhausted messages to their dead-letter queue.
 
-use laneway_core::ids::QueueId;
+use std::sync::Arc;
+
+use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::jobs::{Flag, REASON_EXPIRED};
-use laneway_core::messages::{DeadLetterCopy, MessageCommand, MessageReply, Operation};
+use laneway_core::messages::{
+    Age, DeadLetterCopy, MessageCommand, MessageReply, Operation, TRACKED_MESSAGES_MAX,
+};
 use laneway_replica::spans::Stage;
 
 use super::DeadLetterInfo;
 use super::leader::Leader;
 use super::payloads::MOVE_BYTES_MAX;
 use crate::api::RequestError;
+use crate::routing::features::feature_level;
 
 const MOVE_MESSAGES_MAX: usize = 512;
+
+/// A dead letter whose retention restarts needs an age only so that its id finds it. That takes a record, and must
+/// not fill the dead-letter queue.
+const RESTARTED_AGES_MAX: u64 = TRACKED_MESSAGES_MAX / 2;
 
 const DEFAULT_REASON: &str = "max receives exceeded";
 
@@ -26,46 +35,45 @@ impl Leader<'_> {
                 .dead_letters_due(queue, MOVE_MESSAGES_MAX)
                 .into_iter()
                 .map(|message| {
+                    let error = message.last_error().filter(|error| !error.is_empty());
                     let info = DeadLetterInfo {
                         source: source.id,
                         source_name: source.name.clone(),
                         at: now.wall,
-                        reason: message
-                            .last_error()
-                            .filter(|error| !error.is_empty())
-                            .unwrap_or(DEFAULT_REASON)
-                            .to_owned(),
+                        reason: error.unwrap_or(DEFAULT_REASON).to_owned(),
                         receive_count: message.receive_count(),
                     };
                     (message.position, message.age(), info)
                 });
-            Some((
-                tables.dead_letter_target(queue)?,
-                (
-                    source.settings.dead_letter_resets_age,
-                    source.has(Flag::DeadLetterOnExpiry),
-                ),
-                due.collect::<Vec<_>>(),
-            ))
+            let target = tables.dead_letter_target(queue)?;
+            let has_room = tables.counts(target).tracked < RESTARTED_AGES_MAX;
+            Some((target, Arc::clone(source), has_room, due.collect::<Vec<_>>()))
         });
-        let Some((target, (resets_age, keeps_expired), due)) = due.await? else {
+        let Some((target, source, has_room, due)) = due.await? else {
             return Ok(false);
         };
-        let positions = due.iter().map(|(position, ..)| *position).collect();
-        let stored = self.read(positions, MOVE_BYTES_MAX).await?;
+        let positions: Vec<_> = due.iter().map(|(position, ..)| *position).collect();
+        let stored = self.read(positions.clone(), MOVE_BYTES_MAX).await?;
+        let stored = stored.into_iter().zip(self.recent_failures(positions).await?);
         let (mut messages, mut blob, mut spans) = (Vec::new(), Vec::new(), Vec::new());
-        for ((from, age, mut info), stored) in due.into_iter().zip(stored) {
-            let Some(mut stored) = stored else { continue };
-            let mut age = Some(stored.keep_times(age));
+        let level = feature_level(self.replicas);
+        for ((from, age, mut info), (stored, failures)) in due.into_iter().zip(stored) {
+            // Failures can be much larger than their messages.
+            let Some(mut stored) = stored.filter(|_| blob.len() as u64 <= MOVE_BYTES_MAX) else {
+                continue;
+            };
+            stored.failures.extend(failures);
+            let kept = stored.keep_times(age);
+            let mut age = Some(stored.tagged(kept, level).unwrap_or(kept));
             // An expired message would be too old for the dead-letter queue too.
-            if resets_age || keeps_expired && info.reason == REASON_EXPIRED {
-                (age, stored.envelope.retained_since) = (None, None);
+            let has_expired = source.has(Flag::DeadLetterOnExpiry) && info.reason == REASON_EXPIRED;
+            if source.settings.dead_letter_resets_age || has_expired {
+                let (since, rank) = (info.at, Offset(messages.len() as u64));
+                stored.envelope.retained_since = None;
+                age = stored.tagged(Age { since, rank }, level).filter(|_| has_room);
             }
-            let earlier = stored
-                .envelope
-                .dead_letter
-                .as_ref()
-                .map_or(0, |earlier| earlier.receive_count);
+            let earlier = stored.envelope.dead_letter.as_ref();
+            let earlier = earlier.map_or(0, |earlier| earlier.receive_count);
             info.receive_count = info.receive_count.saturating_add(earlier);
             if self.replicas.settings.spans.is_some() {
                 let span = stored.span(Stage::DeadLetter, &info.source_name);

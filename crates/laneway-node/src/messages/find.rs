@@ -51,7 +51,7 @@ impl Messages {
         {
             return Ok(Some(position));
         }
-        let sent = u64::try_from(id.0 >> 80).expect("48 bits") * 1000;
+        let sent = super::lookup::sent_within(id).start.0;
         let (usual, latest) = (sent.saturating_sub(USUAL_DELAY_US), sent + 1000 + SKEW_US_MAX);
         // The last range has the messages whose retention restarted when they moved here.
         for times in [

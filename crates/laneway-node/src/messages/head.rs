@@ -39,8 +39,8 @@ pub(crate) fn describe(tables: &MessageTables, now: Stamps, message: MessageView
     let wall = |time: LeaseTime| Some(WallTime(now.wall.0 + time.0.saturating_sub(now.lease.0)));
     let (state, available, lease_expires) = match message.state() {
         _ if parked.is_some() => (HeadState::Parked, None, None),
+        DeliveryState::Held | DeliveryState::PREPARED => (HeadState::Leased, None, None),
         DeliveryState::InFlight(deadline) => (HeadState::Leased, None, wall(deadline)),
-        DeliveryState::Held => (HeadState::Leased, None, None),
         DeliveryState::Exhausted => (HeadState::Exhausted, None, None),
         _ if message.due().is_some() => (
             HeadState::Delayed,
@@ -308,8 +308,10 @@ impl ActOnHead {
         };
         let target = target.ok_or_else(no_dead_letter_queue)?;
         let stored = leader.read(vec![position], u64::MAX).await?.pop().flatten();
+        let failures = leader.recent_failures(vec![position]).await?.concat();
         Ok(stored.map(|mut stored| {
             stored.keep_times(None);
+            stored.failures.extend(failures);
             (stored.envelope.retained_since, stored.envelope.dead_letter) = (None, Some(info));
             let block = stored.copy_to(blob);
             MessageAction::DeadLetter { target, block }

@@ -145,7 +145,13 @@ impl Apply {
     }
 
     fn only_acks(&self) -> bool {
-        matches!(&self.operation, Operation::Settle(settle) if settle.receipts.iter().all(|(_, action)| *action == SettleAction::Ack))
+        let settle = self.operation.as_settle();
+        settle.is_some_and(|settle| {
+            settle
+                .receipts
+                .iter()
+                .all(|(_, action)| *action == SettleAction::Ack)
+        })
     }
 
     /// Whether applying it twice gives the same result as applying it once.

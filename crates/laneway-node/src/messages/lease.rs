@@ -8,9 +8,11 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 
 use super::leader::Leader;
+use super::payloads::Stored;
 use super::{Error, ReceivedMessage, SettleAction};
 use crate::api::RequestError;
 use crate::routing::AtLeader;
+use crate::routing::features::allow_histories;
 
 /// Leases messages in one partition and reads them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -70,6 +72,7 @@ impl Lease {
         operation: Operation,
     ) -> Result<Counted, RequestError> {
         let leader = Leader::at_version(replicas, group, self.version).await?;
+        allow_histories(replicas, leader.partition);
         if let Some(key) = self.replay_key.filter(|_| self.renews)
             && !Box::pin(self.renew(&leader, key)).await?
         {
@@ -123,7 +126,15 @@ impl Lease {
             .iter()
             .map(|leased| leased.receipt.position)
             .collect();
-        let (mut stored, error) = match leader.read_corrected(positions, self.bytes_max).await {
+        let mut read = leader.read_corrected(positions, self.bytes_max).await;
+        let has_jobs = read.iter().flatten().flatten().any(Stored::is_job);
+        if has_jobs
+            && let Ok(stored) = &mut read
+            && let Err(error) = Box::pin(leader.add_contexts(self.queue, received, stored)).await
+        {
+            read = Err(error);
+        }
+        let (mut stored, error) = match read {
             Ok(stored) => (stored.into_iter(), None),
             Err(error) => (Vec::new().into_iter(), Some(error)),
         };
@@ -145,18 +156,17 @@ impl Lease {
             }
         }
         if !receipts.is_empty() {
+            let settle = Settle {
+                receipts,
+                lenient: self.expires_at_once,
+            };
+            let operation = if has_jobs {
+                Operation::Job(JobOperation::SettleExpired(settle))
+            } else {
+                Operation::Settle(settle)
+            };
             // If this fails, their visibility timeout returns them.
-            drop(
-                leader
-                    .run(
-                        self.queue,
-                        Operation::Settle(Settle {
-                            receipts,
-                            lenient: self.expires_at_once,
-                        }),
-                    )
-                    .await,
-            );
+            drop(leader.run(self.queue, operation).await);
         }
         error.map_or(Ok(messages), Err)
     }

@@ -8,12 +8,13 @@ use laneway_core::command::Block;
 use laneway_core::ids::{LaneId, Offset};
 use laneway_core::internal::jobs::MovedKey;
 use laneway_core::messages::{Age, Position, uuid_v7};
-use laneway_raft::run_blocking;
+use laneway_raft::{FeatureLevel, run_blocking};
 use laneway_replica::spans::{Span, Stage};
 use laneway_storage::codec::Envelope;
 use laneway_storage::payload::{PayloadError, PayloadStore, StoredMessage};
 
-use super::jobs::job::Header;
+use super::failures::StoredFailures;
+use super::header::Header;
 use super::leader::Leader;
 use super::send_order::sort_age;
 use super::{Message, MessageId, WallTime};
@@ -30,11 +31,16 @@ pub(crate) struct Stored {
     sort_age: Age,
     pub(crate) envelope: Envelope,
     pub(crate) body: Bytes,
+    pub(crate) failures: StoredFailures,
 }
 
 impl Stored {
     pub(super) fn header(&self) -> Header {
         Header::read(&self.envelope.attributes)
+    }
+
+    pub(super) fn is_job(&self) -> bool {
+        self.header().is_job
     }
 
     pub(super) fn id(&self) -> MessageId {
@@ -45,6 +51,12 @@ impl Stored {
     pub(crate) fn moved_key(&self, from: Position) -> Option<MovedKey> {
         let (key, sent) = (self.envelope.id_seed, self.envelope.sent);
         self.header().unique_key.map(|_| MovedKey { from, key, sent })
+    }
+
+    /// Stands in for a unique key, so that a copy of the message gets a row by which its id finds it.
+    pub(crate) fn id_key(&self, from: Position) -> MovedKey {
+        let (key, sent) = (self.id().0, Some(self.sent()));
+        MovedKey { from, key, sent }
     }
 
     pub(super) fn sent(&self) -> WallTime {
@@ -68,6 +80,11 @@ impl Stored {
         age.unwrap_or(self.sort_age)
     }
 
+    /// `age` with the tag by which the id finds a copy. `None` below feature level 4.
+    pub(super) fn tagged(&self, age: Age, level: FeatureLevel) -> Option<Age> {
+        (level >= FeatureLevel::RELEASE_0_4).then(|| age.tagged(self.id()))
+    }
+
     /// `None` unless the message is part of a trace.
     pub(super) fn span(&self, stage: Stage, queue: &str) -> Option<Span> {
         let parent = super::spans::find(&self.envelope.attributes)?;
@@ -75,7 +92,9 @@ impl Stored {
     }
 
     pub(crate) fn copy_to(&self, blob: &mut Vec<u8>) -> Block {
-        write_block(blob, |blob| self.envelope.push_frame(blob, &self.body))
+        let with_failures = self.failures.added_to(&self.envelope);
+        let envelope = with_failures.as_ref().unwrap_or(&self.envelope);
+        write_block(blob, |blob| envelope.push_frame(blob, &self.body))
     }
 
     pub(crate) fn into_message(self, receive_count: u32) -> Message {
@@ -139,11 +158,17 @@ impl Leader<'_> {
             }
         };
         let decode = |stored: StoredMessage| {
-            let (envelope, body) = Envelope::decode(stored.payload).map_err(|error| unreadable(&error))?;
+            let (mut envelope, body) =
+                Envelope::decode(stored.payload).map_err(|error| unreadable(&error))?;
+            // See `Job::dead_letter`.
+            if let Some(info) = envelope.dead_letter.as_mut().filter(|info| info.at.0 == 0) {
+                info.at = stored.wall;
+            }
             Ok(Stored {
                 offset: stored.offset,
                 appended: stored.wall,
                 sort_age: sort_age(&stored.transaction_id, stored.wall, stored.offset),
+                failures: StoredFailures::take_from(&mut envelope),
                 envelope,
                 body,
             })

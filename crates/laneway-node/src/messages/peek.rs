@@ -9,7 +9,7 @@ use laneway_core::messages::{Age, Position};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::jobs::job::Header;
+use super::header::Header;
 use super::peek_scan::{Scan, SortKey};
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{

@@ -6,12 +6,13 @@ use futures_util::future::BoxFuture;
 use laneway_core::catalog::{CatalogCommand, CatalogReply};
 use laneway_core::messages::{
     AdminAction, AdminCommand, AdminError, AdminReply, Idempotency, MessageReply, Operation, QueueAction,
-    Rejection,
+    QueueKey, Rejection,
 };
 
 use super::idempotency::idempotency;
 use super::leader::Apply;
 use super::{Error, ErrorCode, Messages, NewQueue, Page, PageRequest, Queue, QueuePatch, QueueRef, validate};
+use crate::quotas::DEFAULT_PROJECT;
 use crate::routing::unexpected;
 
 impl Messages {
@@ -111,7 +112,24 @@ impl Messages {
 
     pub(super) fn find(&self, queue: &QueueRef) -> Result<Arc<Queue>, Error> {
         let found = self.catalog(|catalog| catalog.find(&queue.project, &queue.key).cloned());
-        Ok(found.ok_or(AdminError::QueueNotFound)?)
+        found.ok_or_else(|| self.not_found(queue))
+    }
+
+    /// Says what to use if a lane queue has the name.
+    fn not_found(&self, queue: &QueueRef) -> Error {
+        let mut error = Error::from(AdminError::QueueNotFound);
+        if let QueueKey::Name(name) = &queue.key
+            && queue.project == DEFAULT_PROJECT
+            && self
+                .replicas
+                .catalog
+                .machine()
+                .queue(name)
+                .is_some_and(|row| row.is_shown())
+        {
+            error.message += " as a message queue, but a lane queue has this name: use the client's lane queue, or push and pop";
+        }
+        error
     }
 
     /// Runs a request on the queue as this node knows it, and again if the name turns out to belong to a newer queue.

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -13,11 +14,12 @@ use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
+use super::header::Header;
 use super::idempotency::{hash64, hash128, idempotency};
 use super::jobs::dispatch;
 use super::jobs::dispatch::Outcome;
-use super::jobs::job::Header;
 use super::lease::{Found, Lease, Probe};
+use super::records::{Delivered, JobContext};
 use super::spans;
 use super::validate::{self, BATCH_BYTES_MAX};
 use super::{
@@ -26,12 +28,12 @@ use super::{
 };
 use crate::budget;
 use crate::routing::{RetryDeadline, RouteError, Target, unexpected};
-use crate::waiting::Interest;
+use crate::waiting::{Interest, workers};
 
 /// Partitions that a receive tries in turn to fill its batch.
 const SWEEP_PARTITIONS_MAX: usize = 16;
 
-type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<ReceivedMessage>);
+type AckedAndReceived = (Vec<Result<(), SettleError>>, Vec<Delivered>);
 
 impl Messages {
     /// Leases visible messages. The batch may be short, but it is empty only if no partition has a visible message.
@@ -55,6 +57,20 @@ impl Messages {
         key: Option<&str>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<ReceivedMessage>, Error> {
+        self.receive_jobs(queue, request, key, stop)
+            .await
+            .map(without_jobs)
+    }
+
+    /// Like [`Self::receive_until`], with the context of each message that is a job.
+    #[doc(hidden)]
+    pub async fn receive_jobs(
+        &self,
+        queue: &QueueRef,
+        request: ReceiveRequest,
+        key: Option<&str>,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Vec<Delivered>, Error> {
         self.receive_with(queue, request, Retry::Key(key), Box::pin(stop))
             .await
     }
@@ -75,23 +91,25 @@ impl Messages {
             Box::pin(stop),
         )
         .await
+        .map(without_jobs)
     }
 
-    /// Acks `receipts` and receives without waiting. Both go to their partitions at once, acks first, so they share an
-    /// entry where they meet. `key` applies to the receive; an ack is safe to repeat without one.
+    /// Acks, each with its result if any, and receives without waiting. Both go to their partitions at once, acks first, so
+    /// they share an entry where they meet. `key` applies to the receive; an ack is safe to repeat without one.
     ///
     /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
     #[doc(hidden)]
     pub fn ack_and_receive<'a>(
         &'a self,
         queue: &'a QueueRef,
-        receipts: Vec<String>,
+        acks: Vec<(String, Option<Bytes>)>,
         mut request: ReceiveRequest,
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<AckedAndReceived, Error>> {
         Box::pin(async move {
             request.wait_seconds = Some(0);
             validate::receive(&request)?;
+            let (receipts, values): (Vec<_>, Vec<_>) = acks.into_iter().unzip();
             let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
             let acked = first.map(|receipt| receipt.position.lane.slot());
             let acks = SettleRequest {
@@ -106,7 +124,7 @@ impl Messages {
                     Receiver::start(self, queue, request, Retry::Key(key), acked)
                 }))
             };
-            let (results, mut receiver) = join(self.settle(queue, acks, None), receive()).await;
+            let (results, mut receiver) = join(self.report(queue, acks, values, None), receive()).await;
             let results = results?;
             // At a remote leader the receive can overtake the acks that free its FIFO group or make room under a limit.
             let needs_acks =
@@ -124,7 +142,7 @@ impl Messages {
         request: ReceiveRequest,
         retry: Retry<'a>,
         stop: BoxFuture<'a, ()>,
-    ) -> BoxFuture<'a, Result<Vec<ReceivedMessage>, Error>> {
+    ) -> BoxFuture<'a, Result<Vec<Delivered>, Error>> {
         Box::pin(async move {
             validate::receive(&request)?;
             let started = Instant::now();
@@ -151,6 +169,10 @@ impl Messages {
             Ok(receiver.into_messages())
         })
     }
+}
+
+fn without_jobs(delivered: Vec<Delivered>) -> Vec<ReceivedMessage> {
+    delivered.into_iter().map(|(message, _)| message).collect()
 }
 
 /// How a client marks the retry of a receive.
@@ -194,6 +216,9 @@ impl<'a> Receiver<'a> {
             visibility_seconds,
             bytes_max,
         } = request;
+        let wait = Duration::from_secs(wait_seconds.unwrap_or(queue.settings.wait_seconds).into());
+        let source = workers::Source::Queue(queue.queue_id());
+        owner.waiters.workers.record(&queue.project, source, None, wait);
         let replay_key = match retry {
             Retry::Key(key) => {
                 let content = (messages_max, wait_seconds, visibility_seconds);
@@ -242,13 +267,12 @@ impl<'a> Receiver<'a> {
             (receiver.lease, receiver.batches) = (lease, Vec::new());
         }
         if !receiver.has_result() {
-            let waits = wait_seconds.unwrap_or(receiver.queue.settings.wait_seconds) > 0;
-            receiver.sweep(waits, acked).await?;
+            receiver.sweep(!wait.is_zero(), acked).await?;
         }
         Ok(receiver)
     }
 
-    fn into_messages(mut self) -> Vec<ReceivedMessage> {
+    fn into_messages(mut self) -> Vec<Delivered> {
         let received = self.batches.iter().flat_map(|batch| &batch.messages);
         spans::record(
             &self.owner.replicas,
@@ -256,7 +280,11 @@ impl<'a> Receiver<'a> {
         );
         let batches = self.batches.iter_mut();
         batches
-            .flat_map(|batch| std::mem::take(&mut batch.messages))
+            .flat_map(|batch| {
+                std::mem::take(&mut batch.messages)
+                    .into_iter()
+                    .zip(std::mem::take(&mut batch.jobs))
+            })
             .collect()
     }
 
@@ -436,23 +464,40 @@ impl<'a> Receiver<'a> {
         let ask = |route| router.at_route(route, probe).map(move |found| (route, found));
         let mut probes: FuturesUnordered<_> = router.slots().routes().map(ask).collect();
         let mut backoff = RetryDeadline::new(&self.owner.replicas.limits);
+        let mut timed_out = None;
         while let Some((route, found)) = probes.next().await {
             if found.map_err(|error| error.map(Error::from))? == Found::Nothing {
                 continue;
             }
+            if let Some(error) = timed_out {
+                return Err(RouteError::from(error));
+            }
             // If the route is outdated, the next probe of this partition reports it.
             let taken = self.take(Target::Route(route), Duration::ZERO).await;
-            ignore_no_leader(taken.map_err(RouteError::into_error))?;
+            let unavailable = match taken.map_err(RouteError::into_error) {
+                Err(error) if error.code != ErrorCode::NoLeader => return Err(error.into()),
+                taken => taken.err(),
+            };
             if self.has_result() || self.is_throttled() {
                 break;
             }
+            // A split may have used up the time, so one more probe gets the chance to report it.
             if !backoff.wait().await {
-                let text = "the queue is busy with expired or exhausted messages; retry";
-                return Err(Error::new(ErrorCode::RateLimited, text).into());
+                timed_out = Some(unavailable.unwrap_or_else(|| self.busy()));
             }
             probes.push(ask(route));
         }
         Ok(())
+    }
+
+    /// A partition keeps finding messages that no lease gets.
+    fn busy(&self) -> Error {
+        let text = if self.queue.needs_grants() {
+            "the queue is busy with a split, or with expired or exhausted messages; retry"
+        } else {
+            "the queue is busy with expired or exhausted messages; retry"
+        };
+        Error::new(ErrorCode::RateLimited, text)
     }
 
     /// Reserves room for at least one message. A receive with a key reserves all, so that a retry gets the same batch.
@@ -505,6 +550,7 @@ impl<'a> Receiver<'a> {
                 ..self.lease
             },
             messages: Vec::new(),
+            jobs: Vec::new(),
         };
         // The task outlives a cancelled receive, so that its batch is dropped and thereby released.
         let filled = tokio::spawn(batch.fill(source)).await;
@@ -547,6 +593,8 @@ struct Batch {
     queue: Arc<Queue>,
     lease: Lease,
     messages: Vec<ReceivedMessage>,
+    /// One for each message that was opened.
+    jobs: Vec<Option<JobContext>>,
 }
 
 impl Batch {
@@ -574,16 +622,21 @@ impl Batch {
     fn open(&mut self) -> Result<(), Error> {
         for at in 0..self.messages.len() {
             let message = &mut self.messages[at].message;
+            let mut job = JobContext::take(&mut message.attributes);
             Header::take(&mut message.attributes);
-            if let Err(error) = self.owner.keyring.open_body(&mut message.body) {
+            let progress = job.as_mut().and_then(|job| job.progress.as_mut());
+            let opened = progress.map_or(Ok(()), |progress| self.owner.keyring.open_body(progress));
+            if let Err(error) = opened.and_then(|()| self.owner.keyring.open_body(&mut message.body)) {
                 drop(Self {
                     owner: self.owner.clone(),
                     queue: Arc::clone(&self.queue),
                     lease: self.lease,
                     messages: self.messages.split_off(at),
+                    jobs: Vec::new(),
                 });
                 return if at == 0 { Err(error.into()) } else { Ok(()) };
             }
+            self.jobs.push(job);
         }
         Ok(())
     }

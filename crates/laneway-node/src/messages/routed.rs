@@ -4,13 +4,16 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use laneway_core::ids::Slot;
-use laneway_core::internal::jobs::{Flag, JobItem, JobOperation, OnDuplicate, SCHEDULED_GROUP, lane_group};
+use laneway_core::internal::jobs::{
+    Flag, JobItem, JobOperation, OnDuplicate, SCHEDULED_GROUP, dead_letter_group, lane_group,
+};
 use laneway_core::messages::{Idempotency, Operation, SendBatch, SendItem, SendLane};
 use laneway_storage::codec::Envelope;
 use ring::digest::{SHA256, digest};
 
+use super::header::Header;
 use super::idempotency::{hash64, hash128};
-use super::jobs::job::{Header, Job, tenant_hash};
+use super::jobs::job::{Job, Unique, tenant_hash};
 use super::leader::Apply;
 use super::payloads::write_block;
 use super::{DedupScope, Error, Messages, NewMessage, Queue, WallTime, send_order, validate};
@@ -24,7 +27,8 @@ pub(super) struct Routed<'a> {
     pub(super) duplicates: Vec<usize>,
     pub(super) lane: (Slot, Cow<'a, str>),
     pub(super) item: SendItem,
-    job: JobItem,
+    pub(super) job: JobItem,
+    pub(super) keep_seconds: Option<u32>,
     pub(super) envelope: Envelope,
     body: Cow<'a, [u8]>,
 }
@@ -73,16 +77,12 @@ impl<'a> Routed<'a> {
         // A message's own time replaces the queue's delay, except that it cannot shorten that of a FIFO queue to nothing.
         let own_delay = job.due.map(|_| 0).or(message.delay_seconds);
         let delay_seconds = own_delay.filter(|_| !queue.is_fifo() || due.is_some());
-        let replaces = job.unique.as_ref().map(|unique| unique.replaces);
         let encrypts = job.encrypts || queue.is_encrypted();
         let sealed = owner.keyring.seal_body(&queue.name, &message.body, encrypts)?;
         Ok(Self {
             index,
             duplicates: Vec::new(),
-            lane: (
-                slot,
-                group_of(due.is_some(), job.priority, key.unwrap_or_default()),
-            ),
+            lane: (slot, group_of(due.is_some(), job, key.unwrap_or_default())),
             item: SendItem {
                 delay_seconds,
                 dedup_key,
@@ -92,20 +92,15 @@ impl<'a> Routed<'a> {
             job: JobItem {
                 seed: id_seed,
                 due,
-                unique: replaces.map(|replaces| {
-                    if replaces {
-                        OnDuplicate::Replace
-                    } else {
-                        OnDuplicate::Ignore
-                    }
-                }),
+                unique: job.unique.as_ref().map(on_duplicate),
                 ttl_ms: job.ttl_ms,
                 once: job.once,
             },
+            keep_seconds: job.keep_seconds,
             envelope: Envelope {
                 id_seed,
                 dedup_id,
-                ..envelope(message, job, is_keyed)
+                ..envelope(message, job, is_keyed, job.keep_seconds.is_some())
             },
             body: sealed.map_or(Cow::Borrowed(&message.body[..]), Cow::Owned),
         })
@@ -121,6 +116,14 @@ impl<'a> Routed<'a> {
     }
 }
 
+fn on_duplicate(unique: &Unique) -> OnDuplicate {
+    if unique.replaces {
+        OnDuplicate::Replace
+    } else {
+        OnDuplicate::Ignore
+    }
+}
+
 fn dedup_id(queue: &Queue, message: &NewMessage, job: &Job) -> Option<String> {
     // The runs of a schedule have equal bodies, and are no duplicates.
     let by_content = queue.settings.content_based_dedup && job.once.is_none();
@@ -130,20 +133,22 @@ fn dedup_id(queue: &Queue, message: &NewMessage, job: &Job) -> Option<String> {
         .or_else(|| by_content.then(|| sha256_hex(&message.body)))
 }
 
-fn group_of(is_scheduled: bool, priority: u8, key: &str) -> Cow<'_, str> {
-    match priority {
+fn group_of<'a>(is_scheduled: bool, job: &Job, key: &'a str) -> Cow<'a, str> {
+    match (&job.dead_letter, job.priority) {
         _ if is_scheduled => SCHEDULED_GROUP.into(),
-        0 => key.into(),
-        _ => lane_group(priority, key).into(),
+        (Some(info), _) => dead_letter_group(info.source.queue_id(), key).into(),
+        (None, 0) => key.into(),
+        (None, priority) => lane_group(priority, key).into(),
     }
 }
 
-fn envelope(message: &NewMessage, job: &Job, is_keyed: bool) -> Envelope {
+pub(super) fn envelope(message: &NewMessage, job: &Job, is_keyed: bool, is_job: bool) -> Envelope {
     let header = Header {
         priority: job.priority,
         unique_key: job.unique.as_ref().map(|unique| unique.key.clone()),
         replaces: job.unique.as_ref().is_some_and(|unique| unique.replaces),
         is_keyed,
+        is_job,
     };
     let mut attributes = message.stored_attributes();
     attributes.extend(job.reserved.iter().cloned().chain(header.to_attribute()));
@@ -153,6 +158,7 @@ fn envelope(message: &NewMessage, job: &Job, is_keyed: bool) -> Envelope {
         sender: message.sender.clone(),
         trace_header: message.trace_header.clone(),
         attributes,
+        dead_letter: job.dead_letter.as_deref().cloned(),
         ..Envelope::default()
     }
 }
@@ -162,8 +168,10 @@ pub(super) fn sizes<'a>(
     parts: &'a BTreeMap<Route, Vec<Routed<'a>>>,
 ) -> impl Iterator<Item = ((Slot, &'a str), usize)> + Send {
     parts.values().flatten().map(|routed| {
+        // The quota on lanes never rejects a dead letter.
+        let is_dead_letter = routed.envelope.dead_letter.is_some();
         (
-            (routed.lane.0, &*routed.lane.1),
+            (routed.lane.0, if is_dead_letter { "" } else { &*routed.lane.1 }),
             validate::message_bytes(&routed.body, &routed.envelope.attributes),
         )
     })
@@ -181,33 +189,45 @@ pub(super) fn command(
             .map(|routed| routed.body.len() + FRAME_OVERHEAD_GUESS)
             .sum(),
     );
+    let send = batch(queue, part, idempotency, label_time, &mut blob);
+    let jobs = || part.iter().map(|routed| routed.job).collect();
+    let keeps = part.iter().map(|routed| routed.keep_seconds);
+    let operation = if part.iter().any(|routed| routed.keep_seconds.is_some()) {
+        Operation::Job(JobOperation::SendKept(send, jobs(), keeps.collect()))
+    } else if part.iter().any(Routed::needs_job_item) {
+        Operation::Job(JobOperation::Send(send, jobs()))
+    } else {
+        Operation::Send(send)
+    };
+    Apply::new(queue, None, operation).with_blob(blob)
+}
+
+/// Appends the messages' frames to `blob`, which the batch's blocks refer to.
+pub(super) fn batch(
+    queue: &Queue,
+    part: &[Routed<'_>],
+    idempotency: Option<Idempotency>,
+    label_time: Option<WallTime>,
+    blob: &mut Vec<u8>,
+) -> SendBatch {
     let shares_lane =
         |a: &Routed<'_>, b: &Routed<'_>| a.lane == b.lane && !a.is_conditional() && !b.is_conditional();
     let lanes = part.chunk_by(shares_lane).map(|messages| SendLane {
         slot: messages[0].lane.0,
         group: messages[0].lane.1.to_string(),
         items: messages.iter().map(|routed| routed.item).collect(),
-        block: write_block(&mut blob, |blob| {
+        block: write_block(blob, |blob| {
             for routed in messages {
                 let label = label_time.map_or_else(String::new, |time| send_order::label(time, routed.index));
                 routed.envelope.push_frame_with_id(blob, &label, &routed.body);
             }
         }),
     });
-    let send = SendBatch {
+    SendBatch {
         version: queue.version,
         idempotency,
         lanes: lanes.collect(),
-    };
-    let operation = if part.iter().any(Routed::needs_job_item) {
-        Operation::Job(JobOperation::Send(
-            send,
-            part.iter().map(|routed| routed.job).collect(),
-        ))
-    } else {
-        Operation::Send(send)
-    };
-    Apply::new(queue, None, operation).with_blob(blob)
+    }
 }
 
 fn sha256_hex(body: &[u8]) -> String {

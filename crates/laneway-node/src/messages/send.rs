@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::internal::jobs::{Due, Flag};
+use laneway_core::internal::workflows::JobId;
 use laneway_core::messages::{Idempotency, MessageReply, Rejection, Sent, uuid_v7};
+use laneway_raft::FeatureLevel;
 use laneway_replica::spans::{Span, Stage};
 use tokio::time::Instant;
 
@@ -21,7 +23,8 @@ use crate::routing::{Route, RouteTable};
 /// How often a send is validated again because the queue changed under it.
 const REVALIDATIONS_MAX: u32 = 8;
 
-type SendResult = Result<SentMessage, Error>;
+/// With the id of its job, if it was sent as one.
+type SendResult = Result<(SentMessage, Option<JobId>), Error>;
 
 /// Messages, and either no jobs or one for each.
 type Batch<'a> = (&'a [NewMessage], &'a [Job]);
@@ -35,13 +38,26 @@ impl Messages {
         queue: &QueueRef,
         messages: Vec<NewMessage>,
         key: Option<&str>,
-    ) -> Result<Vec<SendResult>, Error> {
-        self.send_batch(queue, (&messages, &[]), key).await
+    ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
+        self.send_batch(queue, (&messages, &[]), key)
+            .await
+            .map(without_jobs)
     }
 
     /// Like [`Self::send`]. An invalid job control fails the whole request, and nothing is stored.
     #[doc(hidden)]
     pub async fn send_jobs(
+        &self,
+        queue: &QueueRef,
+        messages: Vec<(NewMessage, Job)>,
+        key: Option<&str>,
+    ) -> Result<Vec<Result<SentMessage, Error>>, Error> {
+        self.send_kept(queue, messages, key).await.map(without_jobs)
+    }
+
+    /// Like [`Self::send_jobs`], with the job id of each message that has `keep`. A duplicate has that of the first.
+    #[doc(hidden)]
+    pub async fn send_kept(
         &self,
         queue: &QueueRef,
         messages: Vec<(NewMessage, Job)>,
@@ -60,6 +76,8 @@ impl Messages {
         }
         if jobs.iter().all(|job| *job == Job::default()) {
             jobs.clear();
+        } else if has_keep(&jobs) {
+            self.check_level_at(FeatureLevel::RELEASE_0_4, "keep").await?;
         } else {
             self.check_level("deliverAt, priority, uniqueKey or ttl").await?;
         }
@@ -91,14 +109,22 @@ impl Messages {
             }
             self.router.check_gateway_disk()?;
             let started = self.replicas.settings.spans.as_ref().map(|_| Instant::now());
-            let results = self
+            let mut results = self
                 .on_queue(queue, |queue| self.send_to(queue, batch, key))
                 .await?;
+            let duplicates = results.iter().flatten().filter(|(sent, _)| sent.duplicate);
+            let unsure: Vec<_> = duplicates.filter_map(|(_, job)| *job).collect();
+            if !unsure.is_empty() {
+                let missing = Box::pin(self.missing_jobs(unsure)).await;
+                for (_, job) in results.iter_mut().flatten() {
+                    job.take_if(|id| missing.contains(id));
+                }
+            }
             if let Some(started) = started
                 && let Ok(queue) = self.find(queue)
             {
                 let sent = messages.iter().zip(&results).filter_map(|(message, result)| {
-                    let sent = result.as_ref().ok().filter(|sent| !sent.duplicate)?;
+                    let (sent, _) = result.as_ref().ok().filter(|(sent, _)| !sent.duplicate)?;
                     let parent = spans::find(&message.stored_attributes())?;
                     Some(
                         Span::new(Stage::Send, parent, &queue.name, sent.id).with_duration(started.elapsed()),
@@ -111,7 +137,11 @@ impl Messages {
     }
 
     /// Checks the job controls, and returns the queue's row to send by.
-    async fn prepare(&self, queue: Arc<Queue>, (messages, jobs): Batch<'_>) -> Result<Arc<Queue>, Error> {
+    pub(super) async fn prepare(
+        &self,
+        queue: Arc<Queue>,
+        (messages, jobs): Batch<'_>,
+    ) -> Result<Arc<Queue>, Error> {
         for (index, (message, job)) in messages.iter().zip(jobs).enumerate() {
             self.check_controls(&queue, message, job)
                 .map_err(|error| Error::new(error.code, format!("messages[{index}]: {error}")))?;
@@ -135,14 +165,10 @@ impl Messages {
     async fn send_to(
         &self,
         queue: Arc<Queue>,
-        batch @ (messages, jobs): Batch<'_>,
+        batch @ (messages, _): Batch<'_>,
         key: Option<&str>,
     ) -> Result<Vec<SendResult>, Error> {
-        // A send without job controls hashes as it did in 0.2, so its retry can span an upgrade.
-        let idempotency = match jobs {
-            [] => idempotency(key, ("send", queue.id), &messages)?,
-            _ => idempotency(key, ("send", queue.id), &batch)?,
-        };
+        let idempotency = hash_request(key, &queue, batch)?;
         let mut queue = self.prepare(queue, batch).await?;
         let mut results = vec![None; messages.len()];
         let mut failures = Vec::new();
@@ -169,7 +195,7 @@ impl Messages {
                     Ok(other) => Err(Error::of_reply(&other)),
                     Err(error) => Err(error),
                 };
-                record(part, &sent, &mut results);
+                record(&queue, part, &sent, &mut results);
                 failures.extend(sent.err());
             }
             if results.iter().all(Option::is_some) {
@@ -197,14 +223,14 @@ impl Messages {
     }
 
     /// The time for the labels of [`super::send_order`]. A send to one lane needs none.
-    fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
+    pub(super) fn label_time(&self, parts: &BTreeMap<Route, Vec<Routed<'_>>>) -> Option<WallTime> {
         let mut lanes = parts.values().flatten().map(|routed| &routed.lane);
         let first = lanes.next()?;
         (lanes.any(|lane| lane != first) && self.has_jobs()).then(|| self.now())
     }
 
     /// Groups the messages that have no result yet by partition and lane. Invalid ones get their error.
-    fn route<'a>(
+    pub(super) fn route<'a>(
         &self,
         table: &RouteTable,
         queue: &Queue,
@@ -251,18 +277,60 @@ impl Messages {
     }
 }
 
-fn record(part: &[Routed<'_>], reply: &Result<Vec<Sent>, Error>, results: &mut [Option<SendResult>]) {
+fn has_keep(jobs: &[Job]) -> bool {
+    jobs.iter().any(|job| job.keep_seconds.is_some())
+}
+
+/// A send hashes as it did in the first release that could make it, so its retry can span an upgrade.
+fn hash_request(
+    key: Option<&str>,
+    queue: &Queue,
+    batch @ (messages, jobs): Batch<'_>,
+) -> Result<Option<Idempotency>, Error> {
+    let scope = ("send", queue.id);
+    match jobs {
+        [] => idempotency(key, scope, &messages),
+        _ if !has_keep(jobs) => idempotency(key, scope, &batch),
+        _ => {
+            let keeps: Vec<_> = jobs.iter().map(|job| job.keep_seconds).collect();
+            idempotency(key, scope, &(batch, keeps))
+        }
+    }
+}
+
+fn without_jobs(results: Vec<SendResult>) -> Vec<Result<SentMessage, Error>> {
+    results.into_iter().map(|result| Ok(result?.0)).collect()
+}
+
+fn record(
+    queue: &Queue,
+    part: &[Routed<'_>],
+    reply: &Result<Vec<Sent>, Error>,
+    results: &mut [Option<SendResult>],
+) {
     for (at, routed) in part.iter().enumerate() {
         let result = reply.as_ref().map_err(Error::clone).map(|sent| SentMessage {
             id: MessageId(uuid_v7(sent[at].wall, routed.envelope.id_seed)),
             seq: sent[at].offset.0,
             duplicate: sent[at].duplicate,
         });
+        let job_id = |id| {
+            routed
+                .keep_seconds
+                .map(|_| JobId::of(routed.lane.0, queue.queue_id(), id))
+        };
+        let result = result.map(|sent| (sent, job_id(sent.id)));
         for &index in &routed.duplicates {
-            results[index] = Some(result.clone().map(|sent| SentMessage {
-                duplicate: true,
-                ..sent
-            }));
+            let as_duplicate = |(sent, job)| {
+                (
+                    SentMessage {
+                        duplicate: true,
+                        ..sent
+                    },
+                    job,
+                )
+            };
+            results[index] = Some(result.clone().map(as_duplicate));
         }
         results[routed.index] = Some(result);
     }

@@ -3,14 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::{MessageReply, Operation, Settle};
 use laneway_core::slots::SlotTable;
+use laneway_raft::FeatureLevel;
+use laneway_storage::codec;
 
 use super::idempotency::idempotency;
 use super::leader::Apply;
-use super::{Error, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate};
+use super::payloads::write_block;
+use super::records::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX};
+use super::{
+    Error, ErrorCode, Messages, Queue, QueueRef, Receipt, SettleAction, SettleError, SettleRequest, validate,
+};
 
 /// A nack's error text stays in memory, so it is cut to this length.
 const ERROR_BYTES_MAX: usize = 1_024;
@@ -24,7 +32,20 @@ impl Messages {
     pub async fn settle(
         &self,
         queue: &QueueRef,
+        request: SettleRequest,
+        key: Option<&str>,
+    ) -> Result<Vec<SettleResult>, Error> {
+        self.report(queue, request, Vec::new(), key).await
+    }
+
+    /// Like [`Self::settle`], with a value for each receipt: an ack's is its job's result, and any other's its progress.
+    /// A value that is too large fails its receipt with `MessageTooLarge`.
+    #[doc(hidden)]
+    pub async fn report(
+        &self,
+        queue: &QueueRef,
         mut request: SettleRequest,
+        mut values: Vec<Option<Bytes>>,
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
         validate::batch("receipts", request.receipts.len())?;
@@ -38,17 +59,24 @@ impl Messages {
                 error.truncate(end.unwrap_or(0));
             }
         }
-        self.settle_valid(queue, &request, key).await
+        if values.iter().all(Option::is_none) {
+            values.clear();
+        } else {
+            self.check_level_at(FeatureLevel::RELEASE_0_4, "result or progress")
+                .await?;
+        }
+        self.settle_valid(queue, &request, &values, key).await
     }
 
     fn settle_valid<'a>(
         &'a self,
         queue: &'a QueueRef,
         request: &'a SettleRequest,
+        values: &'a [Option<Bytes>],
         key: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<SettleResult>, Error>> {
         Box::pin(async move {
-            self.on_queue(queue, move |queue| self.settle_in(queue, request, key))
+            self.on_queue(queue, move |queue| self.settle_in(queue, request, values, key))
                 .await
         })
     }
@@ -79,17 +107,17 @@ impl Messages {
         &self,
         queue: Arc<Queue>,
         request: &SettleRequest,
+        values: &[Option<Bytes>],
         key: Option<&str>,
     ) -> Result<Vec<SettleResult>, Error> {
-        let replay_key = self
-            .bind_key(&queue, idempotency(key, ("settle", queue.id), request)?)
-            .await?;
-        let parsed = request.receipts.iter().enumerate();
-        let valid: Vec<Indexed> = parsed
-            .filter_map(|(index, (text, _))| Some((index, text.parse().ok()?)))
-            .collect();
+        let idempotency = match values {
+            [] => idempotency(key, ("settle", queue.id), request)?,
+            _ => idempotency(key, ("settle", queue.id), &(request, values))?,
+        };
+        let (valid, mut all) = parse(request, values);
+        let values = self.seal_values(&queue, values)?;
+        let replay_key = self.bind_key(&queue, idempotency).await?;
         let mut pending = valid.clone();
-        let mut all = vec![Err(SettleError::Malformed); request.receipts.len()];
         let (mut failures, mut all_failed) = (Vec::new(), true);
         while !pending.is_empty() {
             let table = self.router.slots();
@@ -101,14 +129,8 @@ impl Messages {
                     .push(item);
             }
             let calls = parts.iter().map(|(route, part)| {
-                let receipts = part
-                    .iter()
-                    .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
-                let settle = Operation::Settle(Settle {
-                    receipts: receipts.collect(),
-                    lenient: request.lenient,
-                });
-                self.apply_by(*route, Apply::new(&queue, replay_key, settle))
+                let (settle, blob) = operation(request, &values, part);
+                self.apply_by(*route, Apply::new(&queue, replay_key, settle).with_blob(blob))
             });
             let replies = join_all(calls.collect::<Vec<_>>()).await;
             for ((route, part), reply) in parts.into_iter().zip(replies) {
@@ -135,6 +157,64 @@ impl Messages {
         }
         Error::worst(failures).filter(|_| all_failed).map_or(Ok(all), Err)
     }
+
+    fn seal_values(&self, queue: &Queue, values: &[Option<Bytes>]) -> Result<Vec<Option<Bytes>>, Error> {
+        let mut values = values.to_vec();
+        for value in values.iter_mut().flatten() {
+            if let Some(sealed) = self.keyring.seal_body(&queue.name, value, queue.is_encrypted())? {
+                *value = sealed.into();
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// The receipts to settle, and an error for each item of the request, which their results replace.
+fn parse(request: &SettleRequest, values: &[Option<Bytes>]) -> (Vec<Indexed>, Vec<SettleResult>) {
+    let (mut valid, mut all) = (
+        Vec::new(),
+        vec![Err(SettleError::Malformed); request.receipts.len()],
+    );
+    for (index, (text, action)) in request.receipts.iter().enumerate() {
+        let Ok(receipt) = text.parse() else { continue };
+        let bytes = values.get(index).and_then(Option::as_ref).map_or(0, Bytes::len);
+        let (field, bytes_max) = match action {
+            SettleAction::Ack => ("result", RESULT_BYTES_MAX),
+            _ => ("progress", PROGRESS_BYTES_MAX),
+        };
+        if bytes > bytes_max {
+            let text = format!("the {field} has {bytes} bytes, and the limit is {bytes_max}");
+            all[index] = Err(SettleError::Failed(Error::new(ErrorCode::MessageTooLarge, text)));
+        } else {
+            valid.push((index, receipt));
+        }
+    }
+    (valid, all)
+}
+
+/// The operation for one partition, and its blob.
+fn operation(request: &SettleRequest, values: &[Option<Bytes>], part: &[Indexed]) -> (Operation, Vec<u8>) {
+    let receipts = part
+        .iter()
+        .map(|(index, receipt)| (*receipt, request.receipts[*index].1.clone()));
+    let settle = Settle {
+        receipts: receipts.collect(),
+        lenient: request.lenient,
+    };
+    let mut blob = Vec::new();
+    if values.is_empty() {
+        return (Operation::Settle(settle), blob);
+    }
+    let blocks = part.iter().map(|(index, _)| {
+        let value = values.get(*index)?.as_ref()?;
+        Some(write_block(&mut blob, |blob| {
+            codec::push_frame(blob, "", None, None, value)
+        }))
+    });
+    (
+        Operation::Job(JobOperation::Report(settle, blocks.collect())),
+        blob,
+    )
 }
 
 /// The indexes that a partition's results stand for. A reply that was recorded before a split covers both halves.

@@ -3,6 +3,7 @@
 mod expired;
 mod order;
 mod split;
+mod workflows;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

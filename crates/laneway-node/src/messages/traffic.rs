@@ -12,12 +12,12 @@ pub(crate) struct Traffic {
 
 impl Traffic {
     pub(super) fn record(&self, operation: &Operation, reply: &MessageReply) {
-        match (operation, reply) {
+        match (operation.as_settle(), reply) {
             (_, MessageReply::Sent(sent)) => {
                 self.sent
                     .fetch_add(sent.iter().filter(|sent| !sent.duplicate).count() as u64, Relaxed);
             }
-            (Operation::Settle(settle), MessageReply::Settled { results, .. }) => {
+            (Some(settle), MessageReply::Settled { results, .. }) => {
                 let settled = settle.receipts.iter().zip(results);
                 let acks =
                     settled.filter(|((_, action), result)| *action == SettleAction::Ack && result.is_ok());

@@ -1,4 +1,4 @@
-//! The background work of a partition's leader: dead-lettering, retention and trimming.
+//! The background work of a partition's leader: dead-lettering, retention, trimming, and the rounds of workflows.
 
 use std::time::Duration;
 
@@ -26,6 +26,9 @@ const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
 /// Dead-letter batches per queue and pass.
 const MOVES_PER_PASS_MAX: usize = 16;
 
+/// Rounds of jobs and workflows per pass.
+const ROUNDS_PER_PASS_MAX: usize = 64;
+
 /// Lanes checked for retention per queue and pass.
 const EXPIRY_LANES_MAX: usize = 2_048;
 
@@ -41,12 +44,19 @@ struct Work {
     superseded: Vec<QueueId>,
     throttled: Vec<(QueueId, Wait)>,
     trim: bool,
+    /// The time at which jobs or workflows needed a round, if they did.
+    round: Option<WallTime>,
+    has_records: bool,
+    parked: u64,
 }
 
 impl Work {
     fn find(tables: &MessageTables, now: Stamps) -> Self {
         let mut work = Self {
             trim: tables.needs_trim(),
+            round: tables.needs_workflow_round(now.wall).then_some(now.wall),
+            has_records: tables.has_records(),
+            parked: tables.parked_workflows() as u64,
             ..Self::default()
         };
         for queue in tables.queues() {
@@ -73,7 +83,8 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
     partition.until_serving().await?;
     let leader = Leader::new(&owner.replicas, partition)?;
     let work = leader.query(Work::find).await?;
-    if work.queues == 0 && !work.trim {
+    owner.parked.lock().insert(partition.id, work.parked);
+    if work.queues == 0 && !work.trim && !work.has_records {
         return Ok(Next::on_change(catalog_version));
     }
     // One queue's failure must not hold up the others. The next pass retries it.
@@ -113,10 +124,27 @@ pub(super) async fn round(owner: &Messages, partition: &PartitionHandle) -> Resu
             .err()
             .or(error);
     }
+    if let Some(now) = work.round {
+        error = leader.run_rounds(now).await.err().or(error);
+    }
     Ok(Next::after(PAUSE + PAUSE_PER_QUEUE * work.queues).despite(error))
 }
 
 impl Leader<'_> {
+    /// Processes what was due at `now`. A later time would never be caught up with while records keep expiring.
+    async fn run_rounds(&self, now: WallTime) -> Result<(), RequestError> {
+        for _ in 0..ROUNDS_PER_PASS_MAX {
+            if !self
+                .query(move |tables, _| tables.needs_workflow_round(now))
+                .await?
+            {
+                break;
+            }
+            self.propose(MessageCommand::Trim, Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
     async fn expire(&self, queue: QueueId, cutoff: WallTime, counts: bool) -> Result<(), RequestError> {
         let lanes = self.query(move |tables, _| {
             let old = tables

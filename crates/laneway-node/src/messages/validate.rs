@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use laneway_core::internal::jobs::{Flag, GROUP_MARK};
 use laneway_core::messages::VISIBILITY_SECONDS_MAX;
 
-use super::jobs::job::HEADER_NAME;
+use super::header::HEADER_NAME;
 use super::{
     Attribute, BATCH_MESSAGES_MAX, Error, ErrorCode, NewMessage, PageRequest, Queue, QueueKey, QueuePatch,
     ReceiveRequest, SettleAction,
@@ -16,7 +16,8 @@ pub(super) const BATCH_BYTES_MAX: usize = 16 << 20;
 
 const VISIBILITY_SECONDS: RangeInclusive<u32> = 0..=VISIBILITY_SECONDS_MAX;
 pub(super) const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
-const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
+pub(super) const WAIT_SECONDS: RangeInclusive<u32> = 0..=60;
+pub(super) const KEEP_SECONDS: RangeInclusive<u32> = 60..=30 * 86_400;
 const QUEUE_NAME_BYTES_MAX: usize = 80;
 pub(super) const ID_CHARS_MAX: usize = 128;
 pub(super) const ATTRIBUTES_MAX: usize = 10;

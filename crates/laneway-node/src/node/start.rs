@@ -332,7 +332,7 @@ impl Foundation {
             Arc::clone(&keyring),
             Arc::clone(&quotas),
         ));
-        let state = Arc::new(State::new(Arc::clone(&lanes)));
+        let state = Arc::new(State::new(Arc::clone(&lanes), Arc::clone(&messages)));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
         let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
         let inner = Inner {

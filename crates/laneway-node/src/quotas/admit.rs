@@ -36,7 +36,7 @@ impl Quotas {
         for (lane, bytes) in messages {
             wanted[Quota::StoredBytes] += bytes as u64;
             // The few lanes that a standard queue spreads its messages over are not the sender's choice.
-            let is_chosen = queue.is_fifo() || !lane.1.is_empty();
+            let is_chosen = !lane.1.is_empty();
             if is_chosen && lanes.last() != Some(&lane) {
                 lanes.push(lane);
             }

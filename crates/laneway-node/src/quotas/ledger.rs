@@ -10,9 +10,8 @@ use std::time::Duration;
 use laneway_core::ids::PartitionId;
 use tokio::time::{Instant, sleep};
 
-use super::admit::topics::PROJECT_PREFIX;
 use super::measure::{self, LaneKey, Share};
-use super::{Amounts, Limits, Quota, limit_reached};
+use super::{Amounts, Limits, Quota, TOPICS_PROJECT_PREFIX, limit_reached};
 use crate::api::RequestError;
 use crate::routing::Router;
 
@@ -247,7 +246,9 @@ impl Ledger {
         } = excess;
         limit_reached(format!(
             "project {} is at its {} quota: the limit is {limit}, {used} are in use and the request needs {wanted} more; free some, or have an admin raise the quota",
-            self.project.strip_prefix(PROJECT_PREFIX).unwrap_or(&self.project),
+            self.project
+                .strip_prefix(TOPICS_PROJECT_PREFIX)
+                .unwrap_or(&self.project),
             quota.as_str()
         ))
     }

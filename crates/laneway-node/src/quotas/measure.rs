@@ -99,6 +99,12 @@ impl AtLeader for Measure {
             scan = partition.look(move |running| scan.step(running)).await?;
             tokio::task::yield_now().await;
         }
+        if self.with_bytes {
+            let project = self.project.clone();
+            let results =
+                partition.look(move |running| running.machine.messages().job_value_bytes(Some(&project)));
+            scan.share.bytes += results.await?;
+        }
         if self.with_bytes && self.project == DEFAULT_PROJECT {
             scan.share.bytes += state_bytes(partition).await?;
         }
@@ -112,12 +118,18 @@ impl AtLeader for Measure {
 
 /// The keys, timers, locks and stream state of a partition, with their values.
 async fn state_bytes(partition: &PartitionHandle) -> Result<u64, RequestError> {
-    let mut bytes = partition
-        .look(|running| running.machine.state_counts().bytes)
+    let (keys, of_jobs) = partition
+        .look(|running| {
+            (
+                running.machine.state_counts().bytes,
+                running.machine.messages().job_value_bytes(None),
+            )
+        })
         .await?;
-    if bytes == 0 {
+    if keys == 0 {
         return Ok(0);
     }
+    let mut bytes = 0;
     for first in (0..SLOTS).step_by(STEP_SLOTS.into()) {
         let values = move |running: &Running| {
             let lanes = (first..first + STEP_SLOTS).map(|slot| value_lane(Slot(slot)));
@@ -127,7 +139,8 @@ async fn state_bytes(partition: &PartitionHandle) -> Result<u64, RequestError> {
         };
         bytes += partition.look(values).await?;
     }
-    Ok(bytes)
+    // The values of jobs share these lanes, and count for their own projects.
+    Ok(keys + bytes.saturating_sub(of_jobs))
 }
 
 /// The registry keys of a project's schedules.

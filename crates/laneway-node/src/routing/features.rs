@@ -7,6 +7,7 @@ pub(crate) mod inherited;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use laneway_core::ids::PartitionId;
 use laneway_core::registry::{Table, Write, tables};
 use laneway_raft::{FeatureLevel, node_number, run_blocking};
 use laneway_replica::Replicas;
+use laneway_replica::partition::PartitionHandle;
 use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -34,6 +36,14 @@ const POLL: Duration = Duration::from_millis(500);
 /// The level in this node's replica of the catalog.
 pub(crate) fn feature_level(replicas: &Replicas) -> FeatureLevel {
     stored_level(replicas).map_or(FeatureLevel::BASE, |(level, _)| level)
+}
+
+/// Lets the partition record failures from its next delivery on, if the level allows it.
+pub(crate) fn allow_histories(replicas: &Replicas, partition: &PartitionHandle) {
+    let allowed = &partition.may_keep_histories;
+    if !allowed.load(Ordering::Relaxed) && feature_level(replicas) >= FeatureLevel::RELEASE_0_4 {
+        allowed.store(true, Ordering::Relaxed);
+    }
 }
 
 fn stored_level(replicas: &Replicas) -> Option<(FeatureLevel, u64)> {

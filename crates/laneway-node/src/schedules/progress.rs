@@ -38,15 +38,7 @@ pub(super) type Push = (PushItem, bool);
 
 impl Schedules {
     pub(super) async fn read_progress(&self, id: u128) -> Result<Progress, RequestError> {
-        let (key, router) = (key(id), &self.lanes.router);
-        if let Some(why) = router.why_unavailable(router.partition_of_slot(key.slot())) {
-            return Err(RequestError::of(
-                ErrorClass::Unavailable,
-                ErrorCode::NoLeader,
-                why,
-            ));
-        }
-        let result = self.operate(key, Action::Get, &[], None).await?;
+        let result = self.operate_unless_down(key(id), Action::Get, &[]).await?;
         let Some(found) = result.found.first() else {
             return Ok(Progress::default());
         };
@@ -73,8 +65,28 @@ impl Schedules {
     }
 
     pub(super) async fn delete_progress(&self, id: u128) -> Result<(), RequestError> {
-        let delete = Action::Delete { expect: None };
-        self.operate(key(id), delete, &[], None).await.map(drop)
+        for key in [key(id), manual_key(id)] {
+            self.operate(key, Action::Delete { expect: None }, &[], None)
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_manual_run(&self, id: u128) -> Result<Option<WallTime>, RequestError> {
+        let result = self.operate_unless_down(manual_key(id), Action::Get, &[]).await?;
+        (!result.found.is_empty()).then(|| value(&result)).transpose()
+    }
+
+    pub(super) async fn write_manual_run(&self, id: u128, time: WallTime) -> Result<(), RequestError> {
+        let action = Action::Put {
+            value: NewValue::Frame(Block::default()),
+            ttl_seconds: None,
+            expect: None,
+        };
+        let value = codec::encode(&time);
+        self.operate_unless_down(manual_key(id), action, &value)
+            .await
+            .map(drop)
     }
 
     /// Stores `time` under `token` for `seconds`, and pushes. If the token is known, it does neither and returns the stored time.
@@ -92,6 +104,24 @@ impl Schedules {
         } else {
             value(&result)
         }
+    }
+
+    /// Fails at once if the key's partition is down.
+    async fn operate_unless_down(
+        &self,
+        key: Key,
+        action: Action,
+        value: &[u8],
+    ) -> Result<StateResult, RequestError> {
+        let router = &self.lanes.router;
+        if let Some(why) = router.why_unavailable(router.partition_of_slot(key.slot())) {
+            return Err(RequestError::of(
+                ErrorClass::Unavailable,
+                ErrorCode::NoLeader,
+                why,
+            ));
+        }
+        self.operate(key, action, value, None).await
     }
 
     /// One transaction of one operation. The push happens only if the operation's condition holds.
@@ -133,6 +163,11 @@ impl Schedules {
 
 fn key(id: u128) -> Key {
     Key::new(Kind::Kv, SCHEDULES_NAMESPACE, &format!("{id:032x}"))
+}
+
+/// The time of the last manual run has an entry of its own, because [`Progress`] cannot gain a field.
+fn manual_key(id: u128) -> Key {
+    Key::new(Kind::Kv, SCHEDULES_NAMESPACE, &format!("{id:032x}.manual"))
 }
 
 fn put(expect: u64, ttl_seconds: Option<u64>) -> Action {

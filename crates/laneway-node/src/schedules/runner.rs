@@ -311,7 +311,7 @@ impl Driver {
                 if !self.is_failing {
                     tracing::warn!(project, schedule, %error, "a schedule cannot run and will be retried");
                 }
-                if let Err(error) = self.record(stored, &error.message).await {
+                if let Err(error) = self.record(stored, &error.message, is_transient).await {
                     tracing::debug!(project, schedule, %error, "the error of a schedule is not recorded yet");
                 }
             }
@@ -322,9 +322,17 @@ impl Driver {
         (Duration::from_millis(50) * (1 << self.failures.min(16))).min(limit)
     }
 
-    async fn record(&self, stored: &Stored, error: &str) -> Result<(), RequestError> {
+    async fn record(&self, stored: &Stored, error: &str, is_transient: bool) -> Result<(), RequestError> {
         let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
         let mut progress = self.schedules.read_progress(stored.id).await?;
+        // Only a run clears the error, so an outage that delays none would show until the next, which may be days away.
+        if is_transient {
+            let next =
+                Timing::new(&stored.definition, stored.since)?.next(progress.through.max(stored.since));
+            if next.is_none_or(|next| next > self.schedules.now_seconds()) {
+                return Ok(());
+            }
+        }
         if progress.error_of(stored) != Some(error) {
             progress.error = Some((stored.updated, error.to_owned()));
             self.schedules.write_progress(stored.id, progress, None).await?;

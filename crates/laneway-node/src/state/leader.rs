@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
-use laneway_core::internal::state::{CursorMove, Extent, Key, Rejection, StatePart, StateReply};
+use laneway_core::internal::state::{CursorMove, Extent, Key, MessagePart, Rejection, StatePart, StateReply};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_replica::partition::{BundleAsk, PartitionHandle, Running};
 use laneway_replica::position::At;
@@ -13,7 +13,7 @@ use laneway_storage::codec;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::transact::TransactPart;
+use super::part::TransactPart;
 use super::turns::Turn;
 use super::values::Read;
 use super::{Fetch, Found};
@@ -44,6 +44,27 @@ pub(crate) struct StateTransact {
     pub(in crate::state) room: u64,
     /// The transaction holds no key in a later partition.
     pub(in crate::state) in_order: bool,
+    /// Their frames follow those of the operations. They reach a peer in a [`MessageTransact`].
+    #[serde(skip)]
+    pub(in crate::state) messages: Vec<MessagePart>,
+}
+
+/// A [`StateTransact`] and its `messages`. Needs feature level 4.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MessageTransact(
+    pub(in crate::state) StateTransact,
+    pub(in crate::state) Vec<MessagePart>,
+);
+
+impl AtLeader<State> for MessageTransact {
+    const WRITES: bool = true;
+    type Answer = Answer;
+
+    async fn run(self, state: &State, group: PartitionId) -> Result<Answer, RequestError> {
+        let Self(request, messages) = self;
+        state.messages.await_queues(group, &messages).await?;
+        Box::pin(StateTransact { messages, ..request }.run(state, group)).await
+    }
 }
 
 /// The machine's reply, and the records of all its results in order.
@@ -91,7 +112,9 @@ impl StateTransact {
             operations, moves, ..
         } = &self.state;
         let uses_lanes = self.lanes.prepare.is_some() || !self.lanes.is_empty() || !moves.is_empty();
-        !uses_lanes && operations.iter().all(|operation| operation.action.is_read())
+        !uses_lanes
+            && self.messages.is_empty()
+            && operations.iter().all(|operation| operation.action.is_read())
     }
 
     /// The request may come from a peer, and every replica will parse its frames.
@@ -108,6 +131,8 @@ impl StateTransact {
             at = at.saturating_add(block.bytes);
             fits
         });
+        let bytes = u32::try_from(self.frames.len()).unwrap_or(0);
+        let fit = fit && self.messages.iter().all(|part| part.is_sound(bytes));
         let malformed = || {
             RequestError::of(
                 ErrorClass::Internal,
@@ -187,7 +212,12 @@ impl StateTransact {
             pushes: bundle.pushes.clone(),
         };
         partition
-            .ask_with_state(bundle, self.state.clone(), self.frames.clone())
+            .ask_with_state(
+                bundle,
+                self.state.clone(),
+                self.messages.clone(),
+                self.frames.clone(),
+            )
             .await
     }
 

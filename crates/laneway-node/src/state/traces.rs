@@ -27,7 +27,7 @@ use crate::api::{
 };
 use crate::hash::content_hash;
 use crate::lanes::Lanes;
-use crate::lanes::pop::to_message;
+use crate::lanes::stored::to_message;
 use crate::routing::{AtLeader, unexpected, unreadable};
 use crate::state::State;
 

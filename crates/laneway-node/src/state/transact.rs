@@ -6,7 +6,6 @@
 //! decision, and the participants commit after it. If this gateway dies on the way, the partitions finish the transaction
 //! themselves ([`super::overdue`]).
 
-mod part;
 mod steps;
 mod with_state;
 
@@ -20,7 +19,7 @@ use laneway_core::ids::{BundleId, LaneId, LeaseId, MessageId, PartitionId, Slot}
 use laneway_core::reply::{AckedItem, Bundled, Pushed as LanePushed, Refusal, Reply};
 use laneway_core::settings::QueueRow;
 
-pub(crate) use self::part::TransactPart;
+use super::part::TransactPart;
 use super::{Aborted, Committed, StateRequest, StateResult, Transacted};
 use crate::api::{
     AckItem, AckOutcome, ErrorClass, PushReply, Pushed, QUEUE_MODE_GROUP, RequestError, Rollback,
@@ -31,6 +30,7 @@ use crate::lanes::ack::AckTarget;
 use crate::lanes::nack::first_error;
 use crate::lanes::push;
 use crate::lanes::push::LanePart;
+use crate::messages::transaction::{MessageError, MessagePlan};
 use crate::routing::{RetryDeadline, Route, RouteError, RouteTable, refused, unexpected};
 use crate::state::State;
 
@@ -40,6 +40,8 @@ struct Grouped<'a> {
     state: &'a StateRequest,
     targets: Vec<Target>,
     lanes: Vec<LanePart>,
+    /// The acks and sends of message queues, as the current attempt has planned them.
+    messages: MessagePlan,
     /// Every lease that the request names. An ack without a lease uses the one of these that holds its lane.
     leases: Vec<LeaseId>,
     /// After a conflict over keys, the parts are prepared one after another. Such transactions cannot deadlock, so they wait longer.
@@ -86,7 +88,7 @@ enum AttemptError {
     Refused(Route, Refusal),
     /// The transaction was aborted before the coordinator could commit it.
     Aborted,
-    /// The state store rejected one of its operations or cursor moves.
+    /// One of its state operations, cursor moves or message operations was rejected.
     State(Aborted),
     Failed(RouteError),
 }
@@ -94,6 +96,15 @@ enum AttemptError {
 impl From<RequestError> for AttemptError {
     fn from(error: RequestError) -> Self {
         Self::Failed(error.into())
+    }
+}
+
+impl From<MessageError> for AttemptError {
+    fn from(error: MessageError) -> Self {
+        match error {
+            MessageError::RolledBack(index, why) => Self::State(Aborted::Message(index, why)),
+            MessageError::Failed(error) => error.into(),
+        }
     }
 }
 
@@ -169,10 +180,11 @@ impl State {
         state: &StateRequest,
     ) -> Result<Transacted, RouteError> {
         let mut id = BundleId(rand::random());
-        let rolled_back = |id, rollback| Transacted {
+        let aborted = |id, why| Transacted {
             id,
-            outcome: Err(Aborted::Lanes(rollback)),
+            outcome: Err(why),
         };
+        let rolled_back = |id, rollback| aborted(id, Aborted::Lanes(rollback));
         let mut grouped = match group_request(request, state) {
             Ok(grouped) => grouped,
             Err(rollback) => return Ok(rolled_back(id, rollback)),
@@ -188,6 +200,13 @@ impl State {
                     Err(place) => return Ok(rolled_back(id, Rollback::Lease { place })),
                 };
             }
+            match self.plan_messages(&table, &mut grouped).await {
+                Ok(()) => {}
+                Err(MessageError::RolledBack(index, why)) => {
+                    return Ok(aborted(id, Aborted::Message(index, why)));
+                }
+                Err(MessageError::Failed(error)) => return Err(error.into()),
+            }
             let queues = self.lanes.queues_for_push(&request.pushes).await?;
             let shares = partition_shares(&table, &grouped, &lease_routes, &queues);
             let (share, refusal) = match self.attempt(id, &grouped, &queues, &shares).await {
@@ -195,12 +214,7 @@ impl State {
                     let outcome = Ok(merge_replies(&grouped, &shares, replies));
                     return Ok(Transacted { id, outcome });
                 }
-                Err(AttemptError::State(aborted)) => {
-                    return Ok(Transacted {
-                        id,
-                        outcome: Err(aborted),
-                    });
-                }
+                Err(AttemptError::State(why)) => return Ok(aborted(id, why)),
                 Err(AttemptError::Failed(error)) => return Err(error),
                 Err(AttemptError::Aborted) => (None, Refusal::BundlePending),
                 Err(AttemptError::Refused(route, refusal)) => (shares.get(&route), refusal),
@@ -211,14 +225,7 @@ impl State {
                 Some(rollback) => return Ok(rolled_back(id, rollback)),
                 None => {}
             }
-            let is_transient = matches!(
-                refusal,
-                Refusal::BundlePending
-                    | Refusal::PlanOutdated
-                    | Refusal::QueueGone
-                    | Refusal::BundleLeaseEnded { .. }
-            );
-            if !is_transient || !retry.wait().await {
+            if !is_transient(refusal) || !retry.wait().await {
                 return Err(refused(refusal).into());
             }
             grouped.in_order |= refusal == Refusal::BundlePending && !state.is_empty();
@@ -229,6 +236,15 @@ impl State {
             }
             id = BundleId(rand::random());
         }
+    }
+
+    async fn plan_messages(&self, table: &RouteTable, grouped: &mut Grouped<'_>) -> Result<(), MessageError> {
+        if !grouped.state.messages.is_empty() {
+            // The last attempt's plan must give up its room in the quotas first.
+            grouped.messages = MessagePlan::default();
+            grouped.messages = Box::pin(self.messages.plan(table, &grouped.state.messages)).await?;
+        }
+        Ok(())
     }
 
     /// For each required lease, the route to the partition that will check and hold it. The inner error is the index of a
@@ -328,6 +344,16 @@ impl State {
     }
 }
 
+fn is_transient(refusal: Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::BundlePending
+            | Refusal::PlanOutdated
+            | Refusal::QueueGone
+            | Refusal::BundleLeaseEnded { .. }
+    )
+}
+
 /// The route to the partition that the lease names, unless that partition has been split.
 fn only_route_of(table: &RouteTable, lease: LeaseId) -> Option<Route> {
     match table.family_routes(lease.partition())[..] {
@@ -348,7 +374,8 @@ fn partition_shares(
     lease_routes: &[Option<Route>],
     queues: &Queues,
 ) -> Shares {
-    let mut shares = Shares::new();
+    let of_messages = grouped.messages.shares.keys();
+    let mut shares: Shares = of_messages.map(|route| (*route, Share::default())).collect();
     for (index, route) in lease_routes.iter().enumerate() {
         if let Some(route) = route {
             shares.entry(*route).or_default().leases.push(index);
@@ -386,11 +413,19 @@ fn partition_shares(
 fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>) -> Committed {
     let mut acks = vec![AckedItem::Done; grouped.request.acks.len()];
     let mut pushes: Vec<Option<PushReply>> = vec![None; grouped.request.pushes.len()];
-    let (mut results, mut settled) = (BTreeMap::new(), BTreeMap::new());
-    for (share, reply) in shares.values().zip(replies) {
+    let (mut results, mut settled, mut sent) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut jobs = BTreeMap::new();
+    for ((route, share), reply) in shares.iter().zip(replies) {
         results.extend(share.operations.iter().zip(reply.results));
         settled.extend(share.moves.iter().zip(reply.settled));
         let Some(bundled) = reply.bundled else { continue };
+        if let Some(messages) = grouped.messages.shares.get(route) {
+            messages.collect(
+                bundled.pushes.get(share.lanes.len()..).unwrap_or_default(),
+                &mut sent,
+                &mut jobs,
+            );
+        }
         for (target, acked) in share.targets.iter().zip(bundled.acks) {
             for (index, item) in grouped.targets[*target].indexes.iter().zip(acked.items) {
                 acks[*index] = item;
@@ -406,6 +441,8 @@ fn merge_replies(grouped: &Grouped<'_>, shares: &Shares, replies: Vec<PartReply>
     Committed {
         results: results.into_values().collect(),
         settled: settled.into_values().collect(),
+        sent,
+        jobs,
         acks,
         pushes: pushes
             .map(|reply| reply.expect("each item is in one part"))
@@ -467,6 +504,7 @@ fn group_request<'a>(request: &'a TransactRequest, state: &'a StateRequest) -> R
         state,
         targets,
         lanes: push::group_by_lane(&request.pushes),
+        messages: MessagePlan::default(),
         leases,
         in_order: false,
     })

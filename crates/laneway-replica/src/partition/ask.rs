@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use laneway_core::command::{Command, RequestKey};
 use laneway_core::ids::{LaneId, LeaseId, OFFSET_MAX, Offset, PartitionId, QueueId};
-use laneway_core::internal::jobs::JobOperation;
-use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::internal::workflows::WorkflowCommand;
+use laneway_core::messages::MessageCommand;
 use laneway_core::reply::Reply;
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::ends::Ends;
 use super::table::Remote;
 use super::{BundleAsk, PartitionMsg, Running, Stores};
 use crate::caller::{WhoseOutcome, caller};
@@ -51,17 +52,16 @@ pub enum Ask {
 
 impl Ask {
     pub(super) fn adds_messages(&self) -> bool {
-        matches!(
-            self,
-            Self::Push(_)
-                | Self::Command(
-                    Command::Messages(MessageCommand::Queue {
-                        operation: Operation::Send(_) | Operation::Job(JobOperation::Send(..)),
-                        ..
-                    }),
-                    _
-                )
-        )
+        match self {
+            Self::Push(_) => true,
+            Self::Command(Command::Messages(MessageCommand::Queue { operation, .. }), _) => {
+                operation.as_send().is_some()
+            }
+            Self::Command(Command::Messages(MessageCommand::Workflow(command)), _) => {
+                matches!(command, WorkflowCommand::Create(_) | WorkflowCommand::Add(..))
+            }
+            _ => false,
+        }
     }
 }
 
@@ -137,6 +137,9 @@ pub struct PartitionHandle {
     /// Some message has a corrected payload, so deliveries must look for corrections.
     #[doc(hidden)]
     pub has_corrections: AtomicBool,
+    /// The cluster's feature level allows histories of failures, so the next delivery switches them on.
+    #[doc(hidden)]
+    pub may_keep_histories: AtomicBool,
     pub applied_index: AtomicU64,
     /// Transactions over several partitions that are not finished here.
     pub open_bundles: watch::Sender<usize>,
@@ -148,6 +151,8 @@ pub struct PartitionHandle {
     /// When the first message of a message queue is due or may expire, while this replica serves.
     #[doc(hidden)]
     pub next_message_due: watch::Sender<Option<WallTime>>,
+    #[doc(hidden)]
+    pub ends: Ends,
     pub checkpoint_index: AtomicU64,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: AtomicU64,
@@ -173,11 +178,13 @@ impl PartitionHandle {
             leadership: watch::Sender::default(),
             serving: AtomicBool::new(false),
             has_corrections: AtomicBool::new(false),
+            may_keep_histories: AtomicBool::new(false),
             applied_index: AtomicU64::new(0),
             open_bundles: watch::Sender::new(0),
             stored: watch::Sender::new(0),
             next_timer: watch::Sender::new(None),
             next_message_due: watch::Sender::new(None),
+            ends: Ends::default(),
             checkpoint_index: AtomicU64::new(0),
             bytes_since_checkpoint: AtomicU64::new(0),
             link: Link::new(limits),

@@ -121,19 +121,18 @@ impl Running {
         Plan::Propose(Command::PrepareBundleV2(WithNacks { command, contexts }))
     }
 
-    /// Whether a transaction that another partition decides, and was prepared here before `before`, has messages for the lane.
+    /// Whether a transaction that another partition decides, and was prepared here before `before`, has messages for the lane or FIFO group.
     ///
     /// It may be decided, and the lane that it was acked on have gone on elsewhere: what came of the next messages there must not
     /// be stored before its own. Those that are decided here are not: nothing can have followed them.
-    fn is_awaited(&self, (queue, lane): (QueueId, &str), before: Option<LeaseTime>) -> bool {
-        self.machine.bundles().any(|(_, row)| {
+    pub(super) fn is_awaited(&self, lane: (QueueId, &str), before: Option<LeaseTime>) -> bool {
+        self.machine.bundles().any(|(id, row)| {
             let BundleState::Prepared(prepared) = &row.state else {
                 return false;
             };
-            let pushes = &prepared.bundle.pushes;
             prepared.decider != self.id
                 && before.is_none_or(|before| row.since < before)
-                && pushes.iter().any(|push| push.queue == queue && push.lane == lane)
+                && self.machine.prepared_lanes(id).any(|other| other == lane)
         })
     }
 
@@ -150,9 +149,8 @@ impl Running {
         let BundleState::Prepared(prepared) = &row.state else {
             return false;
         };
-        let mut pushes = prepared.bundle.pushes.iter();
-        prepared.decider != self.id
-            && pushes.any(|push| self.is_awaited((push.queue, &push.lane), Some(row.since)))
+        let mut lanes = self.machine.prepared_lanes(finish.id);
+        prepared.decider != self.id && lanes.any(|lane| self.is_awaited(lane, Some(row.since)))
     }
 
     /// Messages of a prepared part come into the log again, at their place: what is stored is found by its entry.

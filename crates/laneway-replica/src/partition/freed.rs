@@ -4,7 +4,7 @@
 
 use laneway_core::command::Command;
 use laneway_core::ids::QueueId;
-use laneway_core::messages::{MessageCommand, Operation};
+use laneway_core::messages::MessageCommand;
 
 use super::running::{Draft, Running};
 
@@ -30,12 +30,11 @@ impl Running {
         let has_unread = |lane| tables.lane(id, lane).is_some_and(|lane| lane.unread > 0);
         tables.queue(id).is_some_and(|queue| queue.is_fifo())
             && draft.commands.iter().any(|command| match command {
-                Command::Messages(MessageCommand::Queue {
-                    queue,
-                    operation: Operation::Settle(settle),
-                    ..
-                }) if *queue == id => {
-                    let mut receipts = settle.receipts.iter();
+                Command::Messages(MessageCommand::Queue { queue, operation, .. }) if *queue == id => {
+                    let mut receipts = operation
+                        .as_settle()
+                        .into_iter()
+                        .flat_map(|settle| &settle.receipts);
                     receipts.any(|(receipt, _)| has_unread(receipt.position.lane))
                 }
                 _ => false,

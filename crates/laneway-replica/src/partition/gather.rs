@@ -4,6 +4,7 @@
 //! queued push will satisfy are woken first: their claims then follow the push in the same entry, which saves a commit.
 
 use laneway_core::command::Command;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::messages::{MessageCommand, Operation};
 
 use super::ready::{group_key, messages_key};
@@ -79,7 +80,7 @@ impl Running {
                 Ask::Command(
                     Command::Messages(MessageCommand::Queue {
                         queue,
-                        operation: Operation::Send(_),
+                        operation: Operation::Send(_) | Operation::Job(JobOperation::SendKept(..)),
                         ..
                     }),
                     _,

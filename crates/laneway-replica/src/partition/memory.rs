@@ -2,6 +2,7 @@
 
 use laneway_core::command::Command;
 use laneway_core::internal::Growth;
+use laneway_core::internal::state::MessagePart;
 
 use super::running::Running;
 use super::state::Request;
@@ -26,7 +27,11 @@ impl Running {
             // The catalog has admitted its changes.
             Ask::Claim(_) | Ask::Changes(_) => Growth::None,
         };
-        of_lanes.and(state.map_or(Growth::None, |part| machine.state_growth(part)))
+        let of_state = state.map_or(Growth::None, |part| machine.state_growth(part));
+        let parts = request.state.iter().flat_map(|state| &state.messages);
+        parts
+            .map(MessagePart::growth)
+            .fold(of_lanes.and(of_state), Growth::and)
     }
 
     /// Replies that are kept for retries expire with the next entry, and a partition that rejects every write would have none.

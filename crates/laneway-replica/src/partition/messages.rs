@@ -5,6 +5,7 @@ use laneway_core::command::{Block, Command};
 use laneway_core::ids::{Offset, QueueId};
 use laneway_core::internal::MessageAction;
 use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::workflows::WorkflowCommand;
 use laneway_core::messages::{
     DEDUP_WINDOW_SECONDS, IDEMPOTENCY_WINDOW_SECONDS, MessageCommand, MessageReply, Operation, Received,
     Rejection, SendBatch, SendItem, SendLane, Sent, SettleAction,
@@ -33,7 +34,9 @@ impl Running {
         let respond = |reply| Plan::Answer(Ok(Reply::Messages(reply)));
         match &mut command {
             MessageCommand::Queue {
-                operation: Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)),
+                operation:
+                    Operation::Send(send)
+                    | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)),
                 ..
             } => match self.deduplicate(send, draft.stamps.wall) {
                 Ok(None) => send
@@ -54,31 +57,8 @@ impl Running {
             {
                 return respond(MessageReply::Received(Received::default()));
             }
-            MessageCommand::Queue {
-                operation: Operation::Settle(settle),
-                ..
-            } => {
-                for (_, action) in &settle.receipts {
-                    draft.bytes += ITEM_BYTES;
-                    if let SettleAction::Nack {
-                        error: Some(error), ..
-                    } = action
-                    {
-                        draft.bytes += error.len();
-                    }
-                }
-            }
             other => {
-                if let MessageCommand::Queue {
-                    operation: Operation::Intervene(actions),
-                    ..
-                } = other
-                {
-                    draft.bytes += actions
-                        .iter()
-                        .map(|(_, action)| action_bytes(action))
-                        .sum::<usize>();
-                }
+                draft.bytes += listed_bytes(other);
                 for block in other.blocks_mut() {
                     *block = draft.put_block(&slice(blob, *block));
                     draft.bytes += ITEM_BYTES;
@@ -111,7 +91,7 @@ impl Running {
         if let Some(bound) = self.stores.dedup.full() {
             return Err(dedup_full(bound));
         }
-        if keys.iter().any(|key| self.overlay.stored(*key).is_some()) {
+        if keys.iter().any(|key| self.is_pending(*key)) {
             return Ok(Some(Rejection::KeyPending));
         }
         if let Some(given) = send.idempotency
@@ -132,7 +112,12 @@ impl Running {
         Ok(None)
     }
 
-    fn stored_result(&self, item: &SendItem, now: WallTime) -> Result<Option<Sent>, RequestError> {
+    /// Whether an entry in flight or a prepared transaction may still store this key.
+    pub(super) fn is_pending(&self, key: DedupKey) -> bool {
+        self.overlay.stored(key).is_some() || self.machine.is_reserved(key.0)
+    }
+
+    pub(super) fn stored_result(&self, item: &SendItem, now: WallTime) -> Result<Option<Sent>, RequestError> {
         let retried = |duplicate| {
             (
                 item.result_key(duplicate),
@@ -174,6 +159,32 @@ pub(super) fn dedup_keys(send: &SendBatch) -> impl Iterator<Item = DedupKey> {
         .flat_map(|item| [item.dedup_key, item.retry_key])
         .chain([send.idempotency.map(|given| given.key)]);
     keys.flatten().map(DedupKey)
+}
+
+/// The estimated size in an entry of what a command lists besides its blocks.
+fn listed_bytes(command: &MessageCommand) -> usize {
+    let settle_bytes = |(_, action): &(_, SettleAction)| match action {
+        SettleAction::Nack {
+            error: Some(error), ..
+        } => ITEM_BYTES + error.len(),
+        _ => ITEM_BYTES,
+    };
+    match command {
+        MessageCommand::Queue {
+            operation: Operation::Intervene(actions),
+            ..
+        } => actions.iter().map(|(_, action)| action_bytes(action)).sum(),
+        MessageCommand::Queue { operation, .. } => operation
+            .as_settle()
+            .map_or(0, |settle| settle.receipts.iter().map(settle_bytes).sum()),
+        MessageCommand::Workflow(WorkflowCommand::Create(new)) => {
+            let steps = new.plan.steps.iter();
+            steps
+                .map(|step| ITEM_BYTES + step.name.len() + step.after.len())
+                .sum()
+        }
+        _ => 0,
+    }
 }
 
 fn action_bytes(action: &MessageAction) -> usize {

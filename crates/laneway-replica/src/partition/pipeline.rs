@@ -4,6 +4,7 @@
 //! whose plan would depend on one waits at the head of the queue until the pipeline is empty.
 
 use laneway_core::command::Command;
+use laneway_core::controls::ControlCommand;
 use laneway_core::internal::jobs::JobOperation;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::messages::{MessageCommand, Operation};
@@ -26,7 +27,9 @@ impl Running {
             Ask::Claim(_) => true,
             Ask::Command(
                 Command::Messages(MessageCommand::Queue {
-                    operation: Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)),
+                    operation:
+                        Operation::Send(send)
+                        | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)),
                     ..
                 }),
                 _,
@@ -41,7 +44,10 @@ impl Running {
                 _,
             ) => self.receive_has_work(*queue, *key),
             Ask::Command(command, _) => allows_pipelining(command),
-            Ask::Bundle(bundle) => state.is_some() && bundle.prepare.is_none() && bundle.pushes.is_empty(),
+            Ask::Bundle(bundle) => {
+                let has_only_state = state.as_ref().is_some_and(|state| state.messages.is_empty());
+                has_only_state && bundle.prepare.is_none() && bundle.pushes.is_empty()
+            }
             Ask::Changes(_) => false,
         }
     }
@@ -58,6 +64,8 @@ pub(super) fn allows_pipelining(command: &Command) -> bool {
         | Command::NackV2(_)
         | Command::Extend(_)
         | Command::ReleaseClaim(_)
+        | Command::Controls(ControlCommand::History(_))
+        | Command::Messages(MessageCommand::Workflow(_))
         | Command::Tick => true,
         Command::Messages(MessageCommand::Queue { operation, .. }) => matches!(
             operation,

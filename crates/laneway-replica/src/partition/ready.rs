@@ -21,6 +21,8 @@ pub(super) struct Readiness {
     raised: BTreeSet<ReadyKey>,
     /// Keys last published with a count above zero.
     published: BTreeSet<ReadyKey>,
+    /// A job or workflow has ended for which no request waits on this node.
+    has_unseen_end: bool,
 }
 
 impl Readiness {
@@ -30,6 +32,7 @@ impl Readiness {
             touched: BTreeSet::new(),
             raised: BTreeSet::new(),
             published: BTreeSet::new(),
+            has_unseen_end: false,
         }
     }
 }
@@ -126,6 +129,8 @@ impl Running {
         for effect in effects {
             if let Effect::MessagesReady { queue } = effect {
                 self.ready.raised.insert(messages_key(queue));
+            } else if let Effect::Ended(id) = effect {
+                self.ready.has_unseen_end |= !self.handle.ends.signal(id);
             } else if let Effect::LaneReady { queue, group, lane } = effect
                 && let Some(view) = self.machine.lane(lane)
             {
@@ -139,11 +144,11 @@ impl Running {
         }
     }
 
-    /// Publishes the touched keys. Returns whether there is new work that long polls on other nodes may be waiting for.
+    /// Publishes the touched keys. Returns whether there is new work, or an end, that long polls on other nodes may be waiting for.
     pub(super) fn publish_ready(&mut self) -> bool {
         let raised = std::mem::take(&mut self.ready.raised);
         self.ready.touched.extend(raised.iter().cloned());
-        let mut is_news = false;
+        let mut is_news = std::mem::take(&mut self.ready.has_unseen_end);
         while let Some(key) = self.ready.touched.pop_first() {
             let count = self.ready_count(&key);
             is_news |= count > 0

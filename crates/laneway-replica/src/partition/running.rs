@@ -2,13 +2,18 @@
 
 use std::ops::DerefMut;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use laneway_core::command::{Ack, AckItem, Bundle, Command, Entry, NackContext, Seek, SeekTo};
+use laneway_core::controls::ControlCommand;
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::history::HistoryCommand;
+use laneway_core::internal::jobs::JobOperation;
 use laneway_core::internal::state::{LaneWork, StateCommand};
 use laneway_core::journal::Position;
+use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::partition::{LaneScan, PartitionMachine};
 use laneway_core::reply::Reply;
 use laneway_core::time::Stamps;
@@ -222,6 +227,19 @@ impl Running {
         draft
     }
 
+    /// Whether the command leases messages, and the partition could record their failures but does not yet.
+    fn is_first_delivery(&self, command: &Command) -> bool {
+        let leases = matches!(
+            command,
+            Command::Claim(_)
+                | Command::Messages(MessageCommand::Queue {
+                    operation: Operation::Receive(_) | Operation::Job(JobOperation::Receive(..)),
+                    ..
+                })
+        );
+        leases && !self.machine.keeps_histories() && self.handle.may_keep_histories.load(Ordering::Relaxed)
+    }
+
     fn add_to_draft(&mut self, Request { ask, state }: Request, caller: Option<Caller>, draft: &mut Draft) {
         if caller.as_ref().is_some_and(|caller| !caller.take_up()) {
             return;
@@ -233,6 +251,10 @@ impl Running {
         };
         match plan {
             Plan::Propose(command) => {
+                if self.is_first_delivery(&command) {
+                    let enable = Command::Controls(ControlCommand::History(HistoryCommand::Enable));
+                    draft.put_changes(vec![enable], None);
+                }
                 draft.bytes += COMMAND_BYTES_GUESS + listed_bytes(&command);
                 draft.commands.push(command);
                 draft.callers.push(caller);
@@ -272,10 +294,15 @@ fn listed_bytes(command: &Command) -> usize {
         Command::PrepareBundleV2(prepare) => {
             prepare.command.payload.len() + acks(&prepare.command.bundle, &prepare.contexts)
         }
-        Command::State(StateCommand::Transact(transaction)) => match &transaction.lanes {
+        Command::State(
+            StateCommand::Transact(transaction) | StateCommand::TransactMessages(transaction, _),
+        ) => match &transaction.lanes {
             LaneWork::Whole(whole) => acks(&whole.command, &whole.contexts),
             LaneWork::Prepare(prepare) => acks(&prepare.command.bundle, &prepare.contexts),
         },
+        Command::Controls(ControlCommand::History(HistoryCommand::Describe(_, details))) => {
+            details.class.len() + details.stack.len()
+        }
         Command::Trim(trim) => 16 * trim.lanes.len(),
         Command::Seek(Seek {
             to: SeekTo::Offsets(lanes),

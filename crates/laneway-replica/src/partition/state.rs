@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use laneway_core::command::Command;
 use laneway_core::internal::state::{
-    Clock, LaneWork, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
+    Clock, LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
 };
-use laneway_core::reply::{Reply, StoreChange};
+use laneway_core::reply::{Refusal, Reply, StoreChange};
 use laneway_core::time::WallTime;
+use laneway_storage::dedup::DedupKey;
 
 use super::bundle::put_frames;
-use super::plan::Plan;
+use super::plan::{Plan, dedup_full};
 use super::running::{Draft, Running};
 use super::{Ask, BundleAsk, PartitionHandle};
 use crate::clock::Clock as _;
@@ -26,6 +27,7 @@ const REPLACED_VALUES_KEPT_US: u64 = 10_000_000;
 #[derive(Debug)]
 pub(crate) struct StateAsk {
     pub(super) part: StatePart,
+    pub(super) messages: Vec<MessagePart>,
     frames: Bytes,
 }
 
@@ -33,18 +35,23 @@ pub(crate) struct StateAsk {
 pub(super) type Releases = VecDeque<(u64, StoreChange)>;
 
 impl PartitionHandle {
-    /// [`Self::ask`] for a transaction that uses the state store. The operations name ranges of `frames`.
+    /// [`Self::ask`] for a transaction that uses the state store or message queues, which name ranges of `frames`.
     #[doc(hidden)]
     pub async fn ask_with_state(
         &self,
         bundle: BundleAsk,
         part: StatePart,
+        messages: Vec<MessagePart>,
         frames: Bytes,
     ) -> Result<At<Reply>, RequestError> {
-        let bytes = bundle.bytes() + listed_bytes(&part) + frames.len();
+        let bytes = bundle.bytes() + listed_bytes(&part, &messages) + frames.len();
         let request = Request {
             ask: Ask::Bundle(bundle),
-            state: Some(Box::new(StateAsk { part, frames })),
+            state: Some(Box::new(StateAsk {
+                part,
+                messages,
+                frames,
+            })),
         };
         self.submit(request, bytes)?.outcome(self.link.waits, self).await
     }
@@ -65,24 +72,38 @@ impl From<Ask> for Request {
 }
 
 /// The estimated size of its operations in an entry.
-fn listed_bytes(part: &StatePart) -> usize {
+fn listed_bytes(part: &StatePart, messages: &[MessagePart]) -> usize {
     let keys = part
         .operations
         .iter()
         .map(|operation| 64 + operation.key.as_str().len());
-    keys.sum::<usize>() + 512 * part.moves.len()
+    let of_messages = messages
+        .iter()
+        .map(|part| 32 * part.acks.len() + 256 * part.jobs.len());
+    keys.chain(of_messages).sum::<usize>() + 512 * part.moves.len()
 }
 
 impl Running {
     pub(super) fn plan_with_state(
         &mut self,
         ask: Ask,
-        StateAsk { part, frames }: StateAsk,
+        StateAsk {
+            part,
+            mut messages,
+            frames,
+        }: StateAsk,
         draft: &mut Draft,
     ) -> Plan {
         // The caller will wait and ask again, so the log is spared the rejection.
         if let Some(key) = self.machine.held_key(&part, draft.stamps) {
             return Plan::Answer(Ok(Reply::State(StateReply::Rejected(Rejection::Held(key)))));
+        }
+        if let Ask::Bundle(bundle) = &ask {
+            match self.plan_sends(bundle, &mut messages, draft.stamps.wall) {
+                Ok(true) => {}
+                Ok(false) => return Plan::Answer(Ok(Reply::Refused(Refusal::BundlePending))),
+                Err(error) => return Plan::Answer(Err(error)),
+            }
         }
         let (lanes, frames) = match self.plan(ask, draft) {
             Plan::Propose(Command::BundleV2(whole)) => (LaneWork::Whole(whole), draft.put_block(&frames)),
@@ -90,18 +111,62 @@ impl Running {
                 let mut payload = std::mem::take(&mut prepare.command.payload).into();
                 let block = put_frames(&mut payload, &frames);
                 prepare.command.payload = payload.freeze();
+                prepare
+                    .command
+                    .keys
+                    .extend(messages.iter().flat_map(MessagePart::dedup_keys));
                 draft.bytes += frames.len();
                 (LaneWork::Prepare(prepare), block)
             }
             rejection => return rejection,
         };
-        draft.bytes += listed_bytes(&part);
-        let transaction = Transaction {
+        for key in messages.iter().flat_map(MessagePart::dedup_keys) {
+            self.overlay.add_key(DedupKey(key), None);
+        }
+        draft.bytes += listed_bytes(&part, &messages);
+        let transaction = Box::new(Transaction {
             lanes,
             state: part,
             frames,
+        });
+        Plan::Propose(Command::State(if messages.is_empty() {
+            StateCommand::Transact(transaction)
+        } else {
+            StateCommand::TransactMessages(transaction, messages)
+        }))
+    }
+
+    /// Marks the sends whose dedup id is stored. Returns false if they must wait for another entry or transaction.
+    ///
+    /// It adds nothing to the overlay, because the rest of the transaction may still be rejected.
+    fn plan_sends(
+        &self,
+        bundle: &BundleAsk,
+        parts: &mut [MessagePart],
+        now: WallTime,
+    ) -> Result<bool, RequestError> {
+        let decides = bundle.prepare.is_none_or(|(_, decider)| decider == self.id);
+        let must_wait = |part: &MessagePart| {
+            self.machine
+                .fifo_groups(part)
+                .any(|group| self.is_awaited(group, None))
         };
-        Plan::Propose(Command::State(StateCommand::Transact(Box::new(transaction))))
+        if decides && parts.iter().any(must_wait) {
+            return Ok(false);
+        }
+        for lane in parts.iter_mut().flat_map(|part| &mut part.send.lanes) {
+            for item in &mut lane.items {
+                let Some(key) = item.dedup_key else { continue };
+                if let Some(bound) = self.stores.dedup.full() {
+                    return Err(dedup_full(bound));
+                }
+                if self.is_pending(DedupKey(key)) {
+                    return Ok(false);
+                }
+                item.known = self.stored_result(item, now)?;
+            }
+        }
+        Ok(true)
     }
 
     /// Returns the change, unless it deletes a value and so must wait.

@@ -18,12 +18,16 @@ use super::{ConfigError, RawCluster, RawNode, parse};
 const PREFIX: &str = "LANEWAY_";
 
 /// Variables with the prefix that are read elsewhere.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 11] = [
     "BINARY",
     "CA_FILE",
     "ENCRYPTION_KEYS",
     "FAILPOINT",
     "LOG",
+    "OUTBOX_DATABASE",
+    "OUTBOX_LISTEN",
+    "OUTBOX_POLL",
+    "OUTBOX_TABLE",
     "TOKEN",
     "URL",
 ];

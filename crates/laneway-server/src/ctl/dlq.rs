@@ -2,34 +2,36 @@
 
 mod bulk;
 mod letters;
-
-use std::fmt::Write as _;
+mod list;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use laneway_client::wire::controls::{TaskAction, TaskRequest};
 use laneway_client::wire::dead_letters::ReplayOptions;
-use laneway_client::wire::{
-    DeadLetterList, DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayResponse, Text,
-};
-use laneway_client::{Client, ClientError, DeadLetter, DeadLetterQuery, DeadLetterScope};
+use laneway_client::wire::{DeleteDeadLettersResponse, PurgeDeadLettersResponse, ReplayResponse, Text};
+use laneway_client::{Client, DeadLetter};
 
 use self::bulk::{BulkArgs, Target, TaskRef};
+use self::list::ListArgs;
 use laneway_node::FeatureLevel;
 
-use super::group::time;
 use super::queues::{lane_id, reject_message_queue};
 use super::shown;
-use super::table::{Table, masked};
+use super::table::masked;
 use super::terminal::Exit;
-
-/// Most dead letters skipped by a listing; the broker's limit.
-const DEAD_LETTERS_SKIPPED_MAX: u32 = 1_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DlqCommand {
-    /// List dead letters, newest first: those of all lane queues, or of one queue of either kind.
+    /// List dead letters, newest first: those of lane queues, then those of message queues and realms.
     List(ListArgs),
+    /// Show one dead letter, with its last failures and stack trace.
+    Show {
+        /// An id from `dlq list` or the console, or the message's id.
+        id: String,
+        /// The queue that the dead letter is from.
+        #[arg(long, value_name = "QUEUE")]
+        from: Option<String>,
+    },
     /// Move a dead letter to the end of its lane, or to another queue or lane. With --all, replay many.
     #[command(
         alias = "replay",
@@ -76,31 +78,6 @@ pub(super) enum DlqCommand {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct ListArgs {
-    /// Only this queue.
-    #[arg(long)]
-    queue: Option<String>,
-    /// Only this consumer group.
-    #[arg(long)]
-    group: Option<String>,
-    /// Only this lane.
-    #[arg(long)]
-    lane: Option<String>,
-    /// Only failures since a time, or an age such as 2h.
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    since: Option<String>,
-    /// Only failures up to a time or an age.
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    until: Option<String>,
-    /// Maximum number of rows.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    limit: u32,
-    /// Rows to skip.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=i64::from(DEAD_LETTERS_SKIPPED_MAX)))]
-    offset: u32,
-}
-
-#[derive(Debug, Args)]
 #[group(id = "which")]
 pub(super) struct Which {
     /// Lane id from `dlq list`. With --from, the lane's name.
@@ -142,7 +119,10 @@ pub(super) struct RetryArgs {
 
 impl DlqCommand {
     pub(super) fn changes(&self) -> bool {
-        !matches!(self, Self::List(_) | Self::Tasks { .. } | Self::Wait(_))
+        !matches!(
+            self,
+            Self::List(_) | Self::Show { .. } | Self::Tasks { .. } | Self::Wait(_)
+        )
     }
 
     pub(super) async fn question(&self, client: &Client) -> Option<String> {
@@ -199,10 +179,13 @@ impl DlqCommand {
             ),
             Self::Wait(which) => which.wait(client, json).await,
             Self::Cancel(which) => which.cancel(client, json).await,
-            Self::List(which) => match letters::list(client, which, json).await? {
-                Some(listed) => Ok(listed),
-                None => list_dead_letters(client, which, json).await,
-            },
+            Self::List(args) => args.run(client, json).await,
+            Self::Show { id, from } => {
+                letters::find(client, from.as_deref(), id)
+                    .await?
+                    .show(client, json)
+                    .await
+            }
             Self::Retry(args) => args.replay_one(client, json).await,
             Self::Delete(Which {
                 id: Some(id), from, ..
@@ -230,49 +213,6 @@ impl DlqCommand {
             }
         }
     }
-}
-
-async fn list_dead_letters(client: &Client, which: &ListArgs, json: bool) -> Result<String> {
-    let ListArgs { limit, offset, .. } = *which;
-    let query = |limit, skip| DeadLetterQuery {
-        queue: which.queue.clone(),
-        group: which.group.clone(),
-        limit: Some(limit),
-        skip,
-    };
-    let mut scope = DeadLetterScope::default();
-    (scope.lane, scope.from, scope.to) = (which.lane.clone(), which.since.clone(), which.until.clone());
-    let is_filtered = scope.lane.is_some() || scope.from.is_some() || scope.to.is_some();
-    if is_filtered
-        && client
-            .features()
-            .await
-            .is_ok_and(|features| features.level < FeatureLevel::RELEASE_0_3.0)
-    {
-        bail!(
-            "--lane, --since and --until need feature level 3: finish the upgrade with laneway ctl cluster finalize"
-        );
-    }
-    let list = client.dead_letters_in(&query(limit, offset), &scope).await?;
-    if let Some(queue) = &which.queue
-        && list.messages.is_empty()
-        && !json
-        // A listing of no such queue is empty as well.
-        && let Err(ClientError::Refused(refusal)) = client.queue(queue).await
-        && refusal.status == 404
-    {
-        bail!("there is no queue {queue:?}: see laneway ctl queue list");
-    }
-    let mut text = shown(json, &list, dead_letters)?;
-    let next = offset.saturating_add(limit);
-    let full = u32::try_from(list.messages.len()).is_ok_and(|rows| rows >= limit);
-    if !json && full && next <= DEAD_LETTERS_SKIPPED_MAX {
-        let more = client.dead_letters_in(&query(1, next), &scope).await?;
-        if !more.messages.is_empty() {
-            let _ = writeln!(text, "there are more: --offset {next}");
-        }
-    }
-    Ok(text)
 }
 
 impl Which {
@@ -342,34 +282,6 @@ impl RetryArgs {
         );
         Ok(Some(true))
     }
-}
-
-fn dead_letters(list: &DeadLetterList<'_>) -> String {
-    let mut table = Table::new([
-        "ID",
-        "QUEUE",
-        "LANE",
-        "LANE ID",
-        "GROUP",
-        "TRANSACTION",
-        "RETRIES",
-        "FAILED AT",
-        "REASON",
-    ]);
-    for row in &list.messages {
-        table.row([
-            row.id.clone(),
-            row.queue.to_string(),
-            row.partition.to_string(),
-            row.partition_id.clone(),
-            row.consumer_group.to_string(),
-            row.transaction_id.to_string(),
-            row.retry_count.to_string(),
-            row.failed_at.clone(),
-            row.error_message.to_string(),
-        ]);
-    }
-    table.to_string()
 }
 
 fn replayed(replayed: &ReplayResponse<'_>) -> String {

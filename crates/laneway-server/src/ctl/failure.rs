@@ -22,6 +22,8 @@ pub(super) fn as_json(
     let (code, status) = match (exit, error.downcast_ref::<ClientError>()) {
         (Some(Exit::Usage(_)), _) => ("usage", None),
         (Some(Exit::Empty), _) => ("no_messages", None),
+        (Some(Exit::Unsuccessful(_)), _) => ("unsuccessful", None),
+        (Some(Exit::Unfinished(_)), _) => ("unfinished", None),
         (_, Some(ClientError::Refused(refusal))) if refusal.code.is_empty() => {
             ("failed", Some(refusal.status))
         }

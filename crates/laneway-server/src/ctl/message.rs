@@ -1,5 +1,7 @@
 //! `laneway ctl message`: actions on one message, named by its id.
 
+mod show;
+
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use laneway_client::wire::stuck::DeletedMessages;
@@ -10,6 +12,12 @@ use super::{shown, terminal};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MessageCommand {
+    /// Find a message by its id, and show its body, state, attempts and errors.
+    #[command(
+        aliases = ["get", "find"],
+        after_help = "Example:\n  laneway ctl message show 019b5a3c-7d10-7c55-9e0a-3f1b6c2d8e47"
+    )]
+    Show(show::ShowArgs),
     /// Delete one message of a queue of either kind, for all consumers.
     #[command(after_help = "Examples:
   laneway ctl message delete jobs 019b5a3c-7d10-7c55-9e0a-3f1b6c2d8e47
@@ -50,8 +58,13 @@ pub(super) struct MessageArgs {
 }
 
 impl MessageCommand {
+    pub(super) fn changes(&self) -> bool {
+        !matches!(self, Self::Show(_))
+    }
+
     pub(super) async fn run(&self, client: &Client, json: bool, yes: bool) -> Result<String> {
         let (message, action) = match self {
+            Self::Show(args) => return args.run(client, json).await,
             Self::Delete {
                 message,
                 with_earlier,

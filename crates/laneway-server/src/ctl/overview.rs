@@ -1,5 +1,6 @@
 //! `laneway ctl overview`.
 
+use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
@@ -57,10 +58,16 @@ impl OverviewArgs {
 
 fn summary(overview: &OverviewReport) -> String {
     let load = &overview.load;
-    let totals = format!(
+    let mut totals = format!(
         "{} queue(s): {} waiting, {} in flight, {} dead letter(s)",
         overview.queues, load.backlog, load.in_flight, load.dead_letters
     );
+    for name in &overview.twins {
+        let _ = write!(
+            totals,
+            "\n{name:?} is both a lane queue and a message queue, and they share no messages"
+        );
+    }
     if overview.attention.queues.is_empty() {
         return format!("{totals}\nno queue needs attention\n");
     }

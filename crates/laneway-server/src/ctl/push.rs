@@ -34,10 +34,10 @@ pub(super) struct PushArgs {
     /// Take the lane from this field of each payload, such as customer.id.
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["lane", "text"])]
     lane_field: Option<String>,
-    /// Transaction id of a single PAYLOAD, for deduplication.
+    /// Dedup id of a single PAYLOAD.
     #[arg(long, alias = "transaction-id")]
     id: Option<String>,
-    /// Take the transaction id from this field, which makes a rerun safe.
+    /// Take the dedup id from this field, which makes a rerun safe.
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["id", "text"])]
     id_field: Option<String>,
     /// Payloads are plain text; store each as a JSON string.

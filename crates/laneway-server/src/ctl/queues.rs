@@ -10,6 +10,7 @@ mod redrive;
 mod send;
 mod settings;
 mod subscriptions;
+mod workers;
 
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
@@ -71,6 +72,9 @@ pub(super) enum QueueCommand {
     Resume(AnyQueue),
     /// List a lane queue's lanes, and explain those that are stuck.
     Lanes(diagnose::LanesArgs),
+    /// List the live workers of a queue of either kind.
+    #[command(after_help = "Example:\n  laneway ctl queue workers jobs")]
+    Workers(AnyQueue),
     /// Delete the messages of a queue of either kind.
     #[command(after_help = "Example:\n  laneway ctl queue purge orders --lane acme")]
     Purge {
@@ -102,6 +106,7 @@ impl QueueCommand {
             Self::List { .. }
                 | Self::Get(_)
                 | Self::Lanes(_)
+                | Self::Workers(_)
                 | Self::Message(MessageCommand::Peek { .. })
                 | Self::Redrive(RedriveCommand::Get { .. } | RedriveCommand::List { .. })
                 | Self::Subscriptions(SubscriptionCommand::Get(_) | SubscriptionCommand::List { .. })
@@ -150,12 +155,8 @@ impl QueueCommand {
         match self {
             Self::List { all_projects: false } => lookup::list(client, json).await,
             Self::List { all_projects: true } => lookup::list_projects(client, json).await,
-            Self::Get(which) => match which.message_queue(client).await? {
-                Some(queue) => {
-                    settings::show(client, &client.message_queue(&queue.id).describe().await?, json).await
-                }
-                None => lanes::get(client, &which.name, json).await,
-            },
+            Self::Get(which) => get(client, which, json).await,
+            Self::Workers(which) => workers::list(client, which, json).await,
             Self::Delete(which) => match which.message_queue(client).await? {
                 Some(queue) => {
                     client.message_queue(&queue.id).delete().await?;
@@ -201,6 +202,15 @@ impl QueueCommand {
             Self::Subscriptions(command) => command.run(client, json).await,
         }
     }
+}
+
+async fn get(client: &Client, which: &AnyQueue, json: bool) -> Result<String> {
+    let Some(queue) = which.message_queue(client).await? else {
+        workers::note_unattended(client, "lane", &which.name, json).await;
+        return lanes::get(client, &which.name, json).await;
+    };
+    workers::note_unattended(client, "message", &queue.name, json).await;
+    settings::show(client, &client.message_queue(&queue.id).describe().await?, json).await
 }
 
 async fn update(client: &Client, which: &AnyQueue, settings: &Settings, json: bool) -> Result<String> {

@@ -68,6 +68,9 @@ pub(super) struct SetArgs {
     /// Skip runs until the schedule is resumed.
     #[arg(long)]
     paused: bool,
+    /// Leave a paused schedule paused. Otherwise it resumes.
+    #[arg(long, conflicts_with = "paused")]
+    keep_paused: bool,
     /// The lane of a lane queue.
     #[arg(long)]
     lane: Option<String>,
@@ -142,7 +145,7 @@ impl SetArgs {
         (spec.cron, spec.every) = (self.cron.clone(), self.every);
         (spec.time_zone, spec.missed) = (self.time_zone.clone(), self.missed);
         (spec.queue, spec.lane) = (self.queue.clone(), self.lane.clone());
-        spec.paused = Some(self.paused);
+        spec.paused = (!self.keep_paused).then_some(self.paused);
         let message = &mut spec.message;
         (message.body, message.group_id) = (self.body.clone(), self.group.clone());
         (message.priority, message.ttl) = (self.priority, self.ttl);
@@ -177,6 +180,9 @@ fn describe(schedule: &Schedule) -> String {
     let spec = &schedule.spec;
     let mut rows = Table::new(["missed runs", spec.missed.unwrap_or_default().as_str()]);
     let mut row = |label: &str, value: String| rows.whole_row([label.to_owned(), value]);
+    if let Some(at) = &schedule.last_manual_run_at {
+        row("last manual run", at.clone());
+    }
     if let Some(lane) = &spec.lane {
         row("lane", lane.clone());
     }

@@ -16,6 +16,10 @@ pub(super) enum Exit {
     Usage(&'static str),
     #[error("no messages")]
     Empty,
+    #[error("it has not succeeded: its state is {0}")]
+    Unsuccessful(&'static str),
+    #[error("--max-wait has passed, and it is still {0}")]
+    Unfinished(&'static str),
 }
 
 /// The process's exit code for an error.
@@ -25,6 +29,8 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
         None => 1,
         Some(Exit::Usage(_)) => 2,
         Some(Exit::Empty) => 3,
+        Some(Exit::Unsuccessful(_)) => 4,
+        Some(Exit::Unfinished(_)) => 5,
     }
 }
 

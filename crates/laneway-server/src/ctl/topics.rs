@@ -76,15 +76,18 @@ pub(super) struct Settings {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SubscriptionCommand {
-    /// Subscribe a message queue or a URL.
+    /// Subscribe a message queue, a lane queue or a URL.
     #[command(
         after_help = "Example:\n  laneway ctl topics subscriptions create orders billing --raw true --filter '{\"region\":[\"eu\"]}'"
     )]
     Create {
         /// Topic name.
         topic: String,
-        /// The name of a message queue, or an http or https URL.
+        /// The name of a queue, or an http or https URL.
         endpoint: String,
+        /// The endpoint is a lane queue. A message's group is its lane.
+        #[arg(long)]
+        lane_queue: bool,
         #[command(flatten)]
         delivery: Delivery,
     },
@@ -212,17 +215,19 @@ impl SubscriptionCommand {
             Self::Create {
                 topic,
                 endpoint,
+                lane_queue,
                 delivery,
             } => {
                 let mut request = delivery.request(None);
-                if endpoint.contains("://") {
+                if endpoint.contains("://") && !lane_queue {
                     request.url = Some(endpoint.clone());
                 } else {
                     ensure!(
                         request.retry.is_absent(),
                         Exit::Usage("the retry options are for URLs")
                     );
-                    request.queue = Some(endpoint.clone());
+                    request.lane_queue = lane_queue.then(|| endpoint.clone());
+                    request.queue = (!lane_queue).then(|| endpoint.clone());
                 }
                 client.topic(topic).subscribe(&request).await?
             }
@@ -310,7 +315,8 @@ fn subscriptions(all: &[TopicSubscription]) -> String {
     let mut table = Table::new(["ID", "ENDPOINT", "RAW", "BACKLOG", "DLQ", "FILTER", "LAST ERROR"]);
     for one in all {
         let url = one.url.as_deref().map(without_password);
-        let endpoint = one.queue.clone().or(url).unwrap_or_default();
+        let lanes = one.lane_queue.as_ref().map(|name| format!("{name} (lane queue)"));
+        let endpoint = one.queue.clone().or(lanes).or(url).unwrap_or_default();
         let scope = if one.filter_scope == FilterScope::Body {
             "body "
         } else {

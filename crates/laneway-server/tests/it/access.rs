@@ -9,6 +9,7 @@ mod permissions;
 mod queues;
 mod quotas;
 mod revocation;
+mod transactions;
 
 use std::fs;
 

@@ -37,6 +37,25 @@ fn message_is_sent_for_later_moved_and_cancelled() {
 }
 
 #[test]
+fn message_is_shown_and_replayed_by_its_id() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create dead");
+    ctl.ok("queue create q --dlq dead --max-receives 3");
+    let id = ctl.ok("queue send q hello");
+    let show = format!("message show {}", id.trim());
+    assert!(ctl.ok(&show).contains("waits for    a worker"));
+    ctl.ok(&format!("message dead-letter q {}", id.trim()));
+    let found = ctl.json(&show);
+    assert_eq!(
+        [&found["queue"], &found["state"], &found["body"]],
+        ["dead", "deadLetter", "hello"]
+    );
+    ctl.ok(&format!("dlq retry --id {}", id.trim()));
+    assert_eq!(ctl.json(&show)["queue"], "q");
+    assert!(ctl.run(1, "message show 17", "").contains("UUID"));
+}
+
+#[test]
 fn limits_change_one_at_a_time() {
     let ctl = Ctl::start();
     ctl.ok("queue create q --rate 5/10m --key-max-in-flight 2");
@@ -58,11 +77,39 @@ fn limits_change_one_at_a_time() {
 }
 
 #[test]
+fn burst_is_set_shown_and_exported() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create q --rate 10/20s,burst=0 --key-rate 5/s,burst=2");
+    assert!(
+        ctl.ok("queue update q --max-in-flight 3")
+            .contains("10/20s,burst=0")
+    );
+    ctl.run(2, "queue update q --rate 5/s,size=2", "");
+    assert!(
+        ctl.run(1, "queue update q --rate 5/s,burst=6", "")
+            .contains("limits.rate.burst")
+    );
+    ctl.ok("queue create lanes --kind lane");
+    assert!(
+        ctl.ok("group rate billing 100/s,burst=7 --queue lanes")
+            .contains("100/1s,burst=7")
+    );
+    let exported = ctl.json("export").to_string();
+    for burst in [0, 2, 7] {
+        assert!(exported.contains(&format!("\"burst\":{burst}")), "{exported}");
+    }
+}
+
+#[test]
 fn schedule_and_topic_reach_a_queue() {
     let ctl = Ctl::start();
     ctl.ok("queue create q");
     ctl.ok("schedules set s q tick --every 30d");
     assert_eq!(ctl.json("schedules pause s")["nextRuns"], json!([]));
+    for (flags, is_paused) in [(" --keep-paused", true), ("", false), (" --paused", true)] {
+        let set = ctl.json(&format!("schedules set s q tick --every 30d{flags}"));
+        assert_eq!(set["paused"], is_paused, "{flags}");
+    }
     assert!(ctl.ok("schedules resume s").contains("every 30days"));
     ctl.ok("schedules run s");
     ctl.ok("schedules delete s");

@@ -209,3 +209,91 @@ fn remove_node_and_grow_ask_only_at_a_terminal() {
         "the cluster has 6 partitions\n"
     );
 }
+
+#[test]
+fn dead_letters_of_all_kinds_are_listed() {
+    let ctl = Ctl::start();
+    ctl.ok("push both 1 --lane a --id order-1");
+    let lease = ctl.json("pop both")["leaseId"].take();
+    let lease = lease.as_str().unwrap();
+    ctl.ok(&format!(
+        "ack a order-1 --queue both --lease {lease} --status dlq"
+    ));
+    let errors = |flags: &str| {
+        let listed = ctl.json(&format!("dlq list {flags}"));
+        let rows = listed["messages"].as_array().unwrap().iter();
+        Vec::from_iter(rows.map(|row| row["error"].as_str().unwrap().to_owned()))
+    };
+    for (count, queue) in (1..).zip(["jobs", "both"]) {
+        ctl.ok(&format!("queue create {queue}-dead"));
+        ctl.ok(&format!(
+            "queue create {queue} --kind message --dlq {queue}-dead --max-receives 1"
+        ));
+        ctl.ok(&format!("queue send {queue} x"));
+        let receipt = ctl.json(&format!("queue receive {queue}"))["messages"][0]["receipt"].take();
+        let receipt = receipt.as_str().unwrap();
+        ctl.ok(&format!("queue nack {queue} {receipt} --error {queue}-failed"));
+        eventually(|| (errors("--kind message").len() == count).then_some(()));
+    }
+
+    let shown = |line: &str| {
+        let text = ctl.ok(line);
+        ["order-1", "jobs-failed", "both-failed"].map(|part| text.contains(part))
+    };
+    assert_eq!(shown("dlq list"), [true, true, true]);
+    assert_eq!(shown("dlq list --queue both"), [true, false, true]);
+    assert_eq!(shown("dlq list --kind lane"), [true, false, false]);
+    assert_eq!(shown("dlq list --lane a"), [true, false, false]);
+    assert_eq!(errors("--kind message"), ["both-failed", "jobs-failed"]);
+    assert_eq!(errors("--kind message --offset 1"), ["jobs-failed"]);
+    assert_eq!(errors("--kind message --queue jobs"), ["jobs-failed"]);
+    assert!(errors("--kind realm").is_empty());
+    assert!(
+        ctl.ok("dlq list --kind all --limit 2")
+            .ends_with("there are more: --offset 2\n")
+    );
+    assert_eq!(ctl.json("dlq list --kind all")["messages"][2]["kind"], "lane");
+    let [row] = ctl.json("dlq list")["messages"]
+        .as_array()
+        .unwrap()
+        .clone()
+        .try_into()
+        .unwrap();
+    assert_eq!(row["transactionId"], "order-1");
+    ctl.run(2, "dlq list --kind message --lane a", "");
+    assert!(
+        ctl.run(1, "dlq list --kind message --queue typo", "")
+            .contains("there is no queue")
+    );
+
+    let overview = ctl.ok("overview");
+    assert_eq!(
+        overview
+            .matches("is both a lane queue and a message queue")
+            .count(),
+        1
+    );
+    assert!(overview.contains("\"both\" is both"), "{overview}");
+}
+
+#[test]
+fn a_topic_s_dead_letter_is_listed_and_replayed() {
+    let ctl = Ctl::start();
+    ctl.ok("queue create dead --kind message");
+    ctl.ok("queue create gone --kind message");
+    ctl.ok("topics create t");
+    ctl.ok("topics subscriptions create t gone --raw true --dlq dead");
+    ctl.ok("queue delete gone --yes");
+    ctl.ok("topics publish t hello");
+    let listed = || ctl.json("dlq list --kind message")["messages"][0].clone();
+    let letter = eventually(|| Some(listed()).filter(|letter| !letter.is_null()));
+    assert!(ctl.ok("dlq list").contains("queue gone: "));
+
+    ctl.ok("queue create gone --kind message");
+    ctl.ok(&format!("dlq retry --id {}", letter["id"].as_str().unwrap()));
+    let receive = || ctl.json("queue receive gone")["messages"][0]["body"].clone();
+    assert_eq!(
+        eventually(|| Some(receive()).filter(|body| !body.is_null())),
+        "hello"
+    );
+}

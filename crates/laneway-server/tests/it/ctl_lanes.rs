@@ -10,7 +10,7 @@ use crate::broker::{Broker, eventually, laneway, wait};
 
 /// A node, and a configuration directory whose current context names it.
 pub(crate) struct Ctl {
-    broker: Broker,
+    pub(crate) broker: Broker,
     dir: tempfile::TempDir,
 }
 

@@ -46,6 +46,21 @@ fn numbered(lane: &str, n: u64) -> NewMessage {
     NewMessage::json(&n).unwrap().lane(lane)
 }
 
+#[tokio::test]
+async fn the_id_of_a_send_finds_the_message() {
+    let (_dir, broker) = start().await;
+    for queue in both_kinds(&broker.url) {
+        let id = queue.producer().send(numbered("a", 7)).await.unwrap().id;
+        let found = queue.find_message(&id).await.unwrap().unwrap();
+        assert_eq!((&*found.state, found.body.as_deref()), ("waiting", Some("7")));
+        assert!(cluster(&broker.url).find_message(&id).await.unwrap().is_some());
+        let error = queue.replay(&id).await.unwrap_err();
+        assert!(error.to_string().contains("not a dead letter"), "{error}");
+        let unknown = queue.find_message("019b5a3c-7d10-7c55-9e0a-3f1b6c2d8e47").await;
+        assert!(unknown.unwrap().is_none());
+    }
+}
+
 /// Works until `count` messages were handled with success, and returns them in that order.
 async fn drain(
     queue: &Queue,

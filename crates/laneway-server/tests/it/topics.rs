@@ -1,6 +1,8 @@
 //! Topics on real processes.
 
+mod dead_letters;
 mod delivery;
+mod lanes;
 mod management;
 
 use std::time::Instant;

@@ -179,6 +179,9 @@ impl Model {
         let queue = self.queue(self.lanes[lane_at].queue).expect("a live lane");
         let (settings, parks) = (queue.row.settings.clone(), queue.parks);
         let spent = self.lanes[lane_at].groups[group_at].retries_used >= settings.retry_limit;
+        if let Some(head) = head.as_ref().filter(|head| head.status != AckStatus::Retry) {
+            self.note_nack(lane_at, group_at, head.offset, error_of(head, ack, context));
+        }
         let mut files = false;
         let mut released = true;
         match head {
@@ -292,6 +295,7 @@ impl Model {
         reason: String,
     ) {
         let id = self.next_dead_letter_id();
+        self.file_history(lane_at, group_at, offset, id);
         let lane = &self.lanes[lane_at];
         self.changes.push(StoreChange::Pinned {
             lane: lane.id,

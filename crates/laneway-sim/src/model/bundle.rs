@@ -7,6 +7,7 @@ use laneway_core::ids::{BundleId, LaneId, LeaseId, QueueId};
 use laneway_core::reply::{Acked, AckedItem, BundleEnd, Bundled, Refusal, Reply};
 use laneway_core::time::LeaseTime;
 
+use super::messages::Lockstep;
 use super::push::plan_holds;
 use super::{Answer, Lease, Model};
 
@@ -93,6 +94,10 @@ impl Model {
     }
 
     pub(super) fn finish_bundle(&mut self, finish: &FinishBundle) -> Answer {
+        self.finish_with(finish, None)
+    }
+
+    pub(super) fn finish_with(&mut self, finish: &FinishBundle, queues: Option<&mut Lockstep>) -> Answer {
         let key = RequestKey {
             id: format!("transaction {}", finish.id),
             part: 0,
@@ -117,12 +122,17 @@ impl Model {
                 gone.push((held.lane, held.group));
             }
         }
+        let (sent, changes) = queues
+            .map(|queues| queues.finish(finish.id, finish.commit))
+            .unwrap_or_default();
         let end = if finish.commit {
             if !finish.others.is_empty() {
                 let id = finish.id;
                 self.open.push(Open { id, part: None });
             }
-            let bundled = self.do_bundle(part.bundle, &part.contexts, finish.block.at, &gone);
+            let mut bundled = self.do_bundle(part.bundle, &part.contexts, finish.block.at, &gone);
+            bundled.pushes.extend(sent);
+            self.changes.extend(changes);
             BundleEnd::Committed(Some(bundled))
         } else {
             BundleEnd::Aborted

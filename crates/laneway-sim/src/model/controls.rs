@@ -6,6 +6,7 @@
 use laneway_core::command::{NackContext, Trim};
 use laneway_core::controls::{ControlCommand, Expiries, Failures, LastNack, REASON_EXPIRED};
 use laneway_core::ids::{LaneId, Offset, QueueId};
+use laneway_core::internal::history::HistoryCommand;
 use laneway_core::internal::{Correction, Intervened, Intervention, LaneAction, Parked, Parking};
 use laneway_core::reply::{Refusal, Reply};
 use laneway_core::settings::QueueRow;
@@ -13,6 +14,7 @@ use laneway_core::time::WallTime;
 
 use super::ack::REASON_DEFAULT;
 use super::bundle::HELD;
+use super::history::Ended;
 use super::{Answer, Group, Model, Queue};
 
 pub(super) fn unpark(parking: &mut Parking, tail: Offset) {
@@ -75,6 +77,10 @@ impl Model {
             ControlCommand::Purge(queue, lanes) => return Ok(self.purge(queue, lanes)),
             ControlCommand::Intervene(intervention) => {
                 return self.intervene(intervention).map(Reply::Intervened);
+            }
+            ControlCommand::History(command) => {
+                self.keeps_histories |= command == HistoryCommand::Enable;
+                return Ok(Reply::Ticked);
             }
             ControlCommand::DeadLetterExpired(_) => {
                 unreachable!("this model leaves exhausted lanes as they are")
@@ -241,6 +247,9 @@ impl Model {
         let lane = &mut self.lanes[lane_at];
         let group = &mut lane.groups[group_at];
         let offset = group.cursor.max(lane.head);
+        if self.keeps_histories && group.lease.is_some_and(|lease| lease.batch_end > offset) {
+            group.history.push((offset, Ended::expired(at)));
+        }
         let Some(lease) = group
             .lease
             .take()
@@ -273,6 +282,7 @@ impl Model {
         let group = &mut lane.groups[group_at];
         let first = group.cursor.max(lane.head);
         group.failures.nack.take_if(|nack| nack.offset < first);
+        group.history.retain(|(offset, _)| *offset >= first);
         if let Some(Expiries { batch_end, .. }) = group.failures.expiries.take_if(|old| old.offset < first) {
             group.failures.expiries = (first < batch_end).then_some(Expiries {
                 offset: first,

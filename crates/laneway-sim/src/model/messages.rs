@@ -9,12 +9,16 @@ mod jobs;
 mod lockstep;
 mod moves;
 mod parking;
+mod records;
+mod transactions;
+mod workflows;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use laneway_core::ids::{CatalogVersion, LaneId, QueueId, Slot};
+use laneway_core::ids::{BundleId, CatalogVersion, LaneId, QueueId, Slot};
 use laneway_core::internal::jobs::{JobItem, JobQueue};
+use laneway_core::internal::workflows::{JobEnd, JobId, Workflow, WorkflowId};
 use laneway_core::messages::{
     Age, DeliveryState, ExpiredPrefix, LaneName, MessageCommand, MessageReply, Operation, Position, Queue,
     Receipt, Rejection, SendBatch, Sent,
@@ -25,6 +29,8 @@ use self::jobs::Job;
 pub use self::lockstep::Lockstep;
 use self::moves::Redrive;
 use self::parking::Stop;
+use self::records::Record;
+use self::transactions::Prepared;
 
 /// How long keyed replies and successful acks are remembered.
 const REMEMBER_SECONDS: u32 = 600;
@@ -47,6 +53,11 @@ struct MessageModel {
     buckets: BTreeMap<(QueueId, Slot, String), LeaseTime>,
     /// The last sequence number of each source.
     sources: BTreeMap<(QueueId, Slot, u128), u64>,
+    prepared: BTreeMap<BundleId, Prepared>,
+    records: BTreeMap<JobId, Record>,
+    workflows: BTreeMap<WorkflowId, Workflow>,
+    /// The jobs and workflows whose waiters the current command must wake.
+    ended: Vec<u128>,
     choices: Choices,
     /// Choices that the contract forbids.
     objections: Vec<String>,
@@ -73,26 +84,38 @@ struct Message {
     first_received: WallTime,
     last_received: LeaseTime,
     last_error: Option<String>,
+    history: Vec<super::history::Ended>,
     age: Option<Age>,
     job: Job,
 }
 
 impl MessageModel {
     fn apply(&mut self, command: MessageCommand) -> MessageReply {
+        let mut reply = MessageReply::Done;
         match command {
+            MessageCommand::PutQueue(queue) if queue.version <= self.version => return reply,
             MessageCommand::PutQueue(queue) => self.put_queue(queue),
-            MessageCommand::Trim => {}
+            MessageCommand::Trim => {
+                for id in self.records.keys().copied().collect::<Vec<_>>() {
+                    self.sweep(id);
+                }
+            }
+            MessageCommand::Workflow(command) => reply = self.run_workflow(command),
+            MessageCommand::Queue { queue, operation, .. } if self.must_wait(queue, &operation) => {
+                return MessageReply::Rejected(Rejection::KeyPending);
+            }
             MessageCommand::Queue {
                 queue,
                 replay_key,
                 operation,
             } => {
-                return self
+                reply = self
                     .run_once(queue, replay_key, operation)
                     .unwrap_or_else(MessageReply::Rejected);
             }
         }
-        MessageReply::Done
+        self.advance_workflows();
+        reply
     }
 
     fn run_once(
@@ -116,12 +139,12 @@ impl MessageModel {
 
     fn run(&mut self, queue: &Queue, operation: Operation) -> Result<MessageReply, Rejection> {
         match operation {
-            Operation::Send(send) => return self.send(queue, send, &[]).map(MessageReply::Sent),
+            Operation::Send(send) => return self.send(queue, send, &[], &[]).map(MessageReply::Sent),
             Operation::Receive(receive) => {
                 return self.receive(queue, receive, None).map(MessageReply::Received);
             }
-            Operation::Settle(settle) => return Ok(self.settle(queue, &settle)),
-            Operation::Purge => return Ok(MessageReply::Purged(self.remove(queue.queue_id(), |_| true))),
+            Operation::Settle(settle) => return Ok(self.settle(queue, &settle, JobEnd::Succeeded)),
+            Operation::Purge => return Ok(MessageReply::Purged(self.purge(queue.queue_id()))),
             Operation::Import(import) => {
                 return self.import(queue, import, false, &[]).map(MessageReply::Imported);
             }
@@ -133,7 +156,11 @@ impl MessageModel {
                 return self.intervene(queue, actions).map(MessageReply::Intervened);
             }
             Operation::Expire(prefixes) => {
-                _ = self.remove(queue.queue_id(), self.past_retention(queue, &prefixes))
+                _ = self.remove(
+                    queue.queue_id(),
+                    JobEnd::Expired,
+                    self.past_retention(queue, &prefixes),
+                )
             }
             Operation::DeadLetter { target, messages } => self.dead_letter(queue, target, &messages)?,
             Operation::Hold { redrive, through } => self.hold(queue, redrive, through, false, 0)?,
@@ -150,9 +177,6 @@ impl MessageModel {
     }
 
     fn put_queue(&mut self, queue: Arc<Queue>) {
-        if queue.version <= self.version {
-            return;
-        }
         self.version = queue.version;
         if !queue.parks() {
             self.resume_all(&queue);
@@ -179,28 +203,31 @@ impl MessageModel {
             self.version = version;
             self.queues.remove(&id);
             self.redrives.remove(&id);
-            self.remove(id, |_| true);
+            self.purge(id);
             self.update_parking();
         }
     }
 
-    fn send(&mut self, queue: &Queue, send: SendBatch, jobs: &[JobItem]) -> Result<Vec<Sent>, Rejection> {
+    fn send(
+        &mut self,
+        queue: &Queue,
+        send: SendBatch,
+        jobs: &[JobItem],
+        keeps: &[Option<u32>],
+    ) -> Result<Vec<Sent>, Rejection> {
         if send.version < queue.version && !send.lanes.is_empty() {
             return Err(Rejection::Outdated);
         }
         let mut results = Vec::new();
         for lane in send.lanes {
-            let group = LaneName {
-                slot: lane.slot,
-                source: None,
-                group: lane.group,
-            };
+            let group = lane.name();
             for item in lane.items {
                 let delay = item.delay_seconds.unwrap_or(queue.settings.delay_seconds);
                 let job = jobs.get(results.len()).copied().unwrap_or_default();
+                let keep = keeps.get(results.len()).copied().flatten();
                 results.push(
                     item.known
-                        .unwrap_or_else(|| self.send_one(queue, group.clone(), delay, job)),
+                        .unwrap_or_else(|| self.send_one(queue, group.clone(), delay, job, keep)),
                 );
             }
         }
@@ -259,6 +286,7 @@ impl MessageModel {
             first_received: WallTime(0),
             last_received: LeaseTime(0),
             last_error: None,
+            history: Vec::new(),
             age,
             job: Job::default(),
         });
@@ -266,10 +294,14 @@ impl MessageModel {
     }
 
     /// Returns the number of messages removed.
-    fn remove(&mut self, queue: QueueId, wanted: impl Fn(&Message) -> bool) -> u64 {
-        self.messages
-            .extract_if(.., |message| message.queue == queue && wanted(message))
-            .count() as u64
+    fn remove(&mut self, queue: QueueId, end: JobEnd, wanted: impl Fn(&Message) -> bool) -> u64 {
+        let before = self.messages.len();
+        for at in (0..before).rev() {
+            if self.messages[at].queue == queue && wanted(&self.messages[at]) {
+                self.take(at, end);
+            }
+        }
+        (before - self.messages.len()) as u64
     }
 
     fn of(&self, queue: &Queue) -> impl Iterator<Item = &Message> {

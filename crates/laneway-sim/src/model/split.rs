@@ -4,7 +4,7 @@ use laneway_core::command::{Bundle, Command, Push};
 use laneway_core::controls::ControlCommand;
 use laneway_core::ids::{DeadLetterId, LaneId, Slot};
 use laneway_core::internal::jobs::JobOperation;
-use laneway_core::internal::state::StateCommand;
+use laneway_core::internal::state::{MessagePart, StateCommand, Transaction};
 use laneway_core::messages::{MessageCommand, Operation};
 use laneway_core::reply::StoreChange;
 use laneway_core::slots::{SlotTable, Split, SplitReply};
@@ -90,6 +90,10 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         let acks = bundle.acks.iter().map(|ack| ack.lane.slot());
         bundle.pushes.iter().map(of_push).chain(acks).collect()
     };
+    let of_transaction = |transaction: &Transaction| -> Vec<Slot> {
+        let keys = transaction.state.operations.iter().map(|it| it.key.slot());
+        keys.chain(of_bundle(transaction.lanes.bundle())).collect()
+    };
     match command {
         Command::Push(push) => vec![of_push(push)],
         Command::Ack(ack) => vec![ack.lane.slot()],
@@ -100,12 +104,15 @@ fn named_slots(command: &Command) -> Vec<Slot> {
         Command::BundleV2(bundle) => of_bundle(&bundle.command),
         Command::PrepareBundle(prepare) => of_bundle(&prepare.bundle),
         Command::PrepareBundleV2(prepare) => of_bundle(&prepare.command.bundle),
-        Command::State(StateCommand::Transact(transaction)) => {
-            let keys = transaction.state.operations.iter().map(|it| it.key.slot());
-            keys.chain(of_bundle(transaction.lanes.bundle())).collect()
+        Command::State(StateCommand::Transact(transaction)) => of_transaction(transaction),
+        Command::State(StateCommand::TransactMessages(transaction, parts)) => {
+            let of_parts = parts.iter().flat_map(MessagePart::slots);
+            of_parts.chain(of_transaction(transaction)).collect()
         }
+        Command::Messages(MessageCommand::Workflow(command)) => vec![command.slot()],
         Command::Messages(MessageCommand::Queue { operation, .. }) => match operation {
-            Operation::Send(send) | Operation::Job(JobOperation::Send(send, _)) => {
+            Operation::Send(send)
+            | Operation::Job(JobOperation::Send(send, _) | JobOperation::SendKept(send, ..)) => {
                 send.lanes.iter().map(|lane| lane.slot).collect()
             }
             Operation::Import(import)
@@ -113,7 +120,8 @@ fn named_slots(command: &Command) -> Vec<Slot> {
             | Operation::Job(JobOperation::Import(import, ..)) => {
                 import.messages.iter().map(|copy| copy.slot).collect()
             }
-            Operation::Settle(settle) => settle
+            Operation::Settle(settle)
+            | Operation::Job(JobOperation::Report(settle, _) | JobOperation::SettleExpired(settle)) => settle
                 .receipts
                 .iter()
                 .map(|(receipt, _)| receipt.position.lane.slot())

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use laneway_core::command::{Bundle, FinishBundle};
+use laneway_core::command::{Bundle, Command, FinishBundle};
 use laneway_core::ids::{BundleId, Offset, QueueId, Slot};
 use laneway_core::internal::state::{
-    Action, Clock, Decimal, Key, Kind, LaneWork, NewValue, OpResult, Operation, Permit, Postponed, Record,
-    RecordId, Rejection, StateReply, Transaction, Value, Verdict, value_lane,
+    Action, Clock, Decimal, Key, Kind, LaneWork, MessagePart, NewValue, OpResult, Operation, Permit,
+    Postponed, Record, RecordId, Rejection, StateCommand, StateReply, Transaction, Value, Verdict,
+    value_lane,
 };
-use laneway_core::reply::{Reply, StoreChange};
+use laneway_core::reply::{Bundled, Outcome, Reply, StoreChange};
 use laneway_core::time::WallTime;
 
+use super::messages::Lockstep;
 use super::{Answer, Model};
 
 #[derive(Clone, Debug, Default)]
@@ -44,7 +46,32 @@ impl Model {
             .filter(|record| self.is_unexpired(record))
     }
 
-    pub(super) fn transact(&mut self, Transaction { lanes, state, frames }: Transaction) -> Answer {
+    /// Like [`Self::apply`], but a transaction may have parts for the partition's message queues.
+    pub(crate) fn apply_with_messages(&mut self, command: Command, queues: &mut Lockstep) -> Outcome {
+        let is_routed = !self.is_misrouted(&command);
+        let answer = match command {
+            Command::State(StateCommand::TransactMessages(transaction, parts)) if is_routed => {
+                self.transact_with(*transaction, Some((queues, &parts[..])))
+            }
+            Command::FinishBundle(finish) => self.finish_with(&finish, Some(queues)),
+            other => return self.apply(other),
+        };
+        Outcome {
+            reply: answer.unwrap_or_else(Reply::Refused),
+            changes: std::mem::take(&mut self.changes),
+            effects: std::mem::take(&mut self.effects),
+        }
+    }
+
+    pub(super) fn transact(&mut self, transaction: Transaction) -> Answer {
+        self.transact_with(transaction, None)
+    }
+
+    fn transact_with(
+        &mut self,
+        Transaction { lanes, state, frames }: Transaction,
+        messages: Option<(&mut Lockstep, &[MessagePart])>,
+    ) -> Answer {
         assert!(state.moves.is_empty(), "cursor moves are not modelled");
         if let Some(reply) = self.answer_kept_for(state.request.as_ref()) {
             return Ok(reply);
@@ -53,6 +80,9 @@ impl Model {
         match &lanes {
             LaneWork::Whole(whole) => self.check_bundle(&whole.command, state.drops_duplicates)?,
             LaneWork::Prepare(prepare) => self.check_prepare(&prepare.command, state.drops_duplicates)?,
+        }
+        if let Some(Err(rejection)) = messages.as_ref().map(|(queues, parts)| queues.check_parts(parts)) {
+            return Ok(Reply::State(StateReply::Rejected(rejection)));
         }
         let mut part = Part {
             frames_at: frames.at,
@@ -73,24 +103,9 @@ impl Model {
             let records = records.into_iter().map(Arc::new).collect();
             results.push(OpResult { verdict, records });
         }
-        let has_effect = is_accepted && (!part.writes.is_empty() || *lanes.bundle() != Bundle::default());
-        let mut bundled = None;
-        if is_accepted {
-            for record in part.writes.values().flatten() {
-                let issued = self.state.issued.entry(counter(&record.key)).or_default();
-                *issued = record.id.version.max(*issued);
-            }
-            match lanes {
-                LaneWork::Whole(whole) => {
-                    bundled = Some(self.do_bundle(whole.command, &whole.contexts, 0, &[]));
-                    self.commit(part, 0);
-                }
-                LaneWork::Prepare(prepare) => {
-                    self.state.prepared.insert(prepare.command.id, part);
-                    self.hold_part(prepare.command, prepare.contexts);
-                }
-            }
-        }
+        let uses_queues = *lanes.bundle() != Bundle::default() || messages.is_some();
+        let has_effect = is_accepted && (!part.writes.is_empty() || uses_queues);
+        let bundled = is_accepted.then(|| self.accept(lanes, part, messages)).flatten();
         let (now, settled) = (self.stamps, Vec::new());
         let reply = Reply::State(StateReply::Evaluated {
             now,
@@ -100,6 +115,39 @@ impl Model {
         });
         self.keep_answer(state.request.filter(|_| has_effect || state.is_resend), &reply);
         Ok(reply)
+    }
+
+    /// Applies a checked transaction, or prepares it and returns `None`.
+    fn accept(
+        &mut self,
+        lanes: LaneWork,
+        part: Part,
+        messages: Option<(&mut Lockstep, &[MessagePart])>,
+    ) -> Option<Bundled> {
+        for record in part.writes.values().flatten() {
+            let issued = self.state.issued.entry(counter(&record.key)).or_default();
+            *issued = record.id.version.max(*issued);
+        }
+        match lanes {
+            LaneWork::Whole(whole) => {
+                let mut bundled = self.do_bundle(whole.command, &whole.contexts, 0, &[]);
+                if let Some((queues, parts)) = messages {
+                    let (sent, changes) = queues.transact(None, parts);
+                    bundled.pushes.extend(sent);
+                    self.changes.extend(changes);
+                }
+                self.commit(part, 0);
+                Some(bundled)
+            }
+            LaneWork::Prepare(prepare) => {
+                if let Some((queues, parts)) = messages {
+                    queues.transact(Some(prepare.command.id), parts);
+                }
+                self.state.prepared.insert(prepare.command.id, part);
+                self.hold_part(prepare.command, prepare.contexts);
+                None
+            }
+        }
     }
 
     pub(super) fn finish_state(&mut self, finish: &FinishBundle) {

@@ -277,8 +277,16 @@ impl<'a> Replay<'a> {
                     effects: Vec::new(),
                 }
             }
-            command => self.model.apply(command.clone()),
+            command => self
+                .model
+                .apply_with_messages(command.clone(), &mut self.messages),
         };
+        if let Some(why) = self.messages.take_objection() {
+            self.mismatch(
+                format!("partition {} index {}: {why}", self.partition, record.index),
+                witness,
+            );
+        }
         if outcome.reply == applied.reply {
             witness.replayed += 1;
         } else {
@@ -288,6 +296,16 @@ impl<'a> Replay<'a> {
             );
             self.mismatch(what, witness);
         }
+        self.note_stored(record, applied, &outcome, witness);
+    }
+
+    fn note_stored(
+        &mut self,
+        record: &Record,
+        applied: &'a Applied,
+        outcome: &Outcome,
+        witness: &mut Witness<'a>,
+    ) {
         let mut stored = applied.stored.iter();
         for change in &outcome.changes {
             let StoreChange::Stored {

@@ -12,13 +12,14 @@ mod plan;
 mod quiet;
 mod state;
 mod topics;
+mod workflows;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join4};
+use futures_util::future::{OptionFuture, join5};
 use laneway_node::ClusterChange;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -69,6 +70,7 @@ pub(super) struct Shared {
     pub(super) uses_state_store: bool,
     pub(super) uses_jobs: bool,
     pub(super) uses_topics: bool,
+    pub(super) uses_workflows: bool,
     pub(super) data_loss: DataLoss,
     /// A client is causing the faults. The load goes on until it is done, without random ones.
     pub(super) scripted: std::cell::Cell<bool>,
@@ -194,11 +196,13 @@ async fn run_scenarios(shared: Rc<Shared>, client: impl Fn() -> Client) {
         let state = shared.uses_state_store.then(|| Box::pin(state::run(&client)));
         let jobs = shared.uses_jobs.then(|| Box::pin(jobs::run(&client)));
         let topics = shared.uses_topics.then(|| Box::pin(topics::run(&client)));
-        join4(
+        let workflows = shared.uses_workflows.then(|| Box::pin(workflows::run(&client)));
+        join5(
             messages::run(&client),
             OptionFuture::from(state),
             OptionFuture::from(jobs),
             OptionFuture::from(topics),
+            OptionFuture::from(workflows),
         )
         .await;
     };

@@ -193,6 +193,7 @@ impl Run {
             self.model.next_lease_deadline()
         );
         prop_assert_eq!(self.machine.next_ripening(), self.model.next_ripening());
+        prop_assert_eq!(self.model.check_histories(&self.machine), Ok(()));
         for lane in &self.dump.lanes {
             for group in lane.groups.iter().map(|group| &group.name) {
                 prop_assert_eq!(

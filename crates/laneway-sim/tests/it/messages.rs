@@ -2,10 +2,13 @@
 
 mod generator;
 mod jobs;
+mod transactions;
+mod workflows;
 
 use std::collections::BTreeSet;
 
 use laneway_core::ids::PartitionId;
+use laneway_core::internal::workflows::WorkflowReply;
 use laneway_core::messages::{MessageReply, QueueType};
 use laneway_core::partition::{Limits, PartitionMachine};
 use laneway_core::rows::{Row, RowKey};
@@ -15,12 +18,21 @@ use self::generator::Generator;
 
 const STEPS: u32 = 600;
 
+/// Which commands are drawn. Each includes those before it.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Scope {
+    Plain,
+    Jobs,
+    Transactions,
+    Workflows,
+}
+
 /// `MESSAGE_MODEL_SEEDS` asks for a longer search. `wanted` are the [`kinds`] of reply that must occur.
-fn run(has_jobs: bool, wanted: &[&str]) {
+fn run(scope: Scope, wanted: &[&str]) {
     let seeds = std::env::var("MESSAGE_MODEL_SEEDS").map_or(30, |text| text.parse().expect("a number"));
     let mut seen = BTreeSet::new();
     let failures: Vec<_> = (0..seeds)
-        .filter_map(|seed| run_seed(seed, has_jobs, &mut seen).err())
+        .filter_map(|seed| run_seed(seed, scope, &mut seen).err())
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     for kind in wanted {
@@ -28,19 +40,30 @@ fn run(has_jobs: bool, wanted: &[&str]) {
     }
 }
 
-fn run_seed(seed: u64, has_jobs: bool, seen: &mut BTreeSet<String>) -> Result<(), String> {
-    let queue_type = if seed.is_multiple_of(2) {
+fn run_seed(seed: u64, scope: Scope, seen: &mut BTreeSet<String>) -> Result<(), String> {
+    let has_jobs = scope >= Scope::Jobs;
+    // Only a standard queue can have the jobs of a workflow.
+    let queue_type = if seed.is_multiple_of(2) || scope == Scope::Workflows && seed % 6 != 1 {
         QueueType::Standard
     } else {
         QueueType::Fifo
     };
     let mut generator = Generator::new(seed, queue_type, has_jobs);
+    generator.has_workflows = scope == Scope::Workflows;
     let mut rows = Vec::new();
     for step in 0..STEPS {
         if has_jobs && step >= STEPS * 3 / 4 {
             generator
                 .split()
                 .map_err(|why| format!("seed {seed}, split: {why}"))?;
+        }
+        if scope >= Scope::Transactions
+            && generator
+                .rng
+                .random_ratio(1, if generator.has_workflows { 10 } else { 3 })
+        {
+            let outcome = generator.transact();
+            seen.insert(outcome.map_err(|why| format!("seed {seed}, transaction at step {step}: {why}"))?);
         }
         let command = generator.next_command();
         let pair = &mut generator.pair;
@@ -50,6 +73,7 @@ fn run_seed(seed: u64, has_jobs: bool, seen: &mut BTreeSet<String>) -> Result<()
         let reply = reply.map_err(|why| format!("seed {seed}, step {step}: {why}\n{command:?}"))?;
         seen.extend(kinds(&reply));
         generator.observe(command, reply);
+        seen.extend(generator.observe_workflows());
         if generator.rng.random_ratio(1, 40) {
             let full = rows.is_empty() || generator.partition.0 > 0 || generator.rng.random_ratio(1, 4);
             restore(&mut generator.pair.machine, generator.partition, &mut rows, full);
@@ -64,7 +88,79 @@ fn job_controls_match_the_model() {
         ["Ok(())", "Err(Gone)", "Err(InFlight)", "Err(DeadLetter)"].map(|it| format!("change {it}"));
     let mut wanted = vec!["Outdated", "receive 3", "redrive moved", "redrive rejected"];
     wanted.extend(changes.iter().map(String::as_str));
-    run(true, &wanted);
+    run(Scope::Jobs, &wanted);
+}
+
+#[test]
+fn message_transactions_match_the_model() {
+    let outcomes = [
+        "applied",
+        "prepared",
+        "committed",
+        "aborted",
+        "Gone",
+        "Expired",
+        "Superseded",
+        "KeyPending",
+        "QueueGone",
+    ]
+    .map(|it| format!("transaction {it}"));
+    let mut wanted = vec!["KeyPending"];
+    wanted.extend(outcomes.iter().map(String::as_str));
+    run(Scope::Transactions, &wanted);
+}
+
+#[test]
+fn workflows_match_the_model() {
+    let groups: [(&str, &[&str]); 4] = [
+        (
+            "job",
+            &[
+                "Succeeded",
+                "DeadLettered",
+                "Expired",
+                "Purged",
+                "QueueDeleted",
+                "Cancelled",
+                "Skipped",
+                "replayed",
+                "result",
+                "progress",
+            ],
+        ),
+        ("step", &["Succeeded", "Failed", "Cancelled", "Skipped"]),
+        (
+            "workflow",
+            &[
+                "Parked",
+                "Succeeded",
+                "Failed",
+                "Cancelled",
+                "duplicate true",
+                "added false",
+                "added true",
+            ],
+        ),
+        (
+            "refused",
+            &[
+                "NotFound",
+                "Succeeded",
+                "Invalid",
+                "WrongStep",
+                "Receipt(Gone)",
+                "Receipt(Expired)",
+            ],
+        ),
+    ];
+    let wanted: Vec<_> = groups
+        .iter()
+        .flat_map(|(what, cases)| cases.iter().map(move |case| format!("{what} {case}")))
+        .collect();
+    run(
+        Scope::Workflows,
+        &wanted.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
 }
 
 #[test]
@@ -89,7 +185,7 @@ fn message_queues_match_the_model() {
         "action Parked",
         "action Leased",
     ];
-    run(false, &wanted);
+    run(Scope::Plain, &wanted);
 }
 
 /// Adds a checkpoint to `rows`, and replaces the machine with one loaded from them.
@@ -130,6 +226,14 @@ fn kinds(reply: &MessageReply) -> Vec<String> {
         MessageReply::Changed(results) => results
             .iter()
             .map(|result| format!("change {:?}", result.map(drop)))
+            .collect(),
+        MessageReply::Workflow(WorkflowReply::Refused(why)) => vec![format!("refused {why:?}")],
+        MessageReply::Workflow(WorkflowReply::Created { duplicate }) => {
+            vec![format!("workflow duplicate {duplicate}")]
+        }
+        MessageReply::Workflow(WorkflowReply::Added(jobs)) => jobs
+            .iter()
+            .map(|(_, duplicate)| format!("workflow added {duplicate}"))
             .collect(),
         MessageReply::Purged(1..) => vec!["purged".into()],
         MessageReply::Imported(result) if !result.rejected.is_empty() => vec!["redrive rejected".into()],

@@ -91,6 +91,8 @@ impl World {
         for group in &GROUPS[..2] {
             commands.push(self.register(0, group, GroupStart::Beginning, Vec::new()));
         }
+        let enable = laneway_core::internal::history::HistoryCommand::Enable;
+        commands.push(Command::Controls(ControlCommand::History(enable)));
         commands
     }
 

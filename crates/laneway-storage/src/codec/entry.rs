@@ -180,7 +180,14 @@ fn check_block(command: &mut Command, blob_bytes: usize) -> Result<(), DecodeErr
             .blocks_mut()
             .into_iter()
             .all(|block| fits(*block, blob_bytes)),
-        Command::State(StateCommand::Transact(transaction)) => {
+        Command::State(StateCommand::TransactMessages(transaction, parts))
+            if !parts.iter().all(|part| part.is_sound(transaction.frames.bytes)) =>
+        {
+            false
+        }
+        Command::State(
+            StateCommand::Transact(transaction) | StateCommand::TransactMessages(transaction, _),
+        ) => {
             let Transaction { lanes, state, frames } = &mut **transaction;
             let bytes = match lanes {
                 LaneWork::Whole(_) => blob_bytes,

@@ -25,6 +25,9 @@ const PIECES_MAX: usize = 256;
 /// Failed attempts after which a reader keeps maintenance from moving anything.
 const ATTEMPTS_UNLOCKED: u32 = 3;
 
+/// Headers are loaded with their payloads, which no caller has reserved memory for. So they are read in parts of this size.
+const HEADER_READ_BYTES: u64 = 1 << 20;
+
 /// Backlog files kept open for reading.
 const OPEN_FILES_MAX: usize = 32;
 
@@ -132,17 +135,21 @@ impl PayloadStore {
         to: Offset,
         messages_max: usize,
     ) -> Result<Vec<StoredHeader>, PayloadError> {
-        let budget = Budget {
-            bytes: u64::MAX,
-            messages: messages_max.max(1),
-        };
-        let found = self.collect(Span { lane, from, to }, budget)?;
-        let headers = found.into_iter().map(|(offset, wall, frame)| StoredHeader {
-            offset,
-            wall,
-            transaction_id: frame.transaction_id.as_str().to_owned(),
-        });
-        Ok(headers.collect())
+        let (mut headers, mut left) = (Vec::new(), Span { lane, from, to });
+        while left.from < to && headers.len() < messages_max.max(1) {
+            let budget = Budget {
+                bytes: HEADER_READ_BYTES,
+                messages: messages_max.max(1) - headers.len(),
+            };
+            let found = self.collect(left, budget)?;
+            left.from = found.last().map_or(to, |(offset, ..)| offset.plus(1));
+            headers.extend(found.into_iter().map(|(offset, wall, frame)| StoredHeader {
+                offset,
+                wall,
+                transaction_id: frame.transaction_id.as_str().to_owned(),
+            }));
+        }
+        Ok(headers)
     }
 
     fn collect(&self, span: Span, budget: Budget) -> Result<Vec<Found>, PayloadError> {

@@ -180,14 +180,13 @@ fn job_rows_replies_and_settings_are_golden() {
     ];
     let rows = rows.map(|(key, row)| (RowKey::Messages(key), Row::Messages(row)));
     let limit = |count| Limit {
-        rate: Some(Rate {
-            count,
-            per_seconds: 17,
-        }),
+        rate: Some(Rate::new(count, 17)),
         in_flight_max: Some(count + 1),
     };
     let mut patch = QueuePatch::default();
     patch.set_limits(limit(18), Some(limit(20)));
+    // Release 0.3 had no bursts to remove.
+    patch.metadata.retain(|_, value| value.is_some());
     for flag in [Flag::Encrypted, Flag::DeadLetterOnExpiry, Flag::Priorities] {
         patch.set_flag(flag, true);
     }

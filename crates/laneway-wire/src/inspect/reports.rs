@@ -93,6 +93,9 @@ pub struct OverviewReport {
     pub unsettled: Unsettled,
     /// The worst ten of the queues that need attention.
     pub attention: QueueReports,
+    /// Names that both a lane queue and a message queue have, the first hundred in order. The two share no messages.
+    #[serde(default)]
+    pub twins: Vec<String>,
     /// The five largest backlogs.
     pub busiest: Vec<QueueReport>,
     /// The totals of the last hour, oldest first, except while partitions were down. Needs the monitor permission.

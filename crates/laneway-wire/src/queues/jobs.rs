@@ -73,6 +73,10 @@ pub struct JobMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "super::seconds")]
     pub ttl: Option<u32>,
+    /// Makes it a job, whose record lasts this many seconds after its end: 1 minute to 30 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub keep: Option<u32>,
 }
 
 impl From<SendMessage> for JobMessage {
@@ -163,7 +167,7 @@ impl From<PeekedMessage> for PeekedJob {
     }
 }
 
-/// At most `count` deliveries in `per`.
+/// `count` deliveries in `per`, on average.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
@@ -173,13 +177,30 @@ pub struct Rate {
     /// Whole seconds, up to a day.
     #[serde(deserialize_with = "super::required_seconds")]
     pub per: u32,
+    /// How many deliveries can come at once after a lull, on top of the rate: up to `count`, which is the
+    /// default. With 0 they are spread out, and no span of `per` has more than `count`. Needs feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub burst: Option<u32>,
 }
 
 impl Rate {
+    /// A rate with the broker's default `burst`: after a lull, `count` more can come at once.
     pub fn new(count: u32, per_seconds: u32) -> Self {
         Self {
             count,
             per: per_seconds,
+            burst: None,
         }
+    }
+
+    /// At most `count` deliveries in any `per_seconds`: a `burst` of 0.
+    pub fn at_most(count: u32, per_seconds: u32) -> Self {
+        Self::new(count, per_seconds).with_burst(Some(0))
+    }
+
+    /// Sets `burst`.
+    #[must_use]
+    pub fn with_burst(self, burst: Option<u32>) -> Self {
+        Self { burst, ..self }
     }
 }

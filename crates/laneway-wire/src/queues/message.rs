@@ -213,7 +213,7 @@ pub struct PeekedMessage {
 }
 
 /// Keeps one attribute more than allowed, so that only this message is rejected, and skips the rest.
-pub(super) fn attributes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
+pub(crate) fn attributes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Attributes, D::Error> {
     struct AttributesVisitor;
 
     impl<'de> Visitor<'de> for AttributesVisitor {

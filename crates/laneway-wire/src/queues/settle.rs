@@ -20,7 +20,7 @@ pub struct ReceiptsRequest {
     pub receipts: Vec<String>,
 }
 
-/// Body of a nack.
+/// Body of a nack, with the fields that release 0.3 had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NackRequest {
@@ -45,6 +45,43 @@ pub struct Nack {
     pub error: Option<String>,
 }
 
+/// Body of a nack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "NackRequest")]
+#[non_exhaustive]
+pub struct DetailedNackRequest {
+    /// 1 to 100 failed deliveries.
+    #[serde(deserialize_with = "entries")]
+    pub receipts: Vec<DetailedNack>,
+}
+
+/// A failed delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Nack")]
+#[non_exhaustive]
+pub struct DetailedNack {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds until the message is visible again. Default: the queue's retry policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::seconds")]
+    pub delay: Option<u32>,
+    /// Kept with the message; becomes the dead-letter reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub error: Option<String>,
+    /// The error's class or type. 256 bytes are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub error_class: Option<String>,
+    /// The error's stack trace. 4 KiB are kept, from both ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub stack: Option<String>,
+}
+
 /// Body of a request to dead-letter received messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -66,6 +103,14 @@ pub struct Rejection {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
     pub error: Option<String>,
+    /// The error's class or type. 256 bytes are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub error_class: Option<String>,
+    /// The error's stack trace. 4 KiB are kept, from both ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::FreeText, _, _>")]
+    pub stack: Option<String>,
 }
 
 /// Body of a visibility change.
@@ -129,7 +174,9 @@ pub(super) fn optional_receipts<'de, D: Deserializer<'de>>(deserializer: D) -> R
     Ok(Option::deserialize(deserializer)?.map_or_else(Vec::new, |Receipts(receipts)| receipts))
 }
 
-fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
     Ok(input::list(deserializer)?
         .into_iter()
         .map(|Entry(entry)| entry)

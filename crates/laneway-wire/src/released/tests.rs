@@ -1,7 +1,7 @@
 use std::fmt::Debug;
 
 use serde::de::DeserializeOwned;
-use serde_json::{from_str, json, to_string};
+use serde_json::{Value, from_str, json, to_string};
 
 use super::*;
 
@@ -60,4 +60,23 @@ fn wrappers_read_snake_case_and_reject_unknown_keys() {
     ] {
         assert!(error.to_string().starts_with("unknown field `pause`"), "{error}");
     }
+}
+
+#[test]
+fn wrappers_in_an_object_read_their_inner_fields_in_snake_case() {
+    fn read<T: DeserializeOwned>(text: &str) -> T {
+        from_str::<Object<T>>(text).unwrap().0
+    }
+    let patch: WithOnExhausted<ControlsPatch> = read(r#"{"retry_backoff_ms":5,"on_exhausted":"park"}"#);
+    assert_eq!(patch, read(r#"{"retryBackoffMs":5,"onExhausted":"park"}"#));
+    assert_eq!(patch.settings.retry_backoff_ms, Some(Int(5)));
+    let controls: WithOnExhausted<Controls> = read(
+        r#"{"queue":"q","paused":false,"retry_backoff_ms":1,"retry_backoff_max_ms":2,"lease_expiry_limit":3}"#,
+    );
+    assert_eq!(controls.settings.lease_expiry_limit, 3);
+    let spec: QueueSpec = read(r#"{"visibility_timeout":7,"dead_letter_on_expiry":true}"#);
+    assert_eq!(
+        (spec.settings.visibility_timeout, spec.dead_letter_on_expiry),
+        (Some(7), Some(true))
+    );
 }

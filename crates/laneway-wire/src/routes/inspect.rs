@@ -4,10 +4,12 @@ use super::Kind::{Boolean, Number, Text};
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{BulkRequest, BulkTask, BulkTasks, LetterReplay, ReplayedLetter};
+use crate::failures::LetterDetailsPage;
 use crate::inspect::{
-    Caller, ErrorGroups, GroupReports, Letters, NodeUsages, OverviewReport, QueueHistory, QueueReports,
+    Caller, ErrorGroups, GroupReports, NodeUsages, OverviewReport, QueueHistory, QueueReports, QueueWorkers,
     RealmSubscriptions, ResolveRequest, ResolveResponse,
 };
+use crate::lookup::FoundMessage;
 use crate::routing::Routing;
 
 const KIND: Parameter = ("kind", Text, "lane, message or realm.");
@@ -41,15 +43,22 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
         doc("Get the last hour of one queue or realm").query(&[KIND, QUEUE]).json::<QueueHistory>();
     get "/v1/overview/subscriptions" => inspect::realms::subscriptions, QueuesList, "inspect",
         doc("List the durable subscriptions of one realm").query(&[QUEUE, LIMIT, OFFSET]).json::<RealmSubscriptions>();
+    get "/v1/overview/workers" => inspect::workers::list, QueuesList, "inspect",
+        doc("List the live workers of one queue or realm").query(&[KIND, QUEUE, LIMIT, OFFSET]).json::<QueueWorkers>();
     get "/v1/overview/nodes" => inspect::overview::nodes, Monitor, "inspect",
         doc("Get the disk and memory usage of every node").json::<NodeUsages>();
+
+    get "/v1/messages/{message}" => inspect::lookup::anywhere, Peek, "peek",
+        doc("Find a message of either kind of queue by the id that its send returned")
+            .query(&[("kind", Text, "lane or message."), ("queue", Text, "Only this queue and its dead-letter queue.")])
+            .json::<FoundMessage>();
 
     get "/v1/dead-letters" => inspect::dead_letters::groups, QueuesList, "dead_letters",
         doc("Group dead letters of every kind by error")
             .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, OFFSET]).json::<ErrorGroups>();
     get "/v1/dead-letters/messages" => inspect::dead_letters::list, Peek, "dead_letters",
         doc("List the dead letters of one queue or realm")
-            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<Letters>();
+            .query(&[KIND, QUEUE, SEARCH, GROUP, LIMIT, CURSOR]).json::<LetterDetailsPage>();
     post "/v1/dead-letters/replay" => inspect::dead_letters::replay, RedrivesStart, "replay",
         doc("Return dead letters of one queue or realm to their source")
             .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
@@ -57,7 +66,7 @@ macro_rules! inspect_routes { ($expand:ident) => { $expand! {
         doc("Delete dead letters of one queue or realm")
             .query(&[KIND, QUEUE]).body::<ResolveRequest>().json::<ResolveResponse>();
     post "/v1/dead-letters/messages/{letter}/replay" => inspect::dead_letters::replay_one, RedrivesStart, "replay",
-        doc("Replay one dead letter, perhaps with a new payload")
+        doc("Replay one dead letter, by its id or its message's, perhaps with a new payload")
             .query(&[KIND, QUEUE]).body::<LetterReplay>().json::<ReplayedLetter>();
 
     post "/v1/dead-letters/tasks/replay" => inspect::tasks::replay, RedrivesStart, "replay",

@@ -3,11 +3,12 @@
 use super::Kind::{Number, Text};
 use super::{Operation, Parameter, describe, doc};
 use crate::dead_letters::{RedriveDetails, RedriveDetailsPage};
+use crate::lookup::FoundMessage;
 use crate::queues::{
-    DeadLetterRequest, JobBatch, NackRequest, PeekedJobPage, PurgeResponse, QueueInfo, QueueInfoPage,
-    QueueSettings, ReceiptsRequest, ReceiveOptions, ReceiveResults, RedriveOptions, RescheduleRequest,
-    Rescheduled, SendResponse, SettleResponse, SubscriptionDetails, SubscriptionDetailsPage,
-    SubscriptionPatch, SubscriptionSpec, VisibilityRequest,
+    DeadLetterRequest, Deliveries, DetailedNackRequest, JobAckRequest, JobBatch, JobBatchResponse,
+    PeekedJobPage, ProgressRequest, PurgeResponse, QueueInfo, QueueInfoPage, QueueSettings, ReceiptsRequest,
+    ReceiveOptions, RedriveOptions, RescheduleRequest, Rescheduled, SettleResponse, SubscriptionDetails,
+    SubscriptionDetailsPage, SubscriptionPatch, SubscriptionSpec,
 };
 
 pub(super) const LIMIT: Parameter = ("limit", Number, "Page size, 1 to 100. Default 20.");
@@ -32,26 +33,28 @@ macro_rules! queues_routes { ($expand:ident) => { $expand! {
         doc("Delete all messages of a queue").json::<PurgeResponse>();
 
     post "/v1/queues/{id}/messages" => queues::message::send, Send, "send",
-        doc("Send messages").body::<JobBatch>().created::<SendResponse>();
+        doc("Send messages").body::<JobBatch>().created::<JobBatchResponse>();
     get "/v1/queues/{id}/messages" => queues::message::peek, Peek, "peek",
         doc("List messages without receiving them").query(&[LIMIT, CURSOR, STATE]).json::<PeekedJobPage>();
+    get "/v1/queues/{id}/messages/{message}" => inspect::lookup::in_queue, Peek, "peek",
+        doc("Find a message by its id, also in the dead-letter queue").json::<FoundMessage>();
     delete "/v1/queues/{id}/messages/{message}" => queues::message::cancel, Send, "send",
         doc("Delete a message that is not in flight");
     patch "/v1/queues/{id}/messages/{message}" => queues::message::reschedule, Send, "send",
         doc("Move a message that is not in flight to another time").body::<RescheduleRequest>().json::<Rescheduled>();
     post "/v1/queues/{id}/receive" => queues::message::receive, Receive, "receive",
-        doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<ReceiveResults>();
+        doc("Receive messages, and optionally acknowledge earlier ones").body::<ReceiveOptions>().json::<Deliveries>();
 
     post "/v1/queues/{id}/ack" => queues::settle::ack, Settle, "settle",
-        doc("Acknowledge and delete messages").body::<ReceiptsRequest>().json::<SettleResponse>();
+        doc("Acknowledge and delete messages, with the results of jobs").body::<JobAckRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/nack" => queues::settle::nack, Settle, "settle",
-        doc("Report failed deliveries").body::<NackRequest>().json::<SettleResponse>();
+        doc("Report failed deliveries").body::<DetailedNackRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/dead-letter" => queues::settle::dead_letter, Settle, "settle",
         doc("Move received messages to the dead-letter queue").body::<DeadLetterRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/release" => queues::settle::release, Settle, "settle",
         doc("Return messages without counting the receive").body::<ReceiptsRequest>().json::<SettleResponse>();
     post "/v1/queues/{id}/visibility" => queues::settle::visibility, Settle, "settle",
-        doc("Change visibility timeouts").body::<VisibilityRequest>().json::<SettleResponse>();
+        doc("Change visibility timeouts, and report the progress of jobs").body::<ProgressRequest>().json::<SettleResponse>();
 
     post "/v1/queues/{id}/redrives" => queues::redrive::start, RedrivesStart, "redrive",
         doc("Start moving messages out of a dead-letter queue").body::<RedriveOptions>().created::<RedriveDetails>();

@@ -2,7 +2,7 @@
 
 use super::queues::{CURSOR, LIMIT};
 use super::{Operation, describe, doc};
-use crate::queues::SendResponse;
+use crate::queues::JobBatchResponse;
 use crate::topics::{
     PublishRequest, Topic, TopicPage, TopicRequest, TopicSubscription, TopicSubscriptionPage,
     TopicSubscriptionRequest,
@@ -23,7 +23,7 @@ macro_rules! topics_routes { ($expand:ident) => { $expand! {
         doc("Delete a topic, its subscriptions and their backlogs");
 
     post "/v1/topics/{topic}/messages" => topics::topic::publish, Send, "publish",
-        doc("Publish messages").body::<PublishRequest>().created::<SendResponse>();
+        doc("Publish messages").body::<PublishRequest>().created::<JobBatchResponse>();
 
     post "/v1/topics/{topic}/subscriptions" => topics::subscription::create, QueuesUpdate, "topics",
         doc("Subscribe a queue or a URL; 200 if it is subscribed with the given settings")

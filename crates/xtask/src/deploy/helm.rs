@@ -62,6 +62,30 @@ pub(super) fn check_names() -> Result<()> {
     Ok(())
 }
 
+/// The relay must reach the nodes' service, and must not be taken for a node or get a node's key.
+pub(super) fn check_outbox() -> Result<()> {
+    let values = "outbox.enabled=true,outbox.existingSecret=relay";
+    lint(values)?;
+    let objects = template("laneway", values)?;
+    let pod = &find(&objects, "Deployment", "laneway-outbox")?["spec"]["template"];
+    let mut selector = fields(&find(&objects, "Service", "laneway")?["spec"]["selector"]);
+    ensure!(
+        selector.any(|(key, value)| pod["metadata"]["labels"][key] != *value),
+        "the nodes' service selects the relay"
+    );
+    let url = &named(&pod["spec"]["containers"][0]["env"], &"LANEWAY_URL".into())?["value"];
+    ensure!(
+        text(url) == format!("https://laneway.{NAMESPACE}.svc.cluster.local:6632"),
+        "the relay sends to {url}"
+    );
+    let files = items(&pod["spec"]["volumes"][0]["secret"]["items"]).map(|item| text(&item["key"]));
+    ensure!(
+        files.eq(["ca.crt"]),
+        "the relay must get the CA's certificate and no key"
+    );
+    Ok(())
+}
+
 pub(super) fn render(image: &Container, values: &str) -> Result<Vec<Container>> {
     lint(values)?;
     pods(image, &template("laneway", values)?)

@@ -25,7 +25,7 @@ pub(super) struct Cluster {
 pub(super) struct Api {
     /// Node 1 first.
     pub(super) urls: Vec<String>,
-    token: String,
+    pub(super) token: String,
     /// A key that may only send and receive, which is all that a producer or worker may need.
     pub(super) agent_token: String,
 }

@@ -45,6 +45,13 @@ pub(super) fn poison(subject: &Subject) -> Result<()> {
         letters.keys().eq(&[11, 13]) && letters[&11].contains("poison") && letters[&13].contains("rejected"),
         "unexpected dead letters: {letters:?}"
     );
+    let failures = &subject.dead_letter_field::<Vec<serde_json::Value>>("failures")?[&11];
+    ensure!(
+        failures.len() == 3
+            && failures.iter().all(|failure| failure["errorClass"].is_string())
+            && failures[2]["stack"].is_string(),
+        "unexpected failures: {failures:?}"
+    );
     Ok(())
 }
 

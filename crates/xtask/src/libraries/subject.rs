@@ -148,6 +148,14 @@ impl Subject {
 
     /// The number and error of each dead letter.
     pub(super) fn dead_letters(&self) -> Result<BTreeMap<u64, String>> {
+        self.dead_letter_field("error")
+    }
+
+    /// The number of each dead letter, and one of its fields.
+    pub(super) fn dead_letter_field<T: serde::de::DeserializeOwned>(
+        &self,
+        field: &str,
+    ) -> Result<BTreeMap<u64, T>> {
         let query = match self.kind {
             Kind::Lane => format!("kind=lane&queue={}", self.queue),
             _ => format!("kind=message&queue={}-dead", self.queue),
@@ -155,7 +163,7 @@ impl Subject {
         let page = self.api.get(&format!("/v1/dead-letters/messages?{query}"))?;
         let parse = |letter: &Value| {
             let payload: Value = serde_json::from_str(letter["preview"].as_str()?).ok()?;
-            Some((payload["n"].as_u64()?, letter["error"].as_str()?.to_owned()))
+            Some((payload["n"].as_u64()?, T::deserialize(&letter[field]).ok()?))
         };
         let letters = page["messages"]
             .as_array()
@@ -181,7 +189,12 @@ impl Subject {
         self.spawn(token, options)
     }
 
-    fn spawn(&self, token: &str, mut job: Value) -> Result<Process> {
+    /// An agent in one of the roles that need more than sending and receiving.
+    pub(super) fn administrator(&self, role: &str) -> Result<Process> {
+        self.spawn(&self.api.token, json!({ "role": role, "group": GROUP }))
+    }
+
+    pub(super) fn spawn(&self, token: &str, mut job: Value) -> Result<Process> {
         job["kind"] = word(&self.kind).into();
         job["queue"] = self.queue.clone().into();
         job["timeoutMs"] = self.timeout_ms.into();

@@ -53,6 +53,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("laneway-tyo", &["laneway-node", "laneway-tls"]),
     ("laneway-client", &["laneway-wire"]),
+    ("laneway-outbox", &["laneway-client"]),
     (
         "laneway-server",
         &[
@@ -62,6 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-webhook",
             "laneway-http",
             "laneway-client",
+            "laneway-outbox",
             "laneway-tls",
             "laneway-topics",
             "laneway-tyo",
@@ -112,7 +114,13 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("socketioxide", &["laneway-tyo"]),
     (
         "hyper",
-        &["laneway-bench", "laneway-http", "laneway-tyo", "chaos-tests"],
+        &[
+            "laneway-bench",
+            "laneway-http",
+            "laneway-outbox",
+            "laneway-tyo",
+            "chaos-tests",
+        ],
     ),
     ("tracing-subscriber", &["laneway-server"]),
     (
@@ -151,7 +159,8 @@ const OWNERS: &[(&str, &[&str])] = &[
             "chaos-tests",
         ],
     ),
-    ("rustls", &["laneway-tls"]),
+    ("rustls", &["laneway-outbox", "laneway-tls"]),
+    ("tokio-postgres", &["laneway-outbox"]),
     ("schemars", &["laneway-wire"]),
     ("turmoil", &["laneway-sim"]),
     ("zstd", &["laneway-http"]),

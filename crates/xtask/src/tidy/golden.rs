@@ -11,7 +11,7 @@ use crate::repo;
 const FOLDER: &str = "crates/laneway-storage/tests/golden";
 
 /// Every file that was ever written by a released or merged version. Only ever added to.
-const FILES: [&str; 62] = [
+const FILES: [&str; 68] = [
     "backlog-v1.bin",
     "backup-v1.bin",
     "catalog-entry-delete-group-v1.bin",
@@ -25,6 +25,8 @@ const FILES: [&str; 62] = [
     "recovery-entry-1.bin",
     "state-entry-1.bin",
     "state-rows-1.bin",
+    "history-entry-1.bin",
+    "history-rows-1.bin",
     "jobs-entry-1.bin",
     "jobs-rows-1.bin",
     "acquire-entry-1.bin",
@@ -72,8 +74,12 @@ const FILES: [&str; 62] = [
     "catalog-registry-entry-1.bin",
     "catalog-registry-rows-1.bin",
     "transfer-1.bin",
+    "message-transaction-entry-1.bin",
+    "message-transaction-rows-1.bin",
     "entry-replay-v2.bin",
     "rows-addressee-v1.bin",
+    "workflows-entry-1.bin",
+    "workflows-rows-1.bin",
 ];
 
 pub(super) fn check() -> Result<Vec<Breach>> {

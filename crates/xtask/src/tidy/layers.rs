@@ -1,4 +1,5 @@
-//! Layers among the top-level modules of a crate: imports point downwards and form no cycle. Tests are exempt.
+//! Layers among the top-level modules of a crate: imports point downwards, and form no cycle. In the node, the
+//! files of one module form none either. Tests are exempt.
 
 mod imports;
 
@@ -54,12 +55,15 @@ const CRATES: &[(&str, Layers)] = &[
             &["queen", "sqs", "admin"],
             // `/v1` shows the attributes of SQS and SNS, so that an export keeps them.
             &["queues", "sns"],
-            &["topics"],
+            &["topics", "workflows"],
             &["aws"],
             &["server"],
         ],
     ),
 ];
+
+/// The crate whose top-level modules are also checked for cycles among their own files.
+const NODE: &str = "crates/laneway-node/src";
 
 /// For each module, the modules that it uses, each with one file that does so.
 type Graph = BTreeMap<String, BTreeMap<String, PathBuf>>;
@@ -67,13 +71,18 @@ type Graph = BTreeMap<String, BTreeMap<String, PathBuf>>;
 pub(super) fn check() -> Result<Vec<Breach>> {
     let mut found = Vec::new();
     for (folder, layers) in CRATES {
-        found.extend(breaches(&graph(Path::new(folder))?, layers));
+        found.extend(breaches(&graph(Path::new(folder), None)?, layers));
+    }
+    for owner in graph(Path::new(NODE), None)?.keys() {
+        found.extend(breaches(&graph(Path::new(NODE), Some(owner))?, &[]));
     }
     Ok(found)
 }
 
-fn graph(folder: &Path) -> Result<Graph> {
-    let root = repo::read(&folder.join("lib.rs"))?;
+/// The imports among the modules of `owner`, or among the top-level modules if it is `None`.
+fn graph(source: &Path, owner: Option<&str>) -> Result<Graph> {
+    let folder = &owner.map_or_else(|| source.to_owned(), |owner| source.join(owner));
+    let root = repo::read(&source.join(owner.unwrap_or("lib")).with_extension("rs"))?;
     let reexports = imports::reexports(&root);
     let mut graph = Graph::new();
     for path in repo::files("rs")? {
@@ -86,7 +95,7 @@ fn graph(folder: &Path) -> Result<Graph> {
             continue;
         }
         let uses = graph.entry(modules[0].to_owned()).or_default();
-        for name in imports::from_root(&repo::read(&path)?, modules.len()) {
+        for name in imports::from_owner(&repo::read(&path)?, owner, modules.len()) {
             let is_module = repo::root().join(folder).join(format!("{name}.rs")).exists();
             let module = reexports.get(name).filter(|_| !is_module).unwrap_or(&name);
             if *module != modules[0] {

@@ -23,6 +23,8 @@ impl MessageTables {
             MessageKey::JobQueue(key) => self.job_queues.contains_key(&key),
             MessageKey::KeyRate(key) => self.key_rates.contains_key(&key),
             MessageKey::Source(key) => self.sources.contains_key(&key),
+            MessageKey::JobRecord(id) => self.records.contains_key(&id),
+            MessageKey::Workflow(id) => self.workflows.contains_key(&id),
         }
     }
 
@@ -45,6 +47,8 @@ impl MessageTables {
             MessageKey::JobQueue(key) => MessageRow::JobQueue(self.job_queues[&key]),
             MessageKey::KeyRate(key) => MessageRow::KeyRate(self.key_rates[&key]),
             MessageKey::Source(key) => MessageRow::Source(self.sources[&key]),
+            MessageKey::JobRecord(id) => MessageRow::JobRecord(self.records[&id].clone()),
+            MessageKey::Workflow(id) => MessageRow::Workflow(Box::new(self.workflows[&id].clone())),
         })
     }
 
@@ -89,6 +93,12 @@ impl MessageTables {
             (MessageKey::Source(key), MessageRow::Source(row)) if key.slot.0 < SLOTS => {
                 _ = self.sources.insert(key, row)
             }
+            (MessageKey::JobRecord(id), MessageRow::JobRecord(row)) => _ = self.records.insert(id, row),
+            (MessageKey::Workflow(id), MessageRow::Workflow(row))
+                if row.plan.is_sound() && row.steps.len() == row.plan.steps.len() =>
+            {
+                self.workflows.insert(id, *row);
+            }
             (_, _) => return false,
         }
         true
@@ -107,6 +117,8 @@ impl MessageTables {
             MessageKey::JobQueue(key) => _ = self.job_queues.remove(&key),
             MessageKey::KeyRate(key) => _ = self.key_rates.remove(&key),
             MessageKey::Source(key) => _ = self.sources.remove(&key),
+            MessageKey::JobRecord(id) => _ = self.records.remove(&id),
+            MessageKey::Workflow(id) => _ = self.workflows.remove(&id),
         }
     }
 
@@ -141,6 +153,8 @@ impl MessageTables {
             .chain(keys!(&self.job_queues, MessageKey::JobQueue))
             .chain(keys!(&self.key_rates, MessageKey::KeyRate))
             .chain(keys!(&self.sources, MessageKey::Source))
+            .chain(keys!(&self.records, MessageKey::JobRecord))
+            .chain(keys!(&self.workflows, MessageKey::Workflow))
     }
 
     pub(crate) fn finish_load(&mut self) -> Result<(), LoadError> {
@@ -176,8 +190,11 @@ impl MessageTables {
             }
             self.index.add_lane(id, lane);
             for (page, records) in self.pages.range(Position::start_of(id)..=Position::end_of(id)) {
+                let summary = PageSummary::of(records);
                 self.index
-                    .update_page(lane, *page, PageSummary::default(), PageSummary::of(records));
+                    .update_page(lane, *page, PageSummary::default(), summary);
+                let moved = super::moved::entries(*page, records, summary, lane.name.source.is_some());
+                self.index.replace_moved(lane.queue, &[], &moved);
             }
             live.push(id);
         }
@@ -188,6 +205,7 @@ impl MessageTables {
             }
         }
         self.index_jobs()?;
+        self.index_records()?;
         self.index_parking()
     }
 

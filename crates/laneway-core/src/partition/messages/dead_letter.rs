@@ -6,6 +6,7 @@
 use super::index::pages_of;
 use super::{Engine, MessageTables, MessageView};
 use crate::ids::QueueId;
+use crate::messages::workflows::JobEnd;
 use crate::messages::{DeadLetterCopy, DeliveryState, LaneName, Position, Rejection, TRACKED_MESSAGES_MAX};
 
 impl MessageTables {
@@ -73,8 +74,12 @@ impl Engine<'_> {
             source: Some(queue),
             ..self.tables.lanes[&copy.from.lane].name.clone()
         };
+        let job = self.tables.job_id(copy.from);
+        let job_end = std::mem::replace(&mut self.job_end, JobEnd::DeadLettered);
         self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
-        self.append_moved(target, name, copy.age, copy.block);
+        self.job_end = job_end;
+        let position = self.append_moved(target, name, copy.age, copy.block);
+        self.link_dead_letter(job, position);
         self.queue_mut(queue).dead_lettered += 1;
     }
 }

@@ -1,7 +1,8 @@
 //! The primitive changes that keep rows, indexes and the checkpoint tracker consistent.
 
-use super::Engine;
 use super::index::{MessageCounts, PageSummary, ready_rank, rekey};
+use super::{Engine, moved};
+use crate::history::HistoryKey;
 use crate::ids::{LaneId, Offset, QueueId};
 use crate::messages::{Delivery, DeliveryState, MessageKey, MessageLane, Position, QueueState};
 use crate::reply::{Effect, StoreChange};
@@ -61,23 +62,17 @@ impl Engine<'_> {
             .get_mut(&page.lane)
             .expect("the caller checked the lane");
         let records = self.tables.pages.entry(page).or_default();
-        let old = PageSummary::of(records);
+        let (old, is_dead) = (PageSummary::of(records), lane.name.source.is_some());
+        let old_moved = moved::entries(page, records, old, is_dead);
         edit(records);
         let (queue, is_scheduled) = (lane.queue, lane.name.is_scheduled());
         let mut gone = Vec::new();
-        if is_scheduled || !self.tables.jobs.is_empty() {
+        let has_rows = !self.tables.jobs.is_empty() || !self.tables.index.records.by_position.is_empty();
+        if is_scheduled || has_rows || self.controls.has_histories() {
             let done = records
                 .iter()
                 .filter(|record| record.state == DeliveryState::Done);
-            gone.extend(done.map(|record| {
-                (
-                    record.nonce,
-                    Position {
-                        offset: record.offset,
-                        ..page
-                    },
-                )
-            }));
+            gone.extend(done.cloned());
         }
         records.retain(|record| {
             let offset = record.offset;
@@ -94,24 +89,28 @@ impl Engine<'_> {
             }
             false
         });
-        self.tables
-            .index
-            .update_page(lane, page, old, PageSummary::of(records));
+        let (new, index) = (PageSummary::of(records), &mut self.tables.index);
+        index.update_page(lane, page, old, new);
+        index.replace_moved(queue, &old_moved, &moved::entries(page, records, new, is_dead));
         if records.is_empty() {
             self.remove_row(MessageKey::Page(page));
         } else if records.len() * 2 < records.capacity() {
             records.shrink_to_fit();
         }
-        for (tag, position) in gone {
+        for record in gone {
+            let position = Position {
+                offset: record.offset,
+                ..page
+            };
             if is_scheduled {
-                self.tables
-                    .index
-                    .queue_mut(queue)
-                    .jobs
-                    .ids
-                    .remove(&(tag, position));
+                let ids = &mut self.tables.index.queue_mut(queue).jobs.ids;
+                ids.remove(&(record.nonce, position));
+            }
+            if let Some(id) = self.tables.job_id(position) {
+                self.end_job(id, self.job_end, Some(record));
             }
             self.forget_jobs(position, position.offset.plus(1));
+            self.histories().take(HistoryKey::of_message(position));
         }
         self.tables.classify_successors_of(queue, page);
     }

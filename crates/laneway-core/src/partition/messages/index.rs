@@ -6,6 +6,7 @@ use super::MessageTables;
 use super::jobs::index::JobIndex;
 use super::jobs::keys::KeyIndex;
 use super::stuck::{StuckIndex, StuckSummary};
+use super::workflows::index::RecordIndex;
 use crate::ids::{LaneId, QueueId};
 use crate::messages::jobs::{NOT_DUE, PRIORITY_MAX, SlotKey};
 use crate::messages::{Age, Delivery, DeliveryState, LaneName, MessageLane, Position, Queue};
@@ -21,6 +22,7 @@ pub(super) struct Index {
     /// When each queue next has a message to release or expire.
     pub(super) due: BTreeSet<(WallTime, QueueId)>,
     pub(super) key_deadlines: BTreeSet<(LeaseTime, SlotKey)>,
+    pub(super) records: RecordIndex,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -37,6 +39,10 @@ pub(super) struct QueueIndex {
     pub(super) deadlines: BTreeSet<(LeaseTime, Position)>,
     /// Pages by their oldest moved message.
     pub(super) moved_pages: BTreeSet<(Age, Position)>,
+    /// The moved messages that have a record, by the tag of their id or else by their age.
+    pub(super) moved: BTreeSet<(u64, Position)>,
+    /// Lanes with dead letters that have no record.
+    pub(super) unread_dead_letters: BTreeSet<LaneId>,
     /// Lanes with a parking row, which retention spares.
     pub(super) kept: BTreeSet<LaneId>,
     /// `lanes_by_age` without the kept and the scheduled lanes, so that retention never looks at them.
@@ -94,7 +100,7 @@ pub(super) struct PageSummary {
     due: Option<WallTime>,
     exhausted: bool,
     deadline: Option<LeaseTime>,
-    age: Option<Age>,
+    pub(super) age: Option<Age>,
     stuck: StuckSummary,
 }
 
@@ -119,7 +125,9 @@ impl PageSummary {
                     .chain([due])
                     .filter(|due| *due != NOT_DUE)
                     .min();
-            } else if let DeliveryState::InFlight(until) | DeliveryState::Delayed(until) = record.state {
+            } else if let DeliveryState::InFlight(until) | DeliveryState::Delayed(until) = record.state
+                && record.state != DeliveryState::PREPARED
+            {
                 summary.deadline = Some(summary.deadline.map_or(until, |other| other.min(until)));
             }
             if let Some(age) = record.age {
@@ -253,6 +261,9 @@ impl MessageTables {
         };
         set_member(&mut index.movable, id, movable);
         set_member(&mut index.trimmable, id, trimmable);
+        if lane.name.source.is_some() {
+            set_member(&mut index.unread_dead_letters, id, lane.unread > 0);
+        }
         if index.keys.is_some() {
             self.classify_key(id, ready)
         } else {

@@ -28,7 +28,12 @@ impl Engine<'_> {
         Ok(results)
     }
 
-    fn intervene_at(&mut self, queue: QueueId, position: Position, action: MessageAction) -> Intervened {
+    pub(super) fn intervene_at(
+        &mut self,
+        queue: QueueId,
+        position: Position,
+        action: MessageAction,
+    ) -> Intervened {
         let tables = &*self.tables;
         // A scheduled message is in no group yet, so it can only be deleted.
         let message = tables.message_at(queue, position).filter(|message| {

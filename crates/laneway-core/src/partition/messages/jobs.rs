@@ -26,8 +26,15 @@ impl Engine<'_> {
     ) -> Result<MessageReply, Rejection> {
         match operation {
             JobOperation::Send(send, items) => {
-                return self.send_jobs(queue, send, &items).map(MessageReply::Sent);
+                return self.send_jobs(queue, send, &items, &[]).map(MessageReply::Sent);
             }
+            JobOperation::SendKept(send, items, keeps) => {
+                return self
+                    .send_jobs(queue, send, &items, &keeps)
+                    .map(MessageReply::Sent);
+            }
+            JobOperation::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
+            JobOperation::SettleExpired(settle) => return Ok(self.settle(queue, &settle)),
             JobOperation::Receive(receive, grant) => {
                 return self
                     .receive(queue, receive, Some(grant))
@@ -67,7 +74,7 @@ impl Engine<'_> {
     }
 
     /// Gives the messages from `first` on their job controls. `is_moved`: their ids cannot lead to them.
-    fn add_jobs(&mut self, first: Position, jobs: &[Job], is_moved: bool) {
+    pub(super) fn add_jobs(&mut self, first: Position, jobs: &[Job], is_moved: bool) {
         let lane = &self.tables.lanes[&first.lane];
         let (queue, is_scheduled) = (lane.queue, lane.name.is_scheduled());
         let positions: Vec<_> = std::iter::successors(Some(first), |at| Some(at.successor()))
@@ -120,9 +127,12 @@ impl Engine<'_> {
         Some(job)
     }
 
-    /// Removes the rows of messages that are gone.
+    /// Removes the rows of messages that are gone, and ends their jobs.
     pub(super) fn forget_jobs(&mut self, first: Position, end: Offset) {
         let range: Range<Position> = first..Position { offset: end, ..first };
+        while let Some((_, &id)) = self.tables.index.records.by_position.range(range.clone()).next() {
+            self.end_job(id, self.job_end, None);
+        }
         while let Some((&position, _)) = self.tables.jobs.range(range.clone()).next() {
             let key = self.take_job(position).and_then(|job| job.unique);
             let queue = self.tables.lanes[&position.lane].queue;

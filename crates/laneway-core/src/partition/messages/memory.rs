@@ -1,9 +1,13 @@
 //! The memory of a partition's message queues, and which commands add to it.
 
+use std::collections::BTreeSet;
+
 use super::MessageTables;
 use crate::memory::{Growth, ROW_BYTES, content_bytes, count, row_bytes};
 use crate::messages::jobs::JobOperation;
+use crate::messages::workflows::WorkflowCommand;
 use crate::messages::{Delivery, MessageCommand, MessageKey, Operation, SendBatch};
+use crate::state::MessagePart;
 
 /// A queue's indexes.
 const QUEUE_BYTES: u64 = 2048;
@@ -14,10 +18,25 @@ const LANE_BYTES: u64 = 640;
 /// A delivery record's entries in indexes.
 const DELIVERY_INDEX_BYTES: u64 = 64;
 
+/// A moved message's entry in the index of ids.
+const MOVED_INDEX_BYTES: u64 = 48;
+
 const DELIVERY_BYTES: u64 = size_of::<Delivery>() as u64 + DELIVERY_INDEX_BYTES;
 
 /// A job's row and its three index entries.
 const JOB_BYTES: u64 = 384;
+
+/// A job's record with its index entries and two short names.
+const RECORD_BYTES: u64 = 480;
+
+/// The further index entries of a job in a workflow.
+const MEMBER_BYTES: u64 = 256;
+
+/// The most that a message with a record adds.
+const KEPT_BYTES: u64 = DELIVERY_BYTES + JOB_BYTES + RECORD_BYTES + ROW_BYTES;
+
+/// A step's counters and index entries.
+const STEP_BYTES: u64 = 256;
 
 impl MessageTables {
     /// The estimated memory of a row with its index entries, or 0 if it does not exist.
@@ -35,7 +54,10 @@ impl MessageTables {
             MessageKey::Page(page) => self.pages.get(&page).map_or(0, |records| {
                 // A page keeps its capacity while its messages are settled.
                 let slots = count(records.capacity() * size_of::<Delivery>());
-                let record = |record: &Delivery| DELIVERY_INDEX_BYTES + content_bytes(&record.last_error);
+                let record = |record: &Delivery| {
+                    let moved = record.age.map_or(0, |_| MOVED_INDEX_BYTES);
+                    DELIVERY_INDEX_BYTES + moved + content_bytes(&record.last_error)
+                };
                 2 * ROW_BYTES + slots + records.iter().map(record).sum::<u64>()
             }),
             MessageKey::Acks(key) => row_bytes(self.acks.rows().get(&key)),
@@ -45,6 +67,16 @@ impl MessageTables {
             MessageKey::JobQueue(key) => row_bytes(self.job_queues.get(&key)),
             MessageKey::KeyRate(key) => row_bytes(self.key_rates.get(&key)),
             MessageKey::Source(key) => row_bytes(self.sources.get(&key)),
+            MessageKey::JobRecord(id) => self.records.get(&id).map_or(0, |record| {
+                let names = count(record.project.len() + record.queue_name.len());
+                RECORD_BYTES
+                    + names
+                    + content_bytes(&record.error)
+                    + record.member.map_or(0, |_| MEMBER_BYTES)
+            }),
+            MessageKey::Workflow(id) => self.workflows.get(&id).map_or(0, |workflow| {
+                2 * ROW_BYTES + row_bytes(Some(workflow)) + STEP_BYTES * count(workflow.steps.len())
+            }),
         }
     }
 
@@ -62,11 +94,13 @@ impl MessageCommand {
     pub(in crate::partition) fn growth(&self) -> Growth {
         let operation = match self {
             Self::PutQueue(_) | Self::Trim => return Growth::None,
+            Self::Workflow(command) => return workflow_growth(command),
             Self::Queue { operation, .. } => operation,
         };
         match operation {
             Operation::Send(send) => send_growth(send, DELIVERY_BYTES),
             Operation::Job(JobOperation::Send(send, _)) => send_growth(send, DELIVERY_BYTES + JOB_BYTES),
+            Operation::Job(JobOperation::SendKept(send, ..)) => send_growth(send, KEPT_BYTES),
             // These deliver, move or delete messages that are stored.
             Operation::Receive(_)
             | Operation::Settle(_)
@@ -88,6 +122,8 @@ impl MessageCommand {
                 | JobOperation::Cancel(_)
                 | JobOperation::Expire
                 | JobOperation::Supersede
+                | JobOperation::Report(..)
+                | JobOperation::SettleExpired(_)
                 | JobOperation::Retention(_)
                 | JobOperation::Import(..)
                 | JobOperation::Transfer(..)
@@ -95,6 +131,36 @@ impl MessageCommand {
             ) => Growth::None,
         }
     }
+}
+
+impl MessagePart {
+    /// What its sends may add to the machine.
+    pub fn growth(&self) -> Growth {
+        let has_jobs = self.keeps.iter().any(Option::is_some);
+        send_growth(
+            &self.send,
+            if has_jobs {
+                KEPT_BYTES
+            } else {
+                DELIVERY_BYTES + JOB_BYTES
+            },
+        )
+    }
+}
+
+/// Assumes that each queue and priority needs a new lane, and one for waiting jobs.
+fn workflow_growth(command: &WorkflowCommand) -> Growth {
+    let (plan, new) = match command {
+        WorkflowCommand::Create(new) => (Some(&new.plan), &new.jobs),
+        WorkflowCommand::Add(_, _, new) => (None, new),
+        WorkflowCommand::Cancel(_) | WorkflowCommand::CancelJob(_) => return Growth::None,
+    };
+    let lanes: BTreeSet<_> = new.jobs.iter().map(|job| (job.queue, job.priority)).collect();
+    let lanes = 2 * (LANE_BYTES + ROW_BYTES + 4 * DELIVERY_BYTES) * count(lanes.len());
+    let steps = plan.map_or(0, |plan| {
+        4 * ROW_BYTES + row_bytes(Some(plan)) + 2 * STEP_BYTES * count(plan.steps.len())
+    });
+    Growth::New(lanes + steps + KEPT_BYTES * count(new.jobs.len()))
 }
 
 /// Assumes that every lane is new and that every message is delayed.

@@ -201,6 +201,10 @@ impl Engine<'_> {
             };
             let position = self.append_moved(copy.queue, name, copy.age, copy.block);
             self.hold_key(position, key);
+            if copy.slot == copy.from.lane.slot() {
+                let job = self.detach_job(copy.from, copy.queue);
+                self.resume_job(job, position);
+            }
             result.moved += 1;
         }
         self.progress_mut(queue)

@@ -62,7 +62,7 @@ impl Engine<'_> {
         }
         let index = &self.tables.index.queues[&queue];
         let is_new =
-            |lane: &&SendLane| new_items(lane).next().is_some() && !index.names.contains_key(&name_of(lane));
+            |lane: &&SendLane| new_items(lane).next().is_some() && !index.names.contains_key(&lane.name());
         let room = (self.limits.lanes_max as usize).saturating_sub(self.tables.lanes.len());
         if send.lanes.len() > room && send.lanes.iter().filter(is_new).count() > room {
             return Err(Rejection::LanesFull);
@@ -82,7 +82,7 @@ impl Engine<'_> {
         if count == 0 {
             return None;
         }
-        let first = self.append(queue, name_of(lane), count, lane.block);
+        let first = self.append(queue, lane.name(), count, lane.block);
         self.lane_mut(first.lane).newest = self.now.wall;
         let default_delay = self.tables.queues[&queue].queue.settings.delay_seconds;
         let (mut delayed, mut deadlines) = (Vec::new(), Vec::new());
@@ -195,14 +195,6 @@ impl Engine<'_> {
 pub(super) fn lane_id(slot: Slot, number: u64) -> LaneId {
     let (high, low) = (number >> LANE_SEQUENCE_BITS, number % (1 << LANE_SEQUENCE_BITS));
     LaneId(((high + 1) * u64::from(SLOTS) + u64::from(slot.0)) << LANE_SEQUENCE_BITS | low)
-}
-
-fn name_of(lane: &SendLane) -> LaneName {
-    LaneName {
-        slot: lane.slot,
-        source: None,
-        group: lane.group.clone(),
-    }
 }
 
 fn new_items(lane: &SendLane) -> impl Iterator<Item = &SendItem> {

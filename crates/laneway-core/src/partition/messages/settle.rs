@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use super::edit::search;
 use super::{Engine, plus_seconds};
+use crate::history::HistoryKey;
 use crate::ids::QueueId;
 use crate::messages::{
-    Delivery, DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Receipt, ReceiptError, Settings,
-    Settle, SettleAction, VISIBILITY_SECONDS_MAX,
+    Delivery, DeliveryState, MessageKey, MessageReply, NONCE_INDEX_MASK, Position, Receipt, ReceiptError,
+    Settings, Settle, SettleAction, VISIBILITY_SECONDS_MAX,
 };
+use crate::partition::history::Ending;
 use crate::time::LeaseTime;
 
 type SettleResult = Result<(), ReceiptError>;
@@ -32,18 +34,32 @@ impl Engine<'_> {
                 results.extend(receipts.iter().map(|_| Err(ReceiptError::Gone)));
                 continue;
             }
+            let mut failed = Vec::new();
             self.edit_page(page, |records| {
                 results.extend(receipts.iter().map(|(receipt, action)| {
                     let record = find_delivery(records, *receipt, is_lenient(action), now)?;
+                    // A lenient nack of a delivery that has ended is no further failure.
+                    if matches!(record.state, DeliveryState::InFlight(_)) {
+                        let attempt = record.receive_count;
+                        failed.extend(ending(*receipt, action).map(|how| (receipt.position, attempt, how)));
+                    }
                     apply_action(record, action, &queue.settings, now)
                 }));
             });
+            self.record_failures(id, failed);
             self.refresh(page.lane);
         }
         self.record_acks(id, settle, &mut results);
         MessageReply::Settled {
             results,
             dead_letters_due: self.tables.has_dead_letters_due(id),
+        }
+    }
+
+    fn record_failures(&mut self, queue: QueueId, failed: Vec<(Position, u32, Ending<'_>)>) {
+        for (position, attempt, ending) in failed {
+            let key = HistoryKey::of_message(position);
+            self.histories().record(queue, key, attempt, ending);
         }
     }
 
@@ -83,21 +99,35 @@ impl Engine<'_> {
                 .first()
                 .expect("the queue has a deadline");
             let queue = Arc::clone(&self.tables.queues[&id].queue);
+            let mut failed = Vec::new();
             self.edit_page(page, |records| {
                 for record in records {
                     if let DeliveryState::InFlight(deadline) = record.state
                         && deadline <= now
                     {
                         fail(record, None, &queue.settings, deadline);
+                        let offset = record.offset;
+                        failed.push((Position { offset, ..page }, record.receive_count, Ending::Expired));
                     }
                     if matches!(record.state, DeliveryState::Delayed(until) if until <= now) {
                         record.state = DeliveryState::Visible;
                     }
                 }
             });
+            self.record_failures(id, failed);
             self.refresh(page.lane);
         }
     }
+}
+
+/// `None` unless the action fails the delivery.
+fn ending(receipt: Receipt, action: &SettleAction) -> Option<Ending<'_>> {
+    let error = match action {
+        SettleAction::Nack { error, .. } => error.as_deref(),
+        SettleAction::Visibility { seconds: 0 } => None,
+        SettleAction::Ack | SettleAction::Release | SettleAction::Visibility { .. } => return None,
+    };
+    Some(Ending::Reported(receipt.nonce.into(), error))
 }
 
 fn find_delivery(

@@ -1,10 +1,13 @@
 mod delivery;
+mod history;
 mod jobs;
 mod moves;
 mod parking;
 mod random;
 mod stuck;
+mod transaction;
 mod transfer;
+mod workflows;
 
 use std::sync::Arc;
 

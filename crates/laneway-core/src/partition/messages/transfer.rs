@@ -52,10 +52,14 @@ impl Engine<'_> {
             .to
             .map_or(Ok(None), |(target, _)| self.moved_key(target, keys, position));
         let key = key.map_err(|()| ReceiptError::Superseded)?;
+        let job = transfer
+            .to
+            .and_then(|(target, _)| self.detach_job(position, target));
         self.edit_messages(&[position], |_, record| record.state = DeliveryState::Done);
         if let Some((target, block)) = transfer.to {
             let moved = self.append_moved(target, name, None, block);
             self.hold_key(moved, key);
+            self.resume_job(job, moved);
         }
         Ok(())
     }

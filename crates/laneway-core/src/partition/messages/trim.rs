@@ -78,6 +78,7 @@ impl Engine<'_> {
         while steps > 0 && self.sweep_one() {
             steps -= 1;
         }
+        self.run_round(STEPS_MAX);
         let trimmable = self
             .tables
             .index
@@ -100,6 +101,17 @@ impl Engine<'_> {
         };
         let lane = *dead.get().first().expect("empty sets are removed");
         let positions = Position::start_of(lane)..=Position::end_of(lane);
+        if let Some((&position, &id)) = self
+            .tables
+            .index
+            .records
+            .by_position
+            .range(positions.clone())
+            .next()
+        {
+            self.end_retired_job(id, position);
+            return true;
+        }
         let page = self
             .tables
             .pages
@@ -143,6 +155,7 @@ impl Engine<'_> {
         if self.tables.parking.contains_key(&lane) {
             self.remove_row(MessageKey::Parking(lane));
         }
+        self.histories().forget_lane(lane);
         self.remove_row(MessageKey::Lane(lane));
         self.changes.push(StoreChange::LaneDropped { lane });
     }

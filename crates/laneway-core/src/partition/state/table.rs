@@ -10,13 +10,14 @@ use crate::ids::{BundleId, Slot};
 use crate::partition::tables::beyond;
 use crate::reply::StoreChange;
 use crate::rows::RowKey;
-use crate::state::{Key, PreparedChanges, SlotState, StateKey, StateRow, Value};
+use crate::state::{Key, PreparedChanges, PreparedMessages, SlotState, StateKey, StateRow, Value};
 
 #[derive(Debug, Default)]
 pub(in crate::partition) struct StateTable {
     pub(super) slots: BTreeMap<Slot, SlotState>,
     pub(super) records: Records,
     prepared: BTreeMap<BundleId, Arc<PreparedChanges>>,
+    pub(in crate::partition) messages: BTreeMap<BundleId, Arc<PreparedMessages>>,
     /// Derived from `prepared`.
     pub(super) holds: BTreeMap<Key, Hold>,
     /// Derived from `slots` and `records`.
@@ -42,6 +43,7 @@ impl StateTable {
             StateKey::Slot(slot) => self.slots.get(&slot).copied().map(StateRow::Slot),
             StateKey::Record(id) => self.records.with_id(id).cloned().map(StateRow::Record),
             StateKey::Prepared(id) => self.prepared.get(&id).cloned().map(StateRow::Prepared),
+            StateKey::PreparedMessages(id) => self.messages.get(&id).cloned().map(StateRow::PreparedMessages),
         }
     }
 
@@ -61,6 +63,11 @@ impl StateTable {
                 self.count_holds(&prepared, 1);
                 self.prepared.insert(id, prepared);
             }
+            (StateKey::PreparedMessages(id), StateRow::PreparedMessages(prepared))
+                if prepared.parts.iter().all(|part| part.is_sound(u32::MAX)) =>
+            {
+                self.messages.insert(id, prepared);
+            }
             (_, _) => return false,
         }
         true
@@ -70,6 +77,7 @@ impl StateTable {
         match key {
             StateKey::Slot(slot) => drop(self.slots.remove(&slot)),
             StateKey::Record(id) => self.records.remove(id),
+            StateKey::PreparedMessages(id) => drop(self.messages.remove(&id)),
             StateKey::Prepared(id) => {
                 if let Some(prepared) = self.prepared.remove(&id) {
                     self.count_holds(&prepared, -1);
@@ -117,7 +125,9 @@ impl StateTable {
         let prepared = self
             .prepared
             .keys()
-            .map(|id| RowKey::State(StateKey::Prepared(*id)));
+            .map(|id| StateKey::Prepared(*id))
+            .chain(self.messages.keys().map(|id| StateKey::PreparedMessages(*id)))
+            .map(RowKey::State);
         slots
             .chain(records.take_while(move |key| after < Some(*key)))
             .chain(prepared.filter(move |key| after < Some(*key)))

@@ -10,10 +10,12 @@ use super::StateTable;
 use crate::command::Block;
 use crate::controls::REASON_EXPIRED;
 use crate::ids::{LaneId, Offset, QueueId, Slot};
+use crate::memory::row_bytes;
 use crate::partition::{LoadError, PartitionMachine};
 use crate::reply::StoreChange;
-use crate::rows::RowKey;
+use crate::rows::{Row, RowKey};
 use crate::state::{SlotState, StateKey, value_lane};
+use crate::tracker::Tracker;
 
 /// More values than can lie between a head and a tail, given the limit on records.
 const SPAN_MAX: u64 = 1 << 26;
@@ -25,18 +27,30 @@ pub(super) struct Liveness {
     live: usize,
 }
 
-impl PartitionMachine {
+/// Write access to the values, for records and for jobs.
+pub(in crate::partition) struct Values<'a> {
+    pub(in crate::partition) table: &'a mut StateTable,
+    pub(in crate::partition) tracker: &'a mut Tracker<RowKey, Row>,
+}
+
+impl Values<'_> {
     pub(super) fn slot_state_mut(&mut self, slot: Slot) -> &mut SlotState {
-        self.touch(RowKey::State(StateKey::Slot(slot)));
-        self.tables.state.slots.entry(slot).or_default()
+        let (key, row) = (
+            RowKey::State(StateKey::Slot(slot)),
+            self.table.row(StateKey::Slot(slot)),
+        );
+        self.tracker.gauge.touch(key, || row_bytes(row.as_ref()));
+        self.tracker
+            .touch(key, || row.is_some(), || row.clone().map(Row::State));
+        self.table.slots.entry(slot).or_default()
     }
 
     /// `block` is one frame of the entry's blob.
-    pub(super) fn store_value(&mut self, slot: Slot, block: Block) -> Offset {
+    pub(in crate::partition) fn store(&mut self, slot: Slot, block: Block) -> Offset {
         let state = self.slot_state_mut(slot);
         let offset = state.tail;
         state.tail = offset.plus(1);
-        let table = &mut self.tables.state;
+        let table = &mut *self.table;
         let liveness = table.liveness.entry(slot).or_default();
         liveness.is_live.push_back(true);
         liveness.live += 1;
@@ -51,11 +65,11 @@ impl PartitionMachine {
         offset
     }
 
-    pub(super) fn release_value(&mut self, slot: Slot, offset: Offset) {
-        let (lane, start) = (value_lane(slot), self.tables.state.slots[&slot].head);
+    pub(in crate::partition) fn release(&mut self, slot: Slot, offset: Offset) {
+        let (lane, start) = (value_lane(slot), self.table.slots[&slot].head);
         let StateTable {
             liveness, changes, ..
-        } = &mut self.tables.state;
+        } = &mut *self.table;
         if offset < start {
             return changes.push(StoreChange::Unpinned { lane, offset });
         }
@@ -79,6 +93,13 @@ impl PartitionMachine {
 }
 
 impl PartitionMachine {
+    pub(super) fn values(&mut self) -> Values<'_> {
+        Values {
+            table: &mut self.tables.state,
+            tracker: &mut self.tracker,
+        }
+    }
+
     /// Like [`Self::retained_span`], and also for the lanes that hold the state store's values.
     #[doc(hidden)]
     pub fn payload_span(&self, lane: LaneId) -> Option<(Offset, Offset)> {
@@ -98,7 +119,7 @@ impl PartitionMachine {
             .filter(|letter| letter.reason != REASON_EXPIRED)
             .map(|letter| (letter.lane, letter.offset))
             .chain(self.messages().pins())
-            .chain(self.tables.state.pins())
+            .chain(self.tables.state.pins(self.messages().values()))
             .filter(|(lane, _)| self.payload_span(*lane).is_some())
     }
 }
@@ -110,15 +131,23 @@ impl StateTable {
             .map(|(slot, state)| (value_lane(*slot), state.head))
     }
 
-    pub(in crate::partition) fn pins(&self) -> impl Iterator<Item = (LaneId, Offset)> {
-        self.records.ids_from(Bound::Unbounded).filter_map(|record| {
-            let (slot, offset) = (record.id.slot, record.value.offset()?);
-            (offset < self.slots[&slot].head).then(|| (value_lane(slot), offset))
-        })
+    /// `others` are the values of jobs, here and below.
+    pub(in crate::partition) fn pins(
+        &self,
+        others: impl Iterator<Item = (Slot, Offset)>,
+    ) -> impl Iterator<Item = (LaneId, Offset)> {
+        let records = self.records.ids_from(Bound::Unbounded);
+        let own = records.filter_map(|record| Some((record.id.slot, record.value.offset()?)));
+        own.chain(others)
+            .filter(|(slot, offset)| *offset < self.slots[slot].head)
+            .map(|(slot, offset)| (value_lane(slot), offset))
     }
 
     /// Rebuilds which values are live.
-    pub(in crate::partition) fn finish_load(&mut self) -> Result<(), LoadError> {
+    pub(in crate::partition) fn finish_load(
+        &mut self,
+        others: impl Iterator<Item = (Slot, Offset)>,
+    ) -> Result<(), LoadError> {
         let misfit = |key| LoadError::Misfit {
             key: RowKey::State(key),
         };
@@ -130,10 +159,13 @@ impl StateTable {
             let is_live = vec![false; index(state.tail, state.head)].into();
             self.liveness.insert(slot, Liveness { is_live, live: 0 });
         }
-        for record in self.records.ids_from(Bound::Unbounded) {
-            let (slot, wrong) = (record.id.slot, misfit(StateKey::Record(record.id)));
+        let records = self.records.ids_from(Bound::Unbounded);
+        let own = records.map(|record| (record.id.slot, record.value.offset(), StateKey::Record(record.id)));
+        let others = others.map(|(slot, offset)| (slot, Some(offset), StateKey::Slot(slot)));
+        for (slot, offset, key) in own.chain(others) {
+            let wrong = misfit(key);
             let head = self.slots.get(&slot).ok_or(wrong)?.head;
-            let Some(offset) = record.value.offset().filter(|offset| *offset >= head) else {
+            let Some(offset) = offset.filter(|offset| *offset >= head) else {
                 continue;
             };
             let liveness = self.liveness.entry(slot).or_default();

@@ -10,6 +10,7 @@ use laneway_node::access::Permission;
 use super::{Format, hints_field, lane_source, parse, queue_name, queue_source, respond};
 use crate::access::{caller, scope};
 use crate::error::ApiError;
+use crate::failures::describe_acks;
 use crate::gateway::Gateway;
 use crate::names::request_id;
 use crate::queen::ack;
@@ -46,6 +47,7 @@ async fn ack_and_pop(
     }
     let acks = ack::parse_batch(request_id(&parts.headers)?, &received.bytes)?;
     scope::check_acks(gateway, caller, &acks.items).await?;
+    describe_acks(gateway, &acks.items, &received.bytes, true).await;
 
     let (queue, group, ids) = (queue_name(&pop.source), Arc::clone(&pop.group), ack::ids(&acks));
     let (replies, popped) = if ids.is_empty() {

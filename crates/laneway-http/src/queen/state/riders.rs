@@ -67,6 +67,10 @@ impl Riders {
         self.timers.iter().map(TimerOp::payload_bytes).sum::<usize>() as u64
     }
 
+    pub(in crate::queen) fn scheduled_queues(&self) -> Vec<&str> {
+        self.timers.iter().filter_map(TimerOp::scheduled_queue).collect()
+    }
+
     /// The inner error says which queue of a position does not exist.
     pub(in crate::queen) async fn admit(
         self,

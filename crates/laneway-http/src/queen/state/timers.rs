@@ -24,7 +24,7 @@ use crate::gateway::Gateway;
 use crate::names::check_names;
 use crate::queen::push::producer;
 use crate::query::Query;
-use crate::{json, stamp};
+use crate::{json, kinds, stamp};
 
 /// The timer operations of a call or transaction, each with the id that it promises.
 #[derive(Debug)]
@@ -105,6 +105,8 @@ pub(crate) async fn call(gateway: Gateway, request: Request) -> Result<Response,
         &mut received,
         timers.iter().map(TimerOp::payload_bytes).sum::<usize>() as u64,
     )?;
+    let queues: Vec<_> = timers.iter().filter_map(TimerOp::scheduled_queue).collect();
+    kinds::reject_message_queues(&gateway, &parts, queues.into_iter()).await?;
     let results = apply(&gateway, caller(&parts.extensions), timers).await?;
     Ok(json::response(StatusCode::OK, &Results { results }))
 }

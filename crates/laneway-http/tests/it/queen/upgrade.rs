@@ -176,3 +176,31 @@ async fn below_level_3_a_long_delay_names_the_level() {
     let error = sent["messages"][1]["error"]["message"].as_str().unwrap();
     assert!(error.contains("needs feature level 3"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_4_a_transaction_names_the_level_and_makes_no_twin() {
+    let (broker, _) = start(tempfile::tempdir().unwrap(), FeatureLevel::RELEASE_0_3).await;
+    broker
+        .post("/v1/queues", &json!({"name": "emails"}))
+        .await
+        .expect(201);
+    let push = |queue| json!({"type": "push", "queue": queue, "payload": 1});
+    for operation in [
+        push("emails"),
+        json!({"type": "sendMessage", "queue": "emails", "message": {"body": "x"}}),
+    ] {
+        let early = broker
+            .transact_checked(&json!({"operations": [operation]}))
+            .await
+            .expect(409);
+        assert!(early.body.contains("feature level 4"), "{early:?}");
+    }
+    assert_eq!(
+        broker.get("/api/v1/resources/queues").await.json()["queues"],
+        json!([])
+    );
+    let lanes = broker
+        .transact_checked(&json!({"operations": [push("log")]}))
+        .await;
+    assert_eq!(lanes.expect(200).json()["success"], true);
+}

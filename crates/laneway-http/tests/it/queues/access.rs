@@ -7,7 +7,7 @@ use laneway_node::{Node, NodeSettings};
 use super::*;
 use crate::broker::node_options;
 
-async fn start() -> (Broker, Node) {
+pub(super) async fn start() -> (Broker, Node) {
     let dir = tempfile::tempdir().unwrap();
     let mut settings = NodeSettings::default();
     settings.master_key = Some(MasterKey::new([7; 32]));
@@ -21,7 +21,7 @@ async fn start() -> (Broker, Node) {
 }
 
 /// Creates a key and returns its header line.
-async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> String {
+pub(super) async fn key(node: &Node, project: &str, role: &str, pattern: Option<&str>) -> String {
     let spec = KeySpec {
         name: role.into(),
         project: project.into(),
@@ -71,7 +71,9 @@ async fn every_route_holds_a_key_to_its_project_and_patterns() {
         assert_error(&call("").await, 401, "unauthorized");
         assert_error(&call(limited).await, 403, "forbidden");
         assert_error(&call(foreign).await, 404, "queue_not_found");
-        let refused = if is_message { 404 } else { 403 };
+        // A producer may change or delete a message, but not read it.
+        let may_call = is_message && operation.method != "get";
+        let refused = if may_call { 404 } else { 403 };
         call(producer)
             .await
             .expect(if body == batch { 201 } else { refused });

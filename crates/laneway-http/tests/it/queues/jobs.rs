@@ -433,3 +433,62 @@ async fn encrypted_body_stays_off_the_disk_and_a_missing_key_costs_no_attempt() 
     let forged = send(broker, "dead", json!([{"body": "\0laneway encrypted\0\0"}])).await;
     assert_eq!(forged[0]["error"]["code"], "invalid_request");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_bounds_what_a_rate_delivers_at_once() {
+    let broker = &Broker::start().await;
+    for (burst, expected) in [(Value::Null, 10), (json!(3), 3), (json!(0), 1)] {
+        let rate = json!({"rate": {"count": 10, "per": 86_400, "burst": burst}});
+        for (kind, limits, at) in [
+            ("all", rate.clone(), "/limits/rate"),
+            ("key", json!({"perKey": rate}), "/limits/perKey/rate"),
+        ] {
+            let name = format!("{kind}{burst}");
+            create(broker, json!({"name": name, "limits": limits})).await;
+            let shown = get(broker, &format!("/{name}")).await;
+            assert_eq!(shown.pointer(at).unwrap()["burst"], burst);
+            // A standard queue takes a group only if it has limits per key.
+            let message = json!({"body": "b", "groupId": (kind == "key").then_some("g")});
+            send(broker, &name, vec![message; 12].into()).await;
+            let first = receive_soon(broker, &name).await;
+            assert_eq!(first.as_array().unwrap().len(), expected, "{name}");
+            assert_eq!(receive(broker, &name).await, json!([]), "{name}");
+        }
+    }
+    let patch = |rate: Value| call(broker, "PATCH /all3", json!({"limits": {"rate": rate}}));
+    assert_error(
+        &patch(json!({"count": 2, "per": 1, "burst": 3})).await,
+        400,
+        "invalid_request",
+    );
+    let rate = json!({"count": 2, "per": 1});
+    assert_eq!(
+        patch(rate.clone()).await.expect(200).json()["limits"]["rate"],
+        rate
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_below_level_4_is_rejected_with_the_text_that_the_libraries_know() {
+    let mut settings = NodeSettings::default();
+    settings.feature_level_max = FeatureLevel::RELEASE_0_3;
+    let (broker, _node) = &start_with(tempfile::tempdir().unwrap(), settings).await;
+    let plain = json!({"rate": {"count": 2, "per": 1}});
+    create(broker, json!({"name": "q", "limits": plain})).await;
+    let rate = json!({"count": 2, "per": 1, "burst": 0});
+    let lanes = r#"{"queue": "lanes", "options": {}}"#;
+    broker
+        .request("POST", "/api/v1/configure", lanes)
+        .await
+        .expect(200);
+    let group = "/api/v1/consumer-groups/g/queues/lanes/rate";
+    for response in [
+        call(broker, "PATCH /q", json!({"limits": {"rate": rate}})).await,
+        call(broker, "PATCH /q", json!({"limits": {"perKey": {"rate": rate}}})).await,
+        broker.request("PUT", group, &rate.to_string()).await,
+    ] {
+        let error = response.expect(409).json().to_string();
+        assert!(error.contains("burst needs feature level 4"), "{error}");
+    }
+    assert_eq!(get(broker, "/q").await["limits"], plain);
+}

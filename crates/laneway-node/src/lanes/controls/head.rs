@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::diagnose::{LaneState, ReadHeader, report};
 use crate::api::{PoppedMessage, RequestError};
 use crate::lanes::Lanes;
-use crate::lanes::dead_letters::read_some;
+use crate::lanes::stored::read_some;
 use crate::routing::{AtLeader, refused, unexpected};
 use crate::stuck::{
     Head, HeadAction, HeadMessage, HeadState, REASON_OPERATOR, SHOWN_BYTES_MAX, invalid, is_done, not_found,

@@ -18,10 +18,11 @@ use tokio::time::Instant;
 use super::super::payloads;
 use crate::api::{Conflation, ErrorClass, ErrorCode, PoppedLane, PoppedMessage, RequestError};
 use crate::budget;
-use crate::lanes::annotations::Annotations;
 use crate::lanes::claim_guard::ClaimGuard;
 use crate::lanes::controls::corrections::Corrections;
+use crate::lanes::stored::to_message;
 use crate::lanes::{Lanes, PopReply};
+use crate::routing::features::allow_histories;
 use crate::routing::{AtLeader, RouteError, Target, refused, unexpected, unreadable};
 use laneway_core::time::WallTime;
 
@@ -60,6 +61,7 @@ impl AtLeader<Lanes> for Claim {
 
     async fn run(self, gateway: &Lanes, group: PartitionId) -> Result<Option<Delivered>, RequestError> {
         let partition = gateway.replicas.own_partition(group)?;
+        allow_histories(&gateway.replicas, partition);
         if self.confirmed {
             partition.read_index().await?;
         }
@@ -388,15 +390,6 @@ fn cache_span(
     stores.spans.put(lease, lane, first, hashes, conflated);
 }
 
-/// The transaction id that clients see: the producer's, or else the message id as text.
-pub(in crate::lanes) fn transaction_id(lane: LaneId, message: &StoredMessage) -> String {
-    if message.transaction_id.is_empty() {
-        String::from(&*MessageId::new(message.wall, lane, message.offset).text())
-    } else {
-        message.transaction_id.clone()
-    }
-}
-
 /// Stream runners sort a batch by time in milliseconds and then by id, and acknowledge by count. A timer's id was fixed before its
 /// offset, so its time is moved on where that order would differ from the lane's.
 fn to_batch(lane: LaneId, stored: Vec<StoredMessage>) -> Vec<PoppedMessage> {
@@ -409,18 +402,4 @@ fn to_batch(lane: LaneId, stored: Vec<StoredMessage>) -> Vec<PoppedMessage> {
         message
     });
     sorted.collect()
-}
-
-/// A stored message as clients see it.
-pub(crate) fn to_message(lane: LaneId, message: StoredMessage) -> PoppedMessage {
-    let promised = Annotations::read(message.producer.as_deref()).id;
-    PoppedMessage {
-        id: promised.unwrap_or_else(|| MessageId::new(message.wall, lane, message.offset)),
-        offset: message.offset,
-        transaction_id: transaction_id(lane, &message),
-        trace_id: message.trace_id,
-        producer: message.producer,
-        created: message.wall,
-        payload: message.payload,
-    }
 }

@@ -16,8 +16,10 @@ use tokio::time::Instant;
 use super::{LeaderTimeout, named_lane};
 use crate::api::{ErrorCode, PopRequest, PopSource, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::Lanes;
+use crate::quotas::DEFAULT_PROJECT;
 use crate::routing::catalog::not_taken_everywhere;
 use crate::waiting::Interest;
+use crate::waiting::workers::Source;
 
 /// The most registrations that one pop has in flight. The catalog commits them together.
 const REGISTRATIONS_IN_FLIGHT_MAX: usize = 256;
@@ -192,6 +194,20 @@ impl Lanes {
             Some(partition) if registers => Err(not_taken_everywhere(partition)),
             Some(partition) => Err(partition.not_taken_up()),
         }
+    }
+
+    /// Lists the pop's caller among the consumers of its queues.
+    pub(super) fn record_contact(&self, request: &PopRequest, sources: &Sources) {
+        let source = match (&request.source, sources.queues.first()) {
+            (PopSource::Discovery { namespace, task }, _) => Source::Filter(QueueFilter {
+                namespace: namespace.as_deref().map(str::to_owned),
+                task: task.as_deref().map(str::to_owned),
+            }),
+            (_, Some(queue)) => Source::Queue(queue.id),
+            (_, None) => return,
+        };
+        let (workers, wait) = (&self.waiters.workers, request.wait.unwrap_or_default());
+        workers.record(DEFAULT_PROJECT, source, Some(&request.group), wait);
     }
 
     /// Commits what is missing and waits for the local catalog to apply it. Returns the timestamp of the first registration

@@ -45,6 +45,7 @@ impl Lanes {
     ) -> Result<Option<PopReply>, RequestError> {
         let timeout = LeaderTimeout::new(None, Duration::ZERO);
         let sources = self.sources(request, None, timeout).await?;
+        self.record_contact(request, &sources);
         let waiter = self.waiters.wait_for(sources.interest.clone());
         let mut round = Round::new(self, request, &sources, timeout);
         round.claim_ready(&waiter).await;

@@ -52,17 +52,17 @@ impl Bucket {
     pub(super) fn new(rate: Rate, empty_at: Option<u64>) -> Self {
         Self {
             rate,
-            full_at: empty_at.map_or(0, |at| at + rate.spend(0, rate.count)),
+            full_at: empty_at.map_or(0, |at| at + rate.debt_us_max()),
             reservations: BTreeMap::new(),
             throttled_us: 0,
             throttled_until: None,
         }
     }
 
-    /// Spent tokens stay spent, up to the new count, so that changing a rate does not allow a burst.
+    /// Spent tokens stay spent, up to the new bucket's size, so that changing a rate does not allow a burst.
     pub(super) fn set_rate(&mut self, rate: Rate, now: u64) {
-        let spent = self.rate.count - self.rate.available(self.debt(now));
-        (self.rate, self.full_at) = (rate, now + rate.spend(0, spent.min(rate.count)));
+        let spent = self.rate.available(0) - self.rate.available(self.debt(now));
+        (self.rate, self.full_at) = (rate, now + rate.spend(0, spent.min(rate.available(0))));
     }
 
     /// Reserves up to `wanted` tokens, and leaves equal shares for the `others` that wait.
@@ -137,7 +137,7 @@ mod tests {
     const SECOND: u64 = 1_000_000;
 
     fn rate(count: u32, per_seconds: u32) -> Rate {
-        Rate { count, per_seconds }
+        Rate::new(count, per_seconds)
     }
 
     #[test]

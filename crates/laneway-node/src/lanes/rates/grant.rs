@@ -8,7 +8,7 @@ use laneway_core::ids::QueueId;
 use tokio::time::{Instant, sleep};
 
 use super::bucket::Decision;
-use super::leader::{Action, UseTokens};
+use super::leader::{Action, UseBurstTokens, UseTokens};
 use super::{Key, Limit};
 use crate::api::{PopRequest, RequestError};
 use crate::lanes::Lanes;
@@ -144,9 +144,13 @@ impl Lanes {
 
     async fn use_tokens(&self, request: UseTokens, leader_by: Instant) -> Result<Decision, RequestError> {
         let router = &self.router;
-        let ask = |table: RouteTable| {
-            router.at_route_with(self, leader_by, table.route(request.limit.slot), request)
-        };
+        let route = |table: RouteTable| table.route(request.limit.slot);
+        if let Some(burst) = request.limit.rate.burst {
+            let request = UseBurstTokens(request, burst);
+            let ask = |table: RouteTable| router.at_route_with(self, leader_by, route(table), request);
+            return Box::pin(router.routed(ask)).await;
+        }
+        let ask = |table: RouteTable| router.at_route_with(self, leader_by, route(table), request);
         // Boxed, so that it does not enlarge the pops of groups without a rate.
         Box::pin(router.routed(ask)).await
     }

@@ -141,6 +141,21 @@ impl AtLeader<Lanes> for UseTokens {
     }
 }
 
+/// [`UseTokens`] for a rate with a burst, which that request does not carry.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct UseBurstTokens(pub(super) UseTokens, pub(super) u32);
+
+impl AtLeader<Lanes> for UseBurstTokens {
+    const WRITES: bool = false;
+    type Answer = Decision;
+
+    async fn run(self, lanes: &Lanes, group: PartitionId) -> Result<Decision, RequestError> {
+        let Self(mut request, burst) = self;
+        request.limit.rate = request.limit.rate.with_burst(Some(burst));
+        request.run(lanes, group).await
+    }
+}
+
 /// Reads the buckets of one queue, or of all.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadThrottling(pub(super) Option<QueueId>);

@@ -51,7 +51,8 @@ impl Lanes {
         &self,
         filter: MessageFilter,
     ) -> Result<Page<MessageInfo>, RequestError> {
-        let _memory = crate::budget::reserve_for_listing().await?;
+        // The search reads headers, and each is loaded with its payload.
+        let _memory = crate::budget::reserve_for_payloads().await?;
         self.router.catalog_up_to_date().await?;
         let candidates = candidates_for(filter.limit);
         let browse = Browse {

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{MessageGroup, MessageInfo, MessageStatus, QUEUE_MODE_GROUP, RequestError};
 use crate::lanes::Lanes;
-use crate::lanes::dead_letters::read_some;
 use crate::lanes::resolve::resolve;
+use crate::lanes::stored::read_some;
 use crate::routing::AtLeader;
 
 impl Lanes {

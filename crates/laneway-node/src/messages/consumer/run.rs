@@ -8,13 +8,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Credit, Handler, Options, Outcome, Task};
-use crate::background::{self, Runner};
+use crate::background::{self, Backoff, Runner};
 use crate::budget::{Charge, ResponseBudget};
 use crate::messages::{Messages, QueueRef, ReceiveRequest, ReceivedMessage, SettleAction};
 
 /// Pause before a failed receive or settle is repeated, and the first one after a stall.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+const STALL_PAUSE: Backoff = Backoff::new(PAUSE_MIN, Duration::from_secs(4));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
@@ -41,7 +41,7 @@ impl Consumer {
     pub(super) async fn run<H: Handler>(self: Arc<Self>, handler: Arc<H>) {
         let mut phase = self.phase.clone();
         let mut tasks = JoinSet::new();
-        let mut pause = Duration::ZERO;
+        let (mut backoff, mut pause) = (STALL_PAUSE, Duration::ZERO);
         while self.is_running() || !tasks.is_empty() {
             let busy = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
             let free = self.options.tasks_max.saturating_sub(busy);
@@ -56,10 +56,10 @@ impl Consumer {
             let credit: Credit<H::Permit> = tokio::select! {
                 biased;
                 Some(is_stalled) = tasks.join_next() => {
-                    pause = match is_stalled {
-                        Ok(false) => Duration::ZERO,
-                        _ => (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
-                    };
+                    match is_stalled {
+                        Ok(false) => (backoff, pause) = (STALL_PAUSE, Duration::ZERO),
+                        _ => pause = backoff.next_pause(),
+                    }
                     if let Err(panic) = is_stalled {
                         self.runner.record(self.kind, Err(panic));
                     }

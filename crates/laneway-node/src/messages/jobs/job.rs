@@ -1,24 +1,22 @@
-//! The job controls of one message: what a sender asks for, and what is stored with the message.
+//! The job controls of one message, as a sender asks for them.
 
 use laneway_core::ids::QueueId;
 use laneway_core::internal::jobs::{Due, Flag, JobOperation, Once, PRIORITY_MAX};
 use laneway_core::messages::{AdminAction, Operation, QueueAction};
 use laneway_raft::FeatureLevel;
 use laneway_replica::clock::Clock;
-use laneway_storage::codec;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::timeout_at;
 
 use crate::api::{ErrorClass, RequestError};
 use crate::messages::idempotency::hash64;
 use crate::messages::leader::Apply;
-use crate::messages::{Attribute, Error, Messages, NewMessage, Queue, QueuePatch, WallTime, validate};
+use crate::messages::{
+    Attribute, DeadLetterInfo, Error, Messages, NewMessage, Queue, QueuePatch, WallTime, validate,
+};
 
 /// How far ahead a message can be due.
 const DELAY_SECONDS_MAX: u32 = 366 * 86_400;
-
-/// The name of the attribute that holds a message's [`Header`]. No client can send it, and none is shown it.
-pub(in crate::messages) const HEADER_NAME: &str = "\0";
 
 /// The job controls of a message to send. All need feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -33,73 +31,20 @@ pub struct Job {
     pub once: Option<Once>,
     /// Attributes of the broker's own, which may have the reserved prefix and do not count towards the limit.
     pub reserved: Vec<Attribute>,
+    /// Stores the message as a dead letter of another queue. Needs feature level 4, which the caller checks.
+    /// With the time 0 it failed when it is appended, so that each lane stays in the order of failures.
+    #[serde(skip)]
+    pub dead_letter: Option<Box<DeadLetterInfo>>,
+    /// Keeps a record of the message until this long after its end. Needs feature level 4. It is hashed separately, so
+    /// that a send without it hashes as it did in 0.3.
+    #[serde(skip)]
+    pub keep_seconds: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Unique {
     pub key: String,
     pub replaces: bool,
-}
-
-/// An entry of the stored header. Variants are only added at the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Tag {
-    Priority(u8),
-    UniqueKey(String),
-    Replaces,
-    Keyed,
-}
-
-/// What a move or a peek needs to know of a stored message's job controls.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Header {
-    pub(in crate::messages) priority: u8,
-    /// Its hash is the seed of the message's id.
-    pub(in crate::messages) unique_key: Option<String>,
-    /// It may have replaced a message, whose id it then has.
-    pub(in crate::messages) replaces: bool,
-    /// Its tenant is a key of per-key limits.
-    pub(in crate::messages) is_keyed: bool,
-}
-
-impl Header {
-    /// `None` for a message without job controls.
-    pub(in crate::messages) fn to_attribute(&self) -> Option<Attribute> {
-        let tags = [
-            (self.priority > 0).then_some(Tag::Priority(self.priority)),
-            self.unique_key.clone().map(Tag::UniqueKey),
-            self.replaces.then_some(Tag::Replaces),
-            self.is_keyed.then_some(Tag::Keyed),
-        ];
-        let tags: Vec<_> = tags.into_iter().flatten().collect();
-        (!tags.is_empty()).then(|| Attribute {
-            name: HEADER_NAME.to_owned(),
-            data_type: None,
-            value: codec::encode(&tags).into(),
-        })
-    }
-
-    pub(in crate::messages) fn read(attributes: &[Attribute]) -> Self {
-        let stored = attributes.last().filter(|last| last.name == HEADER_NAME);
-        let tags: Option<Vec<Tag>> = stored.and_then(|stored| codec::decode(&stored.value).ok());
-        let mut header = Self::default();
-        for tag in tags.into_iter().flatten() {
-            match tag {
-                Tag::Priority(priority) => header.priority = priority.min(PRIORITY_MAX),
-                Tag::UniqueKey(key) => header.unique_key = Some(key),
-                Tag::Replaces => header.replaces = true,
-                Tag::Keyed => header.is_keyed = true,
-            }
-        }
-        header
-    }
-
-    /// Reads the header and removes it, before a client sees the attributes.
-    pub(in crate::messages) fn take(attributes: &mut Vec<Attribute>) -> Self {
-        let header = Self::read(attributes);
-        attributes.pop_if(|last| last.name == HEADER_NAME);
-        header
-    }
 }
 
 /// Selects the one standard lane of a tenant. Per-key limits rely on there being only one.
@@ -126,6 +71,7 @@ impl Messages {
             .ttl_ms
             .map(|ms| u32::try_from(ms.div_ceil(1000)).unwrap_or(u32::MAX));
         validate::range("ttl", ttl_seconds, 1..=DELAY_SECONDS_MAX)?;
+        validate::range("keep", job.keep_seconds, validate::KEEP_SECONDS)?;
         job.due.map_or(Ok(()), |due| self.check_due(due))?;
         if queue.is_fifo() && job.priority > 0 {
             return Err(Error::invalid("priority applies only to standard queues"));
@@ -169,7 +115,15 @@ impl Messages {
 
     /// [`Self::require_jobs`] for the errors of message queues, which have no code for a conflict.
     pub(in crate::messages) async fn check_level(&self, feature: &str) -> Result<(), Error> {
-        self.require_jobs(feature)
+        self.check_level_at(FeatureLevel::RELEASE_0_3, feature).await
+    }
+
+    pub(in crate::messages) async fn check_level_at(
+        &self,
+        level: FeatureLevel,
+        feature: &str,
+    ) -> Result<(), Error> {
+        Box::pin(self.router.require_level(level, feature))
             .await
             .map_err(|error| match error.class {
                 ErrorClass::Conflict => Error::invalid(error.message),
@@ -204,25 +158,5 @@ impl Messages {
                 .on_each_partition(|route| self.apply(route, forget.clone())),
         )
         .await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn header_is_golden() {
-        let header = Header {
-            priority: 7,
-            unique_key: Some("k".to_owned()),
-            replaces: true,
-            is_keyed: true,
-        };
-        let mut attributes = vec![Attribute::text("a", "b")];
-        attributes.extend(header.to_attribute());
-        assert_eq!(attributes[1].value[..], [1, 4, 0, 7, 1, 1, b'k', 2, 3]);
-        assert_eq!((Header::take(&mut attributes), attributes.len()), (header, 1));
-        assert_eq!(Header::default().to_attribute(), None);
     }
 }

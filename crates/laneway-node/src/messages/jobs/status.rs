@@ -12,8 +12,8 @@ use laneway_replica::Replicas;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::job::Header;
 use crate::api::RequestError;
+use crate::messages::header::Header;
 use crate::messages::leader::Leader;
 use crate::messages::{
     Error, MessageState, Messages, Page, PageRequest, PeekedMessage, Queue, QueueRef, WallTime,
@@ -222,30 +222,43 @@ impl Messages {
         page: &PageRequest,
     ) -> Result<Page<(PeekedMessage, JobState)>, Error> {
         let (queue, Page { items, next_cursor }) = self.peek_stored(queue, state, page).await?;
+        let items = items
+            .into_iter()
+            .map(|(receipt, peeked)| (receipt.position, peeked));
+        let items = self.explain(&queue, items.collect()).await?;
+        Ok(Page { items, next_cursor })
+    }
+
+    /// Makes stored messages fit to be shown, and tells why each waits.
+    pub(in crate::messages) async fn explain(
+        &self,
+        queue: &Queue,
+        items: Vec<(Position, PeekedMessage)>,
+    ) -> Result<Vec<(PeekedMessage, JobState)>, RequestError> {
         let (mut states, mut counts) = (BTreeMap::new(), JobCounts::default());
         if self.has_jobs() && !items.is_empty() {
-            let positions = items.iter().map(|(receipt, _)| receipt.position).collect();
+            let positions = items.iter().map(|(position, _)| *position).collect();
             for (share, found) in
                 Box::pin(self.router.ask_all(ExplainJobs(queue.queue_id(), positions))).await?
             {
                 counts.add(share);
                 states.extend(found);
             }
-            counts.finish(&queue);
+            counts.finish(queue);
         }
         let shared_limit = counts
             .throttled_by
             .first()
             .copied()
             .filter(|limit| *limit < Wait::KeyRate);
-        let items = items.into_iter().map(|(receipt, mut peeked)| {
+        let items = items.into_iter().map(|(position, mut peeked)| {
             let Header {
                 priority, unique_key, ..
             } = self.show(&mut peeked.message);
             let mut state = JobState {
                 priority,
                 unique_key,
-                ..states.remove(&receipt.position).unwrap_or_default()
+                ..states.remove(&position).unwrap_or_default()
             };
             if peeked.state == MessageState::Visible && state.waits_for.is_none() {
                 state.waits_for = (counts.top_priority > Some(priority))
@@ -254,10 +267,7 @@ impl Messages {
             }
             (peeked, state)
         });
-        Ok(Page {
-            items: items.collect(),
-            next_cursor,
-        })
+        Ok(items.collect())
     }
 
     /// How long this node has seen each current limit hold back messages, since it started.

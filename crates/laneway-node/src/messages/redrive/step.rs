@@ -199,7 +199,7 @@ impl Step {
                 let (copies, keys, blob) = parts
                     .entry(table.route(batch.slot_of(held, &stored)))
                     .or_default();
-                copies.push(batch.copy(held, &mut stored, on_expired, blob));
+                copies.push(batch.copy(held, &mut stored, on_expired, owner, blob));
                 keys.extend(stored.moved_key(position));
             } else if leader
                 .query(move |tables, _| tables.state_at(queue, position))
@@ -320,6 +320,7 @@ impl HeldBatch {
         held: &Held,
         stored: &mut Stored,
         on_expired: OnExpired,
+        owner: &Messages,
         blob: &mut Vec<u8>,
     ) -> RedriveCopy {
         stored.envelope.dead_letter = None;
@@ -332,13 +333,14 @@ impl HeldBatch {
             stored.envelope.retained_since = None;
             None
         } else {
-            let age = stored.keep_times(held.age);
+            let (age, level) = (stored.keep_times(held.age), owner.router.feature_level());
             let is_expiring = |cutoff: WallTime| age.since < cutoff.plus_seconds(RENEW_AHEAD_SECONDS);
             if on_expired == OnExpired::Renew && held.retention_cutoff.is_some_and(is_expiring) {
+                let (since, rank) = (owner.now(), held.position.offset);
                 stored.envelope.retained_since = None;
-                None
+                stored.tagged(Age { since, rank }, level)
             } else {
-                Some(age)
+                Some(stored.tagged(age, level).unwrap_or(age))
             }
         };
         RedriveCopy {

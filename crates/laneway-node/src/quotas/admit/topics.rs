@@ -7,21 +7,18 @@ use std::sync::{Arc, PoisonError};
 
 use super::Admitted;
 use crate::quotas::ledger::Ledger;
-use crate::quotas::{Amounts, Limits, Quota, Quotas, limit_reached, measure};
+use crate::quotas::{Amounts, Limits, Quota, Quotas, TOPICS_PROJECT_PREFIX, limit_reached, measure};
 use crate::routing::features::inherited::has_default_quotas;
-
-/// Followed by a project's name, it names the project of that one's inboxes and backlogs.
-pub(crate) const PROJECT_PREFIX: &str = "topics:";
 
 /// A copy is stored before its original leaves the inbox, so copies need room beyond a full inbox.
 const BACKLOG_FACTOR: u64 = 2;
 
 pub(crate) fn holder_of(project: &str) -> String {
-    format!("{PROJECT_PREFIX}{project}")
+    format!("{TOPICS_PROJECT_PREFIX}{project}")
 }
 
 impl Quotas {
-    pub(crate) const TOPICS_PROJECT_PREFIX: &str = PROJECT_PREFIX;
+    pub(crate) const TOPICS_PROJECT_PREFIX: &str = TOPICS_PROJECT_PREFIX;
 
     pub(crate) fn set_topic_bytes(&self, project: &str, bytes: u64) {
         self.ledger(project).set_topic_bytes(bytes);

@@ -133,34 +133,43 @@ async fn until(node: &Node, name: &str, holds: impl Fn(&Schedule) -> bool) -> Sc
 
 /// Waits for the run at `second` or a later one.
 async fn until_run(node: &Node, name: &str, second: u64) -> Schedule {
-    until(node, name, |schedule| {
-        schedule.last_run >= Some(wall_time(second))
-    })
-    .await
+    let has_run = |schedule: &Schedule| schedule.last_run >= Some(wall_time(second));
+    let schedule = until(node, name, has_run).await;
+    if schedule.definition.lane.is_some() {
+        // The lane's partition may apply the transaction after the partition that holds the progress.
+        eventually(async || lane_runs(node).await?.into_iter().find(|run| *run >= second)).await;
+    }
+    schedule
+}
+
+/// The scheduled times of the lane's messages, or `None` if it cannot be read now.
+async fn lane_runs(node: &Node) -> Option<Vec<u64>> {
+    let read = FetchRead {
+        queue: "lanes".into(),
+        lane: "a".into(),
+        from: Offset(0),
+        bytes_max: 1 << 20,
+    };
+    let request = FetchRequest {
+        reads: vec![read],
+        wait: Duration::ZERO,
+        bytes_min: 0,
+    };
+    let mut times = Vec::new();
+    for message in &node.fetch(request, async {}).await.ok()?[0].messages {
+        let headers = Annotations::read(message.producer.as_deref()).headers.unwrap();
+        let headers: serde_json::Value = serde_json::from_str(headers).unwrap();
+        times.push(second(headers["laneway.scheduledAt"].as_str().unwrap()));
+    }
+    Some(times)
 }
 
 /// The scheduled times of a queue's messages, sorted. Those of a message queue are removed.
 async fn runs(node: &Node, name: &str) -> Vec<u64> {
-    let mut times = Vec::new();
     if name == "lanes" {
-        let read = FetchRead {
-            queue: name.into(),
-            lane: "a".into(),
-            from: Offset(0),
-            bytes_max: 1 << 20,
-        };
-        let request = FetchRequest {
-            reads: vec![read],
-            wait: Duration::ZERO,
-            bytes_min: 0,
-        };
-        for message in &node.fetch(request, async {}).await.unwrap()[0].messages {
-            let headers = Annotations::read(message.producer.as_deref()).headers.unwrap();
-            let headers: serde_json::Value = serde_json::from_str(headers).unwrap();
-            times.push(second(headers["laneway.scheduledAt"].as_str().unwrap()));
-        }
-        return times;
+        return lane_runs(node).await.unwrap();
     }
+    let mut times = Vec::new();
     let (messages, queue) = (node.message_queues(), QueueRef::new("", name));
     let request = ReceiveRequest {
         messages_max: 100,

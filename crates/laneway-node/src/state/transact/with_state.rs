@@ -1,10 +1,13 @@
-//! The gateway's side of one partition's share, in a transaction that uses the state store.
+//! The gateway's side of one partition's share, in a transaction that uses the state store or message queues.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 use laneway_core::command::{Block, RequestKey};
-use laneway_core::internal::state::{Action, Kind, Rejection, StatePart, StateReply};
+use laneway_core::internal::state::{
+    Action, Kind, MessageFailure, MessagePart, Rejection, StatePart, StateReply,
+};
+use laneway_core::messages::Rejection::{KeyPending, Outdated, QueueGone};
 use laneway_core::reply::{Refusal, Reply};
 use tokio::time::Instant;
 
@@ -12,7 +15,7 @@ use super::{AttemptError, Grouped, PartReply, Share, TransactPart};
 use crate::api::{ErrorClass, ErrorCode, RequestError};
 use crate::routing::{RetryDeadline, Route, RouteError, refused, unexpected};
 use crate::state::State;
-use crate::state::leader::{Answer, StateTransact};
+use crate::state::leader::{Answer, MessageTransact, StateTransact};
 use crate::state::{Aborted, StateResult};
 
 impl State {
@@ -23,7 +26,7 @@ impl State {
         grouped: &Grouped<'_>,
         share: &Share,
     ) -> Result<PartReply, AttemptError> {
-        let (state, request) = (grouped.state, request_for(lanes, grouped, share));
+        let (state, request) = (grouped.state, request_for(route, lanes, grouped, share));
         let is_final = request.lanes.prepare.is_none() && !request.is_read();
         let (reply, found) = if is_final && !only_postpones(&request.state) {
             self.send_once(route, request).await?
@@ -39,7 +42,9 @@ impl State {
                 bundled,
                 ..
             }) => (results, settled, bundled),
-            Reply::State(StateReply::Rejected(rejection)) => return Err(rejected(route, share, rejection)),
+            Reply::State(StateReply::Rejected(rejection)) => {
+                return Err(rejected(route, grouped, share, rejection));
+            }
             Reply::Refused(refusal) => return Err(AttemptError::Refused(route, refusal)),
             reply => return Err(unexpected(&reply).into()),
         };
@@ -87,7 +92,8 @@ impl State {
                 .state
                 .operations
                 .iter()
-                .map(|operation| operation.key.slot());
+                .map(|operation| operation.key.slot())
+                .chain(request.messages.iter().flat_map(MessagePart::slots));
             let route = slots.map(|slot| table.route(slot)).next().unwrap_or(route);
             match self.send_to_leader(route, request.clone()).await {
                 Ok(answer) if matches!(answer.0.answer, Reply::State(StateReply::Evaluated { .. })) => {
@@ -100,11 +106,13 @@ impl State {
         Err(unknown.into())
     }
 
-    async fn send_to_leader(&self, route: Route, request: StateTransact) -> Result<Answer, RouteError> {
+    async fn send_to_leader(&self, route: Route, mut request: StateTransact) -> Result<Answer, RouteError> {
         let router = &self.lanes.router;
-        router
-            .at_route_with(self, router.leader_deadline(), route, request)
-            .await
+        let (deadline, messages) = (router.leader_deadline(), std::mem::take(&mut request.messages));
+        if messages.is_empty() {
+            return router.at_route_with(self, deadline, route, request).await;
+        }
+        Box::pin(router.at_route_with(self, deadline, route, MessageTransact(request, messages))).await
     }
 }
 
@@ -114,7 +122,7 @@ fn only_postpones(state: &StatePart) -> bool {
     !state.operations.is_empty() && actions.all(|action| matches!(action, Action::Postpone { .. }))
 }
 
-fn request_for(lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> StateTransact {
+fn request_for(route: Route, lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> StateTransact {
     let state = grouped.state;
     let (mut frames, mut operations) = (BytesMut::new(), Vec::with_capacity(share.operations.len()));
     let length = |bytes: usize| u32::try_from(bytes).expect("a request body is far below 4 GiB");
@@ -130,6 +138,14 @@ fn request_for(lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> Sta
         }
         operations.push(operation);
     }
+    let mut messages = Vec::new();
+    if let Some(share) = grouped.messages.shares.get(&route) {
+        messages.clone_from(&share.parts);
+        messages
+            .iter_mut()
+            .for_each(|part| part.shift(length(frames.len())));
+        frames.extend_from_slice(&share.frames);
+    }
     let (moves, transaction_ids) = share.moves.iter().map(|at| state.moves[*at].clone()).unzip();
     StateTransact {
         lanes,
@@ -144,12 +160,25 @@ fn request_for(lanes: TransactPart, grouped: &Grouped<'_>, share: &Share) -> Sta
         transaction_ids,
         room: state.room,
         in_order: grouped.in_order || share.has_last_keys,
+        messages,
     }
 }
 
-fn rejected(route: Route, share: &Share, rejection: Rejection) -> AttemptError {
+fn rejected(route: Route, grouped: &Grouped<'_>, share: &Share, rejection: Rejection) -> AttemptError {
     match rejection {
-        Rejection::Held(_) | Rejection::LaneHeld => AttemptError::Refused(route, Refusal::BundlePending),
+        Rejection::Held(_)
+        | Rejection::LaneHeld
+        | Rejection::Messages(_, MessageFailure::Queue(KeyPending)) => {
+            AttemptError::Refused(route, Refusal::BundlePending)
+        }
+        // The next attempt looks its queues up again.
+        Rejection::Messages(_, MessageFailure::Queue(QueueGone | Outdated)) => {
+            AttemptError::Refused(route, Refusal::QueueGone)
+        }
+        Rejection::Messages(part, failure) => match grouped.messages.shares.get(&route) {
+            Some(share) => share.error(part, failure).into(),
+            None => refused(Refusal::PlanOutdated).into(),
+        },
         Rejection::LaneUnknown => AttemptError::State(Aborted::LaneUnknown),
         Rejection::Move(at) => match share.moves.get(at as usize) {
             Some(index) => AttemptError::State(Aborted::Move(*index)),

@@ -117,10 +117,7 @@ async fn healthy_partitions_deliver_their_share_of_max_in_flight() {
 async fn healthy_partitions_deliver_at_the_rate() {
     let mut cluster = Cluster::start().await;
     let limit = Limit {
-        rate: Some(Rate {
-            count: 5,
-            per_seconds: 1,
-        }),
+        rate: Some(Rate::new(5, 1)),
         in_flight_max: None,
     };
     let q = limited_queue(&cluster, limit).await;

@@ -18,9 +18,9 @@ use super::secrets::HIDDEN;
 
 /// The fields of responses that are not settings.
 #[rustfmt::skip]
-const READ_ONLY: [&str; 14] = [
+const READ_ONLY: [&str; 15] = [
     "id", "createdAt", "updatedAt", "approximate", "jobs", "queueId", "signed", "subscriptions",
-    "topic", "backlog", "lastError", "lastErrorAt", "lastRunAt", "nextRuns",
+    "topic", "backlog", "lastError", "lastErrorAt", "lastRunAt", "lastManualRunAt", "nextRuns",
 ];
 
 #[derive(Default)]
@@ -68,7 +68,10 @@ pub(super) async fn read(client: &Client, definitions: Option<&Definitions>, pru
             live.add_webhooks(client, &queue.name).await?;
         }
     }
-    if needs(Kind::LaneQueue) || all().any(|key| key.kind == Kind::Schedule) {
+    let mut in_file = definitions.into_iter().flat_map(|file| &file.resources);
+    if needs(Kind::LaneQueue)
+        || in_file.any(|(key, one)| key.kind == Kind::Schedule || one.fields.contains_key("laneQueue"))
+    {
         let queues = lane_queues(client, all().any(|key| key.kind == Kind::LaneQueue)).await?;
         live.add_lane_queues(
             client,
@@ -158,7 +161,7 @@ impl Live {
         let id = id.as_str().unwrap_or_default().to_owned();
         fields.retain(|name, value| !value.is_null() && (name != "pending" || *value == true));
         // SNS accepts a delivery policy for a queue, where it has no effect and `retry` is refused.
-        if kind == Kind::Subscription && fields.contains_key("queue") {
+        if kind == Kind::Subscription && !fields.contains_key("url") {
             fields.remove("retry");
         }
         self.name_dead_letter_queue(&mut fields);

@@ -59,6 +59,12 @@ pub(super) fn alone(key: &Key, fields: &Fields) -> Result<(), String> {
             }
         }
     }
+    for rate in ["rate", "limits.rate", "limits.perKey.rate"] {
+        let [burst, count] = ["burst", "count"].map(|name| field(fields, rate)[name].as_u64());
+        if burst > count {
+            return Err(format!("{rate}.burst must not exceed its count"));
+        }
+    }
     let (name, paused) = (key.name.as_str(), field(fields, "paused"));
     let problem = match key.kind {
         Kind::Schedule if matches!(name, "." | "..") => "name cannot be only dots",
@@ -86,7 +92,7 @@ pub(super) fn alone(key: &Key, fields: &Fields) -> Result<(), String> {
         }
         Kind::Webhook if !paused.is_null() && !paused.is_boolean() => "paused must be true or false",
         Kind::Topic => return topic(fields),
-        Kind::Subscription if fields.contains_key("queue") && field(fields, "pending") == true => {
+        Kind::Subscription if !fields.contains_key("url") && field(fields, "pending") == true => {
             "pending applies only to a url"
         }
         Kind::Subscription => {
@@ -136,12 +142,19 @@ fn sqs_fields(fields: &Fields, is_fifo: bool) -> Result<(), String> {
 pub(super) fn references(kind: Kind, fields: &Fields) -> Vec<(&'static str, Key)> {
     let (target, names): (Kind, &[&str]) = match kind {
         Kind::Queue => (Kind::Queue, &["redrive.deadLetterQueue"]),
-        Kind::Subscription => (Kind::Queue, &["queue", "deadLetterQueue"]),
+        Kind::Subscription => (Kind::Queue, &["queue", "laneQueue", "deadLetterQueue"]),
         Kind::Schedule if fields.contains_key("lane") => (Kind::LaneQueue, &["queue"]),
         Kind::Schedule => (Kind::Queue, &["queue"]),
         _ => return Vec::new(),
     };
-    let named = |name: &&'static str| Some((*name, Key::top_level(target, field(fields, name).as_str()?)));
+    let named = |name: &&'static str| {
+        let target = if *name == "laneQueue" {
+            Kind::LaneQueue
+        } else {
+            target
+        };
+        Some((*name, Key::top_level(target, field(fields, name).as_str()?)))
+    };
     names.iter().filter_map(named).collect()
 }
 
@@ -208,7 +221,7 @@ pub(super) fn in_context(key: &Key, current: Option<&Fields>, outcome: &Outcome)
         Kind::Subscription if has("url") && key.parent.ends_with(".fifo") => {
             "url cannot subscribe to a fifo topic"
         }
-        Kind::Subscription if has("queue") && has("retry") => "retry applies only to a url",
+        Kind::Subscription if !has("url") && has("retry") => "retry applies only to a url",
         Kind::Subscription if has("queue") && get("queue") == get("deadLetterQueue") => {
             "deadLetterQueue must differ from queue"
         }

@@ -85,7 +85,7 @@ impl Kind {
     pub(super) fn identity(self) -> &'static [&'static str] {
         match self {
             Self::Webhook => &["url"],
-            Self::Subscription => &["queue", "url"],
+            Self::Subscription => &["queue", "url", "laneQueue"],
             _ => &["name"],
         }
     }
@@ -118,9 +118,12 @@ impl Key {
             [("url", Value::String(url))] => url::Url::parse(url)
                 .map_err(|error| format!("url is invalid: {error}"))?
                 .into(),
+            // A message queue of the same name may subscribe too. This is neither its name nor a URL.
+            [("laneQueue", Value::String(name))] => format!("lane queue {name}"),
             [(_, Value::String(name))] => name.clone(),
             [(field, _)] => return Err(format!("{field} must be text: put it in quotes")),
             [] => return Err(format!("{} is required", identity.join(" or "))),
+            [.., ("laneQueue", _)] => return Err("laneQueue cannot be combined with queue or url".to_owned()),
             _ => return Err("url cannot be combined with queue".to_owned()),
         };
         Ok(Self {

@@ -5,26 +5,25 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail, ensure};
 use laneway_client::Client;
 use laneway_client::wire::dead_letters::LetterReplay;
-use laneway_client::wire::inspect::Letter;
+use laneway_client::wire::failures::LetterDetails;
+use laneway_client::wire::inspect::QueueSummary;
 use laneway_client::wire::queues::Queue;
 use serde_json::json;
 
-use super::ListArgs;
-use crate::ctl::queues::only_message_queue;
+use crate::ctl::facts::{add_facts, add_failures};
 use crate::ctl::shown;
-use crate::ctl::table::{Table, masked};
-use crate::ctl::terminal::Exit;
+use crate::ctl::table::masked;
 
-/// The broker has no index of message ids, so a search or a listing reads at most this many dead letters.
+/// A listing, or a search for an id that the broker cannot look up, reads at most this many dead letters.
 const LETTERS_READ_MAX: usize = 10_000;
 
 const LANE: &str = "lane";
 
 /// A queue or realm that holds dead letters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Holder {
-    kind: String,
-    name: String,
+pub(super) struct Holder {
+    pub(super) kind: String,
+    pub(super) name: String,
     /// Only those that came from this message queue.
     source: Option<String>,
 }
@@ -36,7 +35,7 @@ pub(super) struct Found {
 
 impl Holder {
     /// The queue's dead-letter queue, or else the queue itself.
-    async fn of(client: &Client, queue: Queue) -> Result<Self> {
+    pub(super) async fn of(client: &Client, queue: Queue) -> Result<Self> {
         let (name, source) = match &queue.redrive {
             Some(policy) => {
                 let holder = client.message_queue(&policy.dead_letter_queue).get().await?;
@@ -48,8 +47,34 @@ impl Holder {
         Ok(Self { kind, name, source })
     }
 
+    /// The queue or realm itself, if it holds dead letters now.
+    pub(super) fn holding(queue: QueueSummary) -> Option<Self> {
+        let count = match queue.kind.as_str() {
+            "message" if queue.is_dead_letter_queue => queue.load.backlog + queue.load.in_flight,
+            "message" => 0,
+            _ => queue.load.dead_letters,
+        };
+        (count > 0).then_some(Self {
+            kind: queue.kind,
+            name: queue.name,
+            source: None,
+        })
+    }
+
+    /// The dead-letter queue of a message queue, or else as [`Self::holding`].
+    pub(super) fn behind(queue: QueueSummary) -> Option<Self> {
+        match queue.dead_letter_queue {
+            Some(name) => Some(Self {
+                kind: queue.kind,
+                name,
+                source: Some(queue.name),
+            }),
+            None => Self::holding(queue),
+        }
+    }
+
     /// Those of the queue with this name, or all.
-    async fn all(client: &Client, queue: Option<&str>) -> Result<BTreeSet<Self>> {
+    pub(super) async fn all(client: &Client, queue: Option<&str>) -> Result<BTreeSet<Self>> {
         let (mut holders, mut offset) = (BTreeSet::new(), 0);
         loop {
             let page = client.error_groups(offset).await?;
@@ -72,11 +97,11 @@ impl Holder {
     }
 
     /// Visits the dead letters, newest first, until `visit` returns false. `read` counts them against the limit.
-    async fn scan(
+    pub(super) async fn scan(
         &self,
         client: &Client,
         read: &mut usize,
-        mut visit: impl FnMut(Letter) -> bool,
+        mut visit: impl FnMut(LetterDetails) -> bool,
     ) -> Result<()> {
         let mut cursor = None;
         loop {
@@ -84,10 +109,17 @@ impl Holder {
                 *read < LETTERS_READ_MAX,
                 "stopped after reading {LETTERS_READ_MAX} dead letters: name the queue, and use an id from laneway ctl dlq list"
             );
-            let page = client.letters(&self.kind, &self.name, cursor.as_deref()).await?;
+            let page = client
+                .letters_with_failures(&self.kind, &self.name, cursor.as_deref())
+                .await?;
             *read += page.messages.len();
-            for letter in page.messages {
-                if self.source.as_ref().is_none_or(|source| *source == letter.origin) && !visit(letter) {
+            for one in page.messages {
+                if self
+                    .source
+                    .as_ref()
+                    .is_none_or(|source| *source == one.letter.origin)
+                    && !visit(one)
+                {
                     return Ok(());
                 }
             }
@@ -107,10 +139,15 @@ impl Holder {
 
 /// The one dead letter that has `id` as its own id, its row's or its message's.
 pub(super) async fn find(client: &Client, queue: Option<&str>, id: &str) -> Result<Found> {
-    let (mut found, mut read) = (Vec::new(), 0);
-    for holder in Holder::all(client, queue).await? {
+    let (mut found, mut read) = (of_message(client, queue, id).await, 0);
+    let holders = if found.is_empty() {
+        Holder::all(client, queue).await?
+    } else {
+        BTreeSet::new()
+    };
+    for holder in holders {
         let mut is_unique = false;
-        let visit = |letter: Letter| {
+        let visit = |LetterDetails { letter, .. }| {
             is_unique = letter.id.eq_ignore_ascii_case(id.trim());
             if is_unique {
                 found.clear();
@@ -145,10 +182,60 @@ pub(super) async fn find(client: &Client, queue: Option<&str>, id: &str) -> Resu
         .with_context(|| format!("no dead letter has the id {id:?}: see laneway ctl dlq list"))
 }
 
+/// The dead letters of the message whose send returned `id`. After any error the caller searches, which also works
+/// for other ids and on an older broker.
+async fn of_message(client: &Client, queue: Option<&str>, id: &str) -> Vec<Found> {
+    let Ok(message) = client.find_message(id, queue, None).await else {
+        return Vec::new();
+    };
+    let holder = Holder {
+        kind: message.kind,
+        name: message.queue,
+        source: None,
+    };
+    let ids = message
+        .progress
+        .into_iter()
+        .filter_map(|progress| progress.dead_letter_id);
+    ids.map(|id| Found {
+        holder: holder.clone(),
+        id,
+    })
+    .collect()
+}
+
 impl Found {
     /// Set for a dead letter of a lane queue.
     pub(super) fn row_id(&self) -> Option<String> {
         self.holder.row_id(&self.id)
+    }
+
+    pub(super) async fn show(&self, client: &Client, json: bool) -> Result<String> {
+        let mut found = None;
+        let visit = |one: LetterDetails| {
+            found = (one.letter.id == self.id).then_some(one);
+            found.is_none()
+        };
+        self.holder.scan(client, &mut 0, visit).await?;
+        let found = found.with_context(|| format!("dead letter {} is gone", self.id))?;
+        shown(json, &found, |LetterDetails { letter, failures, .. }| {
+            let mut text = String::new();
+            add_facts(
+                &mut text,
+                &[
+                    ("id", Some(&letter.id)),
+                    ("queue", Some(&self.holder.name)),
+                    ("failed in", Some(&letter.origin)),
+                    ("lane", letter.ordering_key.as_ref()),
+                    ("message", Some(&letter.message_id)),
+                    ("body", Some(&letter.preview)),
+                    ("attempts", Some(&letter.attempts.to_string())),
+                    ("reason", Some(&letter.error)),
+                ],
+            );
+            add_failures(&mut text, failures);
+            text
+        })
     }
 
     pub(super) async fn replay(
@@ -187,63 +274,4 @@ impl Found {
             format!("{verb} dead letter {id} of {}\n", masked(queue))
         })
     }
-}
-
-/// `dlq list`, if its queue is a message queue.
-pub(super) async fn list(client: &Client, which: &ListArgs, json: bool) -> Result<Option<String>> {
-    let Some(name) = &which.queue else {
-        return Ok(None);
-    };
-    let Some(queue) = only_message_queue(client, name).await? else {
-        return Ok(None);
-    };
-    ensure!(
-        [&which.group, &which.lane, &which.since, &which.until]
-            .iter()
-            .all(|filter| filter.is_none()),
-        Exit::Usage("--group, --lane, --since and --until are for lane queues, and this is a message queue")
-    );
-    let (mut letters, mut seen) = (Vec::new(), 0);
-    let end = which.offset + which.limit;
-    let visit = |letter| {
-        if (which.offset..end).contains(&seen) {
-            letters.push(letter);
-        }
-        seen += 1;
-        seen <= end
-    };
-    Holder::of(client, queue)
-        .await?
-        .scan(client, &mut 0, visit)
-        .await?;
-    let more = if seen > end {
-        format!("there are more: --offset {end}\n")
-    } else {
-        String::new()
-    };
-    shown(json, &json!({"messages": letters}), |_| table(&letters) + &more).map(Some)
-}
-
-fn table(letters: &[Letter]) -> String {
-    let mut table = Table::new([
-        "ID",
-        "SOURCE",
-        "GROUP",
-        "MESSAGE ID",
-        "RECEIVES",
-        "FAILED AT",
-        "REASON",
-    ]);
-    for letter in letters {
-        table.row([
-            letter.id.clone(),
-            letter.origin.clone(),
-            letter.ordering_key.clone().unwrap_or_default(),
-            letter.message_id.clone(),
-            letter.attempts.to_string(),
-            letter.failed_at.clone(),
-            letter.error.clone(),
-        ]);
-    }
-    table.to_string()
 }

@@ -13,7 +13,7 @@ use crate::ctl::table::{Table, masked};
 pub(crate) struct LanesArgs {
     /// Queue name.
     pub(super) queue: String,
-    /// stuck, idle, ready, leased, backoff, delayed, paused or exhausted.
+    /// stuck, idle, ready (waiting), leased (in flight), backoff, delayed, paused or exhausted.
     #[arg(long)]
     state: Option<String>,
     /// Only this consumer group.
@@ -45,7 +45,7 @@ impl LanesArgs {
     }
 
     fn describe(&self, page: &LanePage) -> String {
-        let mut table = Table::new(["LANE", "GROUP", "STATE", "LAG", "RETRIES", "DELIVERIES", "UNTIL"]);
+        let mut table = Table::new(["LANE", "GROUP", "STATE", "LAG", "RETRIES", "ATTEMPTS", "UNTIL"]);
         for lane in &page.lanes {
             let until = lane
                 .lease

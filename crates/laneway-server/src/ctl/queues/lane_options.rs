@@ -13,7 +13,7 @@ const STORED_ONLY: &str = "Lane queue options that are stored for Queen clients,
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Lane queue options")]
 pub(super) struct LaneOptions {
-    /// How long a transaction id is remembered; 0 turns deduplication off.
+    /// How long a dedup id is remembered; 0 turns deduplication off.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     dedup_window: Option<u32>,
     /// A lane delivers only after this long without a push.

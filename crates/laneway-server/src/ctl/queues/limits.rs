@@ -12,7 +12,8 @@ pub(crate) type Limit<T> = Option<T>;
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Limits of a message queue, for the whole cluster (`off` removes one)")]
 pub(super) struct Limits {
-    /// Most attempts in a time, such as 100/s or 5/10m.
+    /// Attempts in a time, such as 100/s or 5/10m. After a lull, COUNT more can come at once; 100/s,burst=5
+    /// makes that 5, and burst=0 allows no more than COUNT in any DURATION.
     #[arg(long, value_name = "COUNT/DURATION", value_parser = rate_or_off)]
     rate: Option<Limit<Rate>>,
     /// Most messages in flight.
@@ -54,7 +55,14 @@ pub(crate) fn rate_or_off(text: &str) -> Result<Limit<Rate>, String> {
     if text.eq_ignore_ascii_case("off") {
         return Ok(None);
     }
-    let expected = "expected a rate such as 100/s or 5/10m, or off";
+    let expected = "expected a rate such as 100/s, 5/10m or 100/s,burst=5, or off";
+    let (text, burst) = match text.split_once(',') {
+        Some((rate, option)) => {
+            let burst = option.trim().strip_prefix("burst=").ok_or(expected)?;
+            (rate, Some(burst.parse().or(Err(expected))?))
+        }
+        None => (text, None),
+    };
     let (count, per) = text.split_once('/').ok_or(expected)?;
     let one = if per.trim().starts_with(char::is_alphabetic) {
         "1"
@@ -62,7 +70,8 @@ pub(crate) fn rate_or_off(text: &str) -> Result<Limit<Rate>, String> {
         ""
     };
     let per = flags::seconds(&format!("{one}{}", per.trim()))?;
-    Ok(Some(Rate::new(count.trim().parse().or(Err(expected))?, per)))
+    let count = count.trim().parse().or(Err(expected))?;
+    Ok(Some(Rate::new(count, per).with_burst(burst)))
 }
 
 fn count_or_off(text: &str) -> Result<Limit<u32>, &'static str> {
@@ -73,7 +82,11 @@ fn count_or_off(text: &str) -> Result<Limit<u32>, &'static str> {
 }
 
 pub(crate) fn rate_text(rate: Rate) -> String {
-    format!("{}/{}", rate.count, crate::ctl::duration(rate.per))
+    let burst = rate
+        .burst
+        .map(|burst| format!(",burst={burst}"))
+        .unwrap_or_default();
+    format!("{}/{}{burst}", rate.count, crate::ctl::duration(rate.per))
 }
 
 /// A label and a value for each limit that is set.

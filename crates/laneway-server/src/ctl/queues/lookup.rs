@@ -199,7 +199,7 @@ pub(super) fn table(queues: &[Queue]) -> String {
     let mut table = Table::new([
         "MESSAGE QUEUE",
         "TYPE",
-        "VISIBLE",
+        "WAITING",
         "IN FLIGHT",
         "DELAYED",
         "DEAD",

@@ -17,7 +17,7 @@ use crate::flags;
 pub(crate) enum MessageCommand {
     /// Receive messages. They are delivered again unless acknowledged.
     Receive(ReceiveArgs),
-    /// Delete received messages.
+    /// Acknowledge received messages, which deletes them.
     Ack(Receipts),
     /// Fail received messages, so that they are retried or dead-lettered.
     Nack {
@@ -30,7 +30,7 @@ pub(crate) enum MessageCommand {
         #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
         delay: Option<u32>,
     },
-    /// Return received messages without counting the receive.
+    /// Return received messages without using an attempt.
     Release(Receipts),
     /// Delete a message that is not in flight.
     Cancel(MessageRef),
@@ -68,7 +68,7 @@ pub(crate) struct ReceiveArgs {
     /// Long poll for up to 60s.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     wait: Option<u32>,
-    /// Overrides the queue's visibility timeout.
+    /// Overrides the queue's lease time.
     #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
     visibility_timeout: Option<u32>,
     /// Acknowledge the messages after printing them.
@@ -239,7 +239,7 @@ fn peeked(page: &PeekedJobPage) -> String {
         "ID",
         "SENT AT",
         "STATE",
-        "RECEIVES",
+        "ATTEMPTS",
         "GROUP",
         "PRIORITY",
         "WAITING FOR",

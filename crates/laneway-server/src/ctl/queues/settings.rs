@@ -69,7 +69,7 @@ pub(crate) struct Settings {
     /// Retry failed messages at once.
     #[arg(long, conflicts_with_all = ["retry_delay", "backoff", "max_retry_delay"])]
     no_retry_delay: bool,
-    /// Lane queue: failed attempts allowed before a message is dead-lettered.
+    /// Lane queue: retries allowed before a message is dead-lettered.
     #[arg(long, value_name = "COUNT")]
     retry_limit: Option<u32>,
     /// Lane queue: lease expiries allowed before a message is dead-lettered; 0 allows any number.

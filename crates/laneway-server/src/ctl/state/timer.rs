@@ -39,7 +39,7 @@ pub(crate) enum TimerCommand {
         /// Lane of the message.
         #[arg(long, alias = "partition")]
         lane: Option<String>,
-        /// Transaction id of the message, for deduplication [default: a random one].
+        /// Dedup id of the message [default: a random one].
         #[arg(long, alias = "transaction-id")]
         id: Option<String>,
     },

@@ -72,7 +72,7 @@ const FILTERED: [&str; 8] = [
 ];
 
 /// These need a queue in the query.
-const BY_QUERY: [&str; 20] = [
+const BY_QUERY: [&str; 21] = [
     "GET /api/v1/resources/kv/list?ns=$Q",
     "GET /streams/v1/state/partitions?query_id=$STREAM",
     "GET /v1/lanes/head?queue=$Q&lane=Default",
@@ -90,6 +90,7 @@ const BY_QUERY: [&str; 20] = [
     "POST /v1/dead-letters/tasks/x/cancel?queue=$Q",
     "GET /v1/overview/groups?queue=$Q",
     "GET /v1/overview/history?queue=$Q",
+    "GET /v1/overview/workers?queue=$Q",
     "GET /v1/dead-letters/messages?kind=lane&queue=$Q",
     r#"POST /v1/dead-letters/replay?kind=lane&queue=$Q {"ids":[]}"#,
     r#"POST /v1/dead-letters/discard?kind=lane&queue=$Q {"ids":[]}"#,
@@ -174,6 +175,14 @@ async fn routes_that_span_queues_deny_a_key_with_patterns() {
     for line in every_route().filter(|line| line.contains("/v1/") && !line.contains(" /v1/queues")) {
         // A schedule names its queue in its definition, so `laneway-http` tests these routes.
         if line.contains(" /v1/schedules") {
+            continue;
+        }
+        // The records of jobs and workflows name their queues, so `laneway-http` tests these routes.
+        if line.contains(" /v1/jobs") || line.contains(" /v1/workflows") {
+            continue;
+        }
+        // A lookup searches only the queues that the key may read, which `laneway-http` tests.
+        if line == "GET /v1/messages/x" {
             continue;
         }
         // The receivers of topics fetch these without a key.

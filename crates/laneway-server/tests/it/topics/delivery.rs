@@ -10,7 +10,7 @@ use super::{Cluster, column};
 use crate::broker::{Broker, eventually, occurrences};
 use crate::http::Http;
 
-fn numbered(numbers: Range<u32>) -> Value {
+pub(super) fn numbered(numbers: Range<u32>) -> Value {
     let message = |n: u32| json!({"body": n.to_string(), "groupId": "g", "dedupId": n.to_string()});
     numbers.map(message).collect()
 }
@@ -21,7 +21,7 @@ fn numbers(messages: &[Value]) -> Vec<u32> {
 }
 
 /// Answers the next request, whose body must end with its only `!`, and returns it in lower case.
-fn answer(listener: &TcpListener, status: u16) -> String {
+pub(super) fn answer(listener: &TcpListener, status: u16) -> String {
     let (mut stream, _) = eventually(|| listener.accept().ok());
     stream.set_nonblocking(false).unwrap();
     let mut request = Vec::new();
@@ -106,6 +106,31 @@ async fn fifo_topic_deduplicates_without_subscribers() {
     assert!(second[1]["seq"].as_u64() > first[0]["seq"].as_u64());
     assert_eq!(numbers(&cluster.receive("q.fifo", 1).await), [1]);
     cluster.await_total("laneway_topic_published_total", 2).await;
+}
+
+#[tokio::test]
+async fn standard_topic_drops_a_repeated_dedup_id_of_its_own() {
+    let cluster = Cluster::start(1, "t", &["q"]).await;
+    cluster.admins[0]
+        .expect(201, r#"POST /v1/topics {"name":"u"}"#)
+        .await;
+    cluster.publish("t", numbered(0..1)).await;
+    for topic in ["t", "u"] {
+        cluster.subscribe(topic, json!({"queue": "q", "raw": true})).await;
+    }
+    let first = cluster.publish("t", numbered(0..2)).await;
+    let second = cluster.publish("t", numbered(1..3)).await;
+    let other = cluster.publish("u", numbered(1..2)).await;
+    let results = [&first[0], &first[1], &second[0], &second[1], &other[0]];
+    assert_eq!(
+        results.map(|result| result["duplicate"] == true),
+        [true, false, true, false, false]
+    );
+    assert_eq!(second[0]["messageId"], first[1]["messageId"]);
+    let mut received = numbers(&cluster.receive("q", 3).await);
+    received.sort_unstable();
+    assert_eq!(received, [1, 1, 2]);
+    cluster.await_total("laneway_topic_published_total", 4).await;
 }
 
 #[tokio::test]

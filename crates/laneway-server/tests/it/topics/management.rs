@@ -45,13 +45,17 @@ async fn topics_and_subscriptions_are_managed_and_bad_input_changes_nothing() {
         400 100 POST /v1/topics/t/messages {"messages":[]}
         201 empty POST /v1/topics/t/messages {"messages":[{"body":""}]}
         201 reserved POST /v1/topics/t/messages {"messages":[{"body":"a","attributes":{"laneway.x":"1"}}]}
-        201 only POST /v1/topics/t/messages {"messages":[{"body":"a","dedupId":"1"}]}
+        201 "duplicate":false POST /v1/topics/t/messages {"messages":[{"body":"a","dedupId":"1"}]}
         201 group POST /v1/topics/u.fifo/messages {"messages":[{"body":"a","dedupId":"1"}]}
         200 "raw":false POST /v1/topics/t/subscriptions {"queue":"q","filter":{"a":["b"]}}
         409 subscription_exists POST /v1/topics/t/subscriptions {"queue":"q","raw":true}
         400 fifo POST /v1/topics/t/subscriptions {"queue":"q.fifo"}
         400 typo POST /v1/topics/t/subscriptions {"queue":"typo"}
         400 deadLetterQueue PATCH $S {"deadLetterQueue":"typo"}
+        400 laneQueue POST /v1/topics/t/subscriptions {"laneQueue":"q"}
+        400 combined POST /v1/topics/t/subscriptions {"laneQueue":"l","queue":"q"}
+        400 url POST /v1/topics/t/subscriptions {"laneQueue":"l","retry":{}}
+        400 changed PATCH $S {"laneQueue":"q"}
         400 both POST /v1/topics/t/subscriptions {"queue":"r","url":"http://127.0.0.1:1/"}
         400 blocked POST /v1/topics/t/subscriptions {"url":"http://127.0.0.2:1/"}
         400 queues POST /v1/topics/u.fifo/subscriptions {"url":"http://127.0.0.1:1/"}
@@ -88,6 +92,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
     let table = r#"
         201 mine-q POST /v1/topics/mine/subscriptions {"queue":"mine-q"}
         403 error POST /v1/topics/mine/subscriptions {"queue":"other"}
+        403 error POST /v1/topics/mine/subscriptions {"laneQueue":"other"}
         403 error POST /v1/topics/mine/subscriptions {"queue":"mine-r","deadLetterQueue":"other"}
         403 error POST /v1/topics/theirs/subscriptions {"queue":"mine-q"}
         403 error POST /v1/topics/theirs/messages {"messages":[{"body":"a"}]}
@@ -104,6 +109,7 @@ async fn keys_are_held_to_their_role_patterns_and_project() {
     let table = r#"
         404 topic_not_found GET /v1/topics/mine
         201 "subscriptions":0 POST /v1/topics {"name":"mine"}
+        403 error POST /v1/topics/mine/subscriptions {"laneQueue":"mine-l"}
         404 subscription_not_found DELETE $S
     "#;
     let tenant = key(admin, "operator", json!({"project": "acme"})).await;

@@ -1,6 +1,7 @@
 //! Receives, and the ways in which a delivery ends.
 
 use laneway_core::internal::jobs::Grant;
+use laneway_core::internal::workflows::JobEnd;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{
     Backoff, Leased, MessageReply, Position, Queue, Receipt, ReceiptError, Receive, Received, Rejection,
@@ -9,6 +10,7 @@ use laneway_core::messages::{
 use laneway_core::time::{LeaseTime, Stamps, WallTime};
 
 use super::{Message, MessageModel, REMEMBER_SECONDS, after, hidden_for};
+use crate::model::history::Ended;
 
 /// The receipts of one receive count up from a multiple of this.
 const NONCE_STEP: u64 = 128;
@@ -46,6 +48,7 @@ impl MessageModel {
                 && deadline <= now.lease
             {
                 message.fail(&self.queues[&message.queue], deadline, None);
+                message.history.push(Ended::expired(now.wall));
             }
             if matches!(message.state, Delayed(until) if until <= now.lease) {
                 message.state = Visible;
@@ -200,10 +203,21 @@ impl MessageModel {
             && self.ahead_of(queue, message).all(in_batch)
     }
 
-    pub(super) fn settle(&mut self, queue: &Queue, settle: &Settle) -> MessageReply {
+    /// Whether the receipt is live.
+    pub(super) fn check_receipt(&self, queue: &Queue, receipt: Receipt) -> Result<(), ReceiptError> {
+        let message = &self.messages[self.find(queue, receipt.position).ok_or(ReceiptError::Gone)?];
+        match message.state {
+            _ if message.nonce != Some(receipt.nonce) => Err(ReceiptError::Superseded),
+            InFlight(deadline) if self.now.lease < deadline => Ok(()),
+            _ => Err(ReceiptError::Expired),
+        }
+    }
+
+    /// An ack ends a job with `end`.
+    pub(super) fn settle(&mut self, queue: &Queue, settle: &Settle, end: JobEnd) -> MessageReply {
         let receipts = settle.receipts.iter();
         let results =
-            receipts.map(|(receipt, action)| self.settle_one(queue, *receipt, action, settle.lenient));
+            receipts.map(|(receipt, action)| self.settle_one(queue, *receipt, action, settle.lenient, end));
         MessageReply::Settled {
             results: results.collect(),
             dead_letters_due: self.has_dead_letters_due(queue),
@@ -216,6 +230,7 @@ impl MessageModel {
         receipt: Receipt,
         action: &SettleAction,
         lenient: bool,
+        end: JobEnd,
     ) -> Result<(), ReceiptError> {
         let (id, now) = (queue.queue_id(), self.now.lease);
         if *action == SettleAction::Ack && self.acks.iter().any(|ack| ack.0 == id && ack.1 == receipt) {
@@ -233,9 +248,12 @@ impl MessageModel {
             _ if lenient && message.receives > 0 && !exceeds_limits => {}
             _ => return Err(ReceiptError::Expired),
         }
+        if matches!(message.state, InFlight(_)) {
+            message.history.extend(Ended::by(action, self.now.wall));
+        }
         match action {
             SettleAction::Ack => {
-                self.messages.remove(at);
+                self.take(at, end);
                 self.acks.push((id, receipt, now));
                 // The acks of one receive are forgotten together.
                 for (queue, acked, until) in &mut self.acks {

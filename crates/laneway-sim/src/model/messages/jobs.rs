@@ -1,20 +1,25 @@
 //! Job controls: due times, unique keys, expiry, priorities and limits.
 
-use laneway_core::ids::{MessageId, Offset, QueueId};
+use laneway_core::ids::{MessageId, Offset, QueueId, Slot};
 use laneway_core::internal::jobs::{
     Flag, Grant, JobItem, JobOperation, JobQueue, MovedKey, OnDuplicate, REASON_EXPIRED, Requeue, RequeueTo,
-    SCHEDULED_GROUP, Unchanged, id_tag,
+    SCHEDULED_GROUP, Unchanged, id_tag, lane_group,
 };
+use laneway_core::internal::workflows::{JobEnd, NewJob};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, InFlight, Visible};
 use laneway_core::messages::{
     DeliveryState, ExpiredPrefix, LaneName, MessageReply, Position, Queue, Rejection, Sent, uuid_v7,
 };
 use laneway_core::time::{LeaseTime, WallTime};
 
+use super::records::Record;
 use super::{Message, MessageModel, hidden_for};
 
 /// A scheduled message stays hidden until it is requeued.
 const SCHEDULED: DeliveryState = Delayed(LeaseTime(u64::MAX));
+
+/// The due time of a job that waits for its step.
+const NEVER: WallTime = WallTime(u64::MAX);
 
 /// The job controls of a message. A move to another queue drops them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,7 +55,11 @@ impl Message {
 
     /// When a scheduled message may be released.
     pub(super) fn release_time(&self) -> Option<WallTime> {
-        (self.is_scheduled() && !self.job.is_successor).then_some(self.job.due)
+        (self.is_scheduled() && !self.job.is_successor && self.job.due != NEVER).then_some(self.job.due)
+    }
+
+    pub(super) fn set_due(&mut self, due: WallTime) {
+        self.job.due = due;
     }
 
     fn ttl_end(&self) -> Option<WallTime> {
@@ -76,7 +85,14 @@ impl MessageModel {
     ) -> Result<MessageReply, Rejection> {
         let (id, now) = (queue.queue_id(), self.now.wall);
         match operation {
-            JobOperation::Send(send, jobs) => return self.send(queue, send, &jobs).map(MessageReply::Sent),
+            JobOperation::Send(send, jobs) => {
+                return self.send(queue, send, &jobs, &[]).map(MessageReply::Sent);
+            }
+            JobOperation::SendKept(send, jobs, keeps) => {
+                return self.send(queue, send, &jobs, &keeps).map(MessageReply::Sent);
+            }
+            JobOperation::Report(settle, values) => return Ok(self.report(queue, &settle, &values)),
+            JobOperation::SettleExpired(settle) => return Ok(self.settle(queue, &settle, JobEnd::Expired)),
             JobOperation::Receive(receive, grant) => {
                 return self
                     .receive(queue, receive, Some(grant))
@@ -87,7 +103,9 @@ impl MessageModel {
                 return Ok(MessageReply::Changed(results.collect()));
             }
             JobOperation::Cancel(position) => {
-                let removed = self.find_idle(queue, position).map(|at| self.messages.remove(at));
+                let removed = self
+                    .find_idle(queue, position)
+                    .map(|at| self.take(at, JobEnd::Cancelled));
                 return Ok(MessageReply::Changed(vec![removed.map(|_| now)]));
             }
             JobOperation::Import(import, reject_expired, keys) => {
@@ -112,7 +130,7 @@ impl MessageModel {
                     .of(queue)
                     .filter(|it| it.job.is_successor && it.job.due <= now);
                 let keys: Vec<_> = due.map(|it| it.job.unique).collect();
-                self.remove(id, |it| {
+                self.remove(id, JobEnd::Cancelled, |it| {
                     !it.job.is_successor && matches!(it.state, Delayed(_)) && keys.contains(&it.job.unique)
                 });
             }
@@ -132,7 +150,14 @@ impl MessageModel {
     }
 
     /// Stores a message, unless its source or its unique key makes it a duplicate.
-    pub(super) fn send_one(&mut self, queue: &Queue, mut group: LaneName, delay: u32, item: JobItem) -> Sent {
+    pub(super) fn send_one(
+        &mut self,
+        queue: &Queue,
+        mut group: LaneName,
+        delay: u32,
+        item: JobItem,
+        keep: Option<u32>,
+    ) -> Sent {
         let (id, now) = (queue.queue_id(), self.now.wall);
         let duplicate = |offset, wall| Sent {
             offset,
@@ -165,7 +190,7 @@ impl MessageModel {
             if latest.is_idle() {
                 (job.tag, job.sent, replaces) = (latest.job.tag, latest.job.sent, true);
                 let replaced = latest.position;
-                self.remove(id, |message| message.position == replaced);
+                self.remove(id, JobEnd::Cancelled, |message| message.position == replaced);
             }
             job.is_successor = self.holders(id, job.unique).next().is_some();
         }
@@ -175,11 +200,43 @@ impl MessageModel {
         }
         let position = self.append(id, group, state, None);
         self.set_job(position, job);
+        if let Some(seconds) = keep {
+            self.keep_job(Record::new(queue, position, job.sent, item.seed), seconds);
+        }
         Sent {
             offset: position.offset,
             wall: job.sent,
             duplicate: replaces,
         }
+    }
+
+    /// Stores the message of a workflow's job. It has no due time until its step starts.
+    pub(super) fn send_member(&mut self, slot: Slot, new: &NewJob, due: Option<WallTime>) -> Position {
+        let (due, now) = (due.unwrap_or(NEVER), self.now.wall);
+        let (group, state) = match due <= now {
+            true => (lane_group(new.priority, ""), Visible),
+            false => (SCHEDULED_GROUP.to_owned(), SCHEDULED),
+        };
+        let position = self.append(
+            new.queue,
+            LaneName {
+                slot,
+                source: None,
+                group,
+            },
+            state,
+            None,
+        );
+        let tag = (state == SCHEDULED).then(|| tag(now, new.seed));
+        self.set_job(
+            position,
+            Job {
+                tag,
+                due,
+                ..Job::default()
+            },
+        );
+        position
     }
 
     pub(super) fn set_job(&mut self, position: Position, job: Job) {
@@ -240,10 +297,16 @@ impl MessageModel {
             (RequeueTo::Ready(group), Some(due)) if due <= now => (group, Visible, due),
             (RequeueTo::Ready(_), _) => return Err(Unchanged::Gone),
             (RequeueTo::Later(_), _) if message.group.source.is_some() => return Err(Unchanged::DeadLetter),
+            (RequeueTo::Later(_), _) if message.job.due == NEVER => return Err(Unchanged::InFlight),
             (RequeueTo::Later(due), _) => (SCHEDULED_GROUP.to_owned(), SCHEDULED, due.resolve(now)),
         };
-        let old = self.messages.remove(at);
+        let old = message.clone();
         let position = self.append(old.queue, LaneName { group, ..old.group }, state, None);
+        self.follow_copy(copy.from, old.queue, position);
+        self.take(at, JobEnd::Cancelled);
+        if let Some(at) = self.find(queue, position) {
+            self.messages[at].history = old.history;
+        }
         let job = Job {
             tag: Some(copy.tag),
             sent: copy.sent,
@@ -262,14 +325,18 @@ impl MessageModel {
     /// Drops the chosen messages or marks them for the dead-letter queue. One that is in flight may finish.
     pub(super) fn expire_idle(&mut self, queue: &Queue, is_chosen: impl Fn(&Message) -> bool) {
         let (id, moves) = (queue.queue_id(), self.dead_letters_expired(queue));
-        self.messages.retain_mut(|message| {
-            let expires = message.queue == id && message.is_idle() && is_chosen(message);
-            if expires {
-                (message.state, message.last_error) = (Exhausted, Some(REASON_EXPIRED.to_owned()));
-                self.job_queues.entry(id).or_default().expired += 1;
+        for at in (0..self.messages.len()).rev() {
+            let message = &mut self.messages[at];
+            if message.queue != id || !message.is_idle() || !is_chosen(message) {
+                continue;
             }
-            moves || !expires
-        });
+            self.job_queues.entry(id).or_default().expired += 1;
+            if moves {
+                (message.state, message.last_error) = (Exhausted, Some(REASON_EXPIRED.to_owned()));
+            } else {
+                self.take(at, JobEnd::Expired);
+            }
+        }
     }
 
     fn apply_retention(&mut self, queue: &Queue, prefixes: &[ExpiredPrefix]) {
@@ -277,7 +344,7 @@ impl MessageModel {
         if self.dead_letters_expired(queue) {
             self.expire_idle(queue, is_old);
         } else {
-            let dropped = self.remove(queue.queue_id(), is_old);
+            let dropped = self.remove(queue.queue_id(), JobEnd::Expired, is_old);
             self.job_queues.entry(queue.queue_id()).or_default().expired += dropped;
         }
     }

@@ -3,16 +3,26 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use laneway_core::command::{Command, DeleteQueue};
-use laneway_core::ids::PartitionId;
+use laneway_core::command::{Block, Bundle, Command, DeleteQueue, FinishBundle, PrepareBundle, WithNacks};
+use laneway_core::controls::ControlCommand;
+use laneway_core::ids::{BundleId, PartitionId};
+use laneway_core::internal::history::{HistoryCommand, HistoryKey};
 use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::state::{
+    LaneWork, MessagePart, Rejection, StateCommand, StatePart, StateReply, Transaction, value_lane,
+};
+use laneway_core::internal::workflows::{JobId, WorkflowState};
 use laneway_core::messages::{DeliveryState, MessageCommand, MessageReply, Operation, Position, Queue};
 use laneway_core::partition::{Limits, PartitionMachine};
-use laneway_core::reply::{Outcome, Reply, StoreChange};
+use laneway_core::reply::{BundleEnd, Effect, Outcome, Pushed, Reply, StoreChange};
 use laneway_core::slots::Split;
 use laneway_core::time::Stamps;
 
 use super::{Choices, MessageModel};
+use crate::model::history::check_history;
+
+/// The sends of each part of a transaction, and what they stored.
+type Committed = (Vec<Option<Pushed>>, Vec<StoreChange>);
 
 /// A partition whose message-queue commands are checked against the model. Errors describe a difference.
 #[derive(Debug)]
@@ -20,13 +30,18 @@ pub struct Lockstep {
     /// The engine. A test may replace it with a copy restored from a checkpoint.
     pub machine: PartitionMachine,
     model: MessageModel,
+    /// The frame that the engine has stored at each place of its value lanes.
+    values: BTreeMap<Position, Block>,
 }
 
 impl Lockstep {
     pub fn new(partition: PartitionId) -> Self {
+        let mut machine = PartitionMachine::new(partition, Limits::default());
+        machine.apply(Command::Controls(ControlCommand::History(HistoryCommand::Enable)));
         Self {
-            machine: PartitionMachine::new(partition, Limits::default()),
+            machine,
             model: MessageModel::default(),
+            values: BTreeMap::new(),
         }
     }
 
@@ -55,7 +70,11 @@ impl Lockstep {
         self.machine.apply(Command::Split(split));
         let slots = split.table();
         let model = self.model.split_off(|slot| slots.owner(slot) == split.child);
-        Ok(Self { machine, model })
+        Ok(Self {
+            machine,
+            model,
+            values: self.values.clone(),
+        })
     }
 
     /// Applies the command to both, and returns the reply that they agree on.
@@ -65,6 +84,7 @@ impl Lockstep {
         let reply = self.model.apply(command.clone());
         self.model.release_successors();
         self.model.update_parking();
+        self.observe(&outcome);
         if let Some(objection) = self.model.objections.drain(..).next() {
             return Err(objection);
         }
@@ -73,22 +93,117 @@ impl Lockstep {
         Ok(reply)
     }
 
-    fn choices(&self, command: &MessageCommand, outcome: &Outcome) -> Choices {
-        let mut choices = Choices::default();
+    /// Applies or prepares a transaction that has only these parts. Returns the rejection that both agree on, if any.
+    pub fn apply_parts(
+        &mut self,
+        prepare: Option<BundleId>,
+        parts: &[MessagePart],
+    ) -> Result<Option<Rejection>, String> {
+        let Err(rejection) = self.check_parts(parts) else {
+            self.transact(prepare, parts);
+            return self.take_objection().map_or(Ok(None), Err);
+        };
+        let reply = self.machine.apply(transaction_of(prepare, parts)).reply;
+        same(
+            "reply",
+            reply,
+            Reply::State(StateReply::Rejected(rejection.clone())),
+        )?;
+        Ok(Some(rejection))
+    }
+
+    /// Commits or aborts what [`Self::apply_parts`] has prepared.
+    pub fn decide(&mut self, id: BundleId, commit: bool) -> Result<(), String> {
+        self.finish(id, commit);
+        self.take_objection().map_or(Ok(()), Err)
+    }
+
+    /// Whether the model allows a transaction's parts.
+    pub(crate) fn check_parts(&self, parts: &[MessagePart]) -> Result<(), Rejection> {
+        (0..).zip(parts).try_for_each(|(at, part)| {
+            let checked = self.model.check_part(part);
+            checked.map_err(|failure| Rejection::Messages(at, failure))
+        })
+    }
+
+    /// Applies or prepares allowed parts. The engine gets them without the rest of their transaction.
+    pub(crate) fn transact(&mut self, prepare: Option<BundleId>, parts: &[MessagePart]) -> Committed {
+        self.step(transaction_of(prepare, parts), |model| match prepare {
+            None => model.commit(parts.to_vec()),
+            Some(id) => {
+                model.prepare(id, parts.to_vec());
+                Vec::new()
+            }
+        })
+    }
+
+    /// Commits or aborts the parts of a prepared transaction, if it has any here.
+    pub(crate) fn finish(&mut self, id: BundleId, commit: bool) -> Committed {
+        if !self.model.prepared.contains_key(&id) {
+            return Committed::default();
+        }
+        let finish = FinishBundle {
+            id,
+            commit,
+            others: Vec::new(),
+            block: Block::default(),
+        };
+        self.step(Command::FinishBundle(finish), |model| model.finish(id, commit))
+    }
+
+    /// The first difference that a transaction has shown since the last call.
+    pub(crate) fn take_objection(&mut self) -> Option<String> {
+        self.model.objections.drain(..).next()
+    }
+
+    fn step(
+        &mut self,
+        command: Command,
+        rule: impl FnOnce(&mut MessageModel) -> Vec<Option<Pushed>>,
+    ) -> Committed {
+        let outcome = self.machine.apply(command);
+        self.model.choices = stored_by(&outcome);
+        let sent = rule(&mut self.model);
+        self.model.update_parking();
+        self.observe(&outcome);
+        let actual = match outcome.reply {
+            Reply::State(StateReply::Evaluated { bundled, .. })
+            | Reply::BundleFinished(BundleEnd::Committed(bundled)) => {
+                Ok(bundled.map(|it| it.pushes).unwrap_or_default())
+            }
+            Reply::BundleFinished(BundleEnd::Aborted) => Ok(Vec::new()),
+            other => Err(format!("the engine replied {other:?}")),
+        };
+        let compared = actual
+            .and_then(|actual| same("sent", &actual, &sent))
+            .and_then(|()| same("extra messages stored", self.model.choices.stored.len(), 0));
+        self.model.objections.extend(compared.err());
+        (sent, outcome.changes)
+    }
+
+    /// Notes the stored values, and checks that the waiters of all that has ended are woken.
+    fn observe(&mut self, outcome: &Outcome) {
         for change in &outcome.changes {
             if let StoreChange::Stored {
                 lane,
-                offset_first,
-                count,
+                offset_first: offset,
+                block,
                 ..
             } = *change
+                && lane == value_lane(lane.slot())
             {
-                let offsets = (0..count).map(|at| offset_first.plus(at.into()));
-                choices
-                    .stored
-                    .extend(offsets.map(|offset| Position { lane, offset }));
+                self.values.insert(Position { lane, offset }, block);
             }
         }
+        let ended = self.model.ended.drain(..);
+        let missed = ended.filter(|id| !outcome.effects.contains(&Effect::Ended(*id)));
+        self.model
+            .objections
+            .extend(missed.map(|id| format!("the end of {id:032x} wakes nobody")));
+    }
+
+    fn choices(&self, command: &MessageCommand, outcome: &Outcome) -> Choices {
+        let mut choices = stored_by(outcome);
         if let MessageCommand::Queue {
             queue,
             operation: Operation::Receive(_) | Operation::Job(JobOperation::Receive(..)),
@@ -115,9 +230,89 @@ impl Lockstep {
     pub fn compare(&self) -> Result<(), String> {
         let queues: Vec<_> = self.model.queues.values().collect();
         same("queues", &self.machine.messages().queues().collect(), &queues)?;
+        for message in &self.model.messages {
+            let key = HistoryKey::of_message(message.position);
+            check_history(&self.machine, key, message.history.iter())?;
+        }
         queues
             .into_iter()
-            .try_for_each(|queue| self.compare_queue(queue).and_then(|()| self.compare_jobs(queue)))
+            .try_for_each(|queue| self.compare_queue(queue).and_then(|()| self.compare_jobs(queue)))?;
+        for id in self.model.records.keys() {
+            self.compare_record(*id)?;
+        }
+        self.compare_workflows()
+    }
+
+    fn compare_record(&self, id: JobId) -> Result<(), String> {
+        let (tables, expected) = (self.machine.messages(), &self.model.records[&id]);
+        let mut view = tables.job_view(id, self.model.now.wall);
+        if let Some(view) = &mut view {
+            let lane = value_lane(id.slot());
+            let offsets = [view.record.progress.take(), view.record.result.take()];
+            let sizes = [expected.progress, expected.result].map(|it| it.map_or(0, |block| block.bytes));
+            same(
+                "sizes of values",
+                std::mem::take(&mut view.record.value_bytes),
+                sizes,
+            )?;
+            let frames =
+                offsets.map(|it| it.and_then(|offset| self.values.get(&Position { lane, offset }).copied()));
+            same(
+                "progress and result",
+                frames,
+                [expected.progress, expected.result],
+            )?;
+            for offset in offsets.into_iter().flatten() {
+                let is_kept = self
+                    .machine
+                    .payload_span(lane)
+                    .is_some_and(|(head, _)| head <= offset)
+                    || self.machine.pins().any(|pin| pin == (lane, offset));
+                same("a value is kept", is_kept, true)?;
+            }
+        }
+        same("job", view.map(|it| (it.state, it.record)), self.model.view(id))?;
+        let row = &expected.row;
+        let found = row
+            .position
+            .and_then(|position| tables.job_id_at(row.queue, position));
+        same("job of a message", found, row.end.is_none().then_some(id))
+    }
+
+    fn compare_workflows(&self) -> Result<(), String> {
+        let (tables, model, now) = (self.machine.messages(), &self.model, self.model.now.wall);
+        same(
+            "records",
+            tables.record_count(),
+            model.records.len() + model.workflows.len(),
+        )?;
+        same(
+            "round needed",
+            tables.needs_workflow_round(now),
+            model.is_overdue(),
+        )?;
+        let parked = model
+            .workflows
+            .values()
+            .filter(|it| it.state == WorkflowState::Parked);
+        same("parked workflows", tables.parked_workflows(), parked.count())?;
+        for &id in model.workflows.keys() {
+            same("workflow", tables.workflow(id, now), model.workflow(id))?;
+            for (step, _) in (0..).zip(model.workflow(id).into_iter().flat_map(|it| &it.steps)) {
+                let jobs: Vec<_> = model.members(id, step).into_iter().map(|(job, _)| job).collect();
+                let listed: Vec<_> = tables.step_jobs(id, step, 0, now).map(|job| job.id).collect();
+                same("jobs of a step", &listed, &jobs)?;
+                let mut counts = [0; 7];
+                for (state, _) in jobs.iter().filter_map(|job| model.view(*job)) {
+                    counts[state as usize] += 1;
+                }
+                // A purged job that waited for its step counts as waiting until the trim.
+                if jobs.iter().all(|job| model.records[job].unswept.is_none()) {
+                    same("counts of a step", tables.step_counts(id, step, now), counts)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn compare_jobs(&self, queue: &Queue) -> Result<(), String> {
@@ -230,6 +425,53 @@ impl Lockstep {
             model.has_dead_letters_due(queue),
         )
     }
+}
+
+fn transaction_of(prepare: Option<BundleId>, parts: &[MessagePart]) -> Command {
+    let (bundle, contexts) = (Bundle::default(), Vec::new());
+    let lanes = match prepare {
+        None => LaneWork::Whole(WithNacks {
+            command: bundle,
+            contexts,
+        }),
+        Some(id) => {
+            let command = PrepareBundle {
+                id,
+                decider: PartitionId(0),
+                bundle,
+                payload: Default::default(),
+                keys: Vec::new(),
+            };
+            LaneWork::Prepare(WithNacks { command, contexts })
+        }
+    };
+    let transaction = Box::new(Transaction {
+        lanes,
+        state: StatePart::default(),
+        frames: Block::default(),
+    });
+    Command::State(StateCommand::TransactMessages(transaction, parts.to_vec()))
+}
+
+/// Where the engine has put the new messages.
+fn stored_by(outcome: &Outcome) -> Choices {
+    let mut choices = Choices::default();
+    for change in &outcome.changes {
+        if let StoreChange::Stored {
+            lane,
+            offset_first,
+            count,
+            ..
+        } = *change
+            && lane != value_lane(lane.slot())
+        {
+            let offsets = (0..count).map(|at| offset_first.plus(at.into()));
+            choices
+                .stored
+                .extend(offsets.map(|offset| Position { lane, offset }));
+        }
+    }
+    choices
 }
 
 fn same<T: Debug + PartialEq>(what: &str, engine: T, model: T) -> Result<(), String> {

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use laneway_core::ids::{PartitionId, QueueId, Slot};
 use laneway_core::internal::jobs::MovedKey;
+use laneway_core::internal::workflows::JobEnd;
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, Visible};
 use laneway_core::messages::{
-    ActiveRedrive, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, MessageReply, Position, Queue,
-    ReceiptError, RedriveCounts, Rejection, ResourceId, Transfer,
+    ActiveRedrive, Age, DeadLetterCopy, FinishBatch, Import, Imported, LaneName, MessageReply, Position,
+    Queue, ReceiptError, RedriveCounts, Rejection, ResourceId, Transfer,
 };
 
 use super::MessageModel;
@@ -58,6 +59,10 @@ impl MessageModel {
         child.job_queues.values_mut().for_each(|state| state.expired = 0);
         child.messages.retain(|message| moves(message.position));
         self.messages.retain(|message| !moves(message.position));
+        child.records.retain(|id, _| is_moved(id.slot()));
+        self.records.retain(|id, _| !is_moved(id.slot()));
+        child.workflows.retain(|id, _| is_moved(id.slot()));
+        self.workflows.retain(|id, _| !is_moved(id.slot()));
         for (kept, moved) in self.redrives.values_mut().zip(child.redrives.values_mut()) {
             kept.pending.retain(|position| !moves(*position));
             moved
@@ -107,12 +112,20 @@ impl MessageModel {
                     // Moving it now would reorder its group in the dead-letter queue.
                     continue;
                 }
-                let mut group = self.messages.remove(at).group;
-                group.source = Some(queue.queue_id());
-                self.append(target, group, Visible, copy.age);
+                self.move_to_dead_letters(at, target, copy.age);
             }
         }
         Ok(())
+    }
+
+    pub(super) fn move_to_dead_letters(&mut self, at: usize, target: QueueId, age: Option<Age>) {
+        let job = self.job_at(self.messages[at].position);
+        let mut message = self.take(at, JobEnd::DeadLettered);
+        message.group.source = Some(message.queue);
+        let position = self.append(target, message.group, Visible, age);
+        if let Some(id) = job {
+            self.record_mut(id).row.position = Some(position);
+        }
     }
 
     pub(super) fn transfer(
@@ -137,15 +150,17 @@ impl MessageModel {
                 return Err(ReceiptError::Superseded);
             }
             let Some((target, _)) = *to else {
-                self.messages.remove(at);
+                self.take(at, JobEnd::Cancelled);
                 return Ok(());
             };
             let job = self
                 .moved_job(target, keys, receipt.position)
                 .ok_or(ReceiptError::Superseded)?;
-            let mut group = self.messages.remove(at).group;
+            let mut group = self.messages[at].group.clone();
             group.source = None;
             let position = self.append(target, group, Visible, None);
+            self.follow_copy(receipt.position, target, position);
+            self.take(at, JobEnd::Cancelled);
             self.set_job(position, job);
             Ok(())
         });
@@ -259,6 +274,7 @@ impl MessageModel {
                     };
                     let position = self.append(copy.queue, group, Visible, copy.age);
                     self.set_job(position, job);
+                    self.follow_copy(copy.from, copy.queue, position);
                     result.moved += 1;
                 }
             }
@@ -273,12 +289,11 @@ impl MessageModel {
         if finish.batch == redrive.number && !redrive.held.is_empty() {
             let (result, held) = (&finish.result, std::mem::take(&mut redrive.held));
             redrive.count(result.moved, result.rejected.len() as u64, result.expired);
-            self.messages.retain_mut(|message| {
-                if !held.contains(&message.position) {
-                    return true;
-                }
+            for message in self.messages.iter_mut().filter(|it| held.contains(&it.position)) {
                 message.state = Visible;
-                result.rejected.contains(&message.position)
+            }
+            self.remove(queue.queue_id(), JobEnd::Cancelled, |it| {
+                held.contains(&it.position) && !result.rejected.contains(&it.position)
             });
         }
         Ok(())

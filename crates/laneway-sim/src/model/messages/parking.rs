@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use laneway_core::ids::{LaneId, Offset};
+use laneway_core::internal::workflows::JobEnd;
 use laneway_core::internal::{Correction, Intervened, MessageAction, Parked};
 use laneway_core::messages::DeliveryState::{Delayed, Exhausted, Held, InFlight, Visible};
 use laneway_core::messages::{Position, Queue, Rejection};
@@ -114,7 +115,12 @@ impl MessageModel {
         Ok(results)
     }
 
-    fn intervene_at(&mut self, queue: &Queue, position: Position, action: MessageAction) -> Intervened {
+    pub(super) fn intervene_at(
+        &mut self,
+        queue: &Queue,
+        position: Position,
+        action: MessageAction,
+    ) -> Intervened {
         let Some(at) = self
             .find(queue, position)
             .filter(|at| self.messages[*at].state != Held)
@@ -147,12 +153,8 @@ impl MessageModel {
                     Some(Correction { offset, payload });
             }
             MessageAction::DeadLetter { .. } if !is_first => return Intervened::HeadMoved,
-            MessageAction::DeadLetter { target, .. } => {
-                let mut group = self.messages.remove(at).group;
-                group.source = Some(queue.queue_id());
-                self.append(target, group, Visible, None);
-            }
-            MessageAction::Delete => drop(self.messages.remove(at)),
+            MessageAction::DeadLetter { target, .. } => self.move_to_dead_letters(at, target, None),
+            MessageAction::Delete => drop(self.take(at, JobEnd::Cancelled)),
         }
         if queue.is_fifo() && is_first {
             self.reset_receives(position);

@@ -28,10 +28,9 @@ const STEP_MAX: Duration = Duration::from_secs(300);
 
 const VISIBILITY_SECONDS: u32 = 2;
 const DELAY_SECONDS: u32 = 2;
-const RATE: Rate = Rate {
-    count: 5,
-    per_seconds: 1,
-};
+const RATE: Rate = Rate::new(5, 1);
+/// The time in which `RATE` refills one token.
+const INTERVAL_US: u64 = 200_000;
 const IN_FLIGHT_MAX: u32 = 3;
 
 /// A schedule makes up for no more runs than this, and the clocks jump by minutes.
@@ -179,7 +178,7 @@ async fn keep_limits(connect: impl Fn() -> Client, queue: &str) -> Checked {
         for (count, last) in (1..).zip(deliveries.iter().filter(|it| it.invoked >= first.invoked)) {
             // The nodes' clocks may run 0.1 % fast.
             let span_us = last.returned - first.invoked;
-            if count > u64::from(RATE.count) + (span_us + span_us / 1000) / RATE.interval_us() {
+            if count > u64::from(RATE.count) + (span_us + span_us / 1000) / INTERVAL_US {
                 return Err(format!(
                     "{count} messages were delivered in {span_us} µs from {} on",
                     first.invoked

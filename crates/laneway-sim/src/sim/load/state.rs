@@ -1,6 +1,8 @@
-//! The workload of the state store: a counter, large values, a lock, transfers and timers, all at once until the faults end.
+//! The workload of the state store: a counter, large values, a lock, transfers, timers and a relay between message queues,
+//! all at once until the faults end.
 
 mod pushes;
+mod relay;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -32,7 +34,10 @@ pub(super) async fn run(connect: impl Fn() -> Client) {
         try_join(contend(connect(), scope, &lock), contend(connect(), scope, &lock)),
         write_registers(connect(), scope),
         pushes::transfers(&connect, scope),
-        pushes::timers(connect(), scope),
+        try_join(
+            pushes::timers(connect(), scope),
+            Box::pin(relay::run(&connect, scope)),
+        ),
     );
     if let Err(why) = Box::pin(checks).await {
         client.broker.shared.note_odd(format!("state store: {why}"));

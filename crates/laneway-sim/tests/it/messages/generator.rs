@@ -1,11 +1,13 @@
 //! Proposes what clients and a leader would, and also delays and repeats their commands.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use laneway_core::command::{Block, DeleteQueue};
-use laneway_core::ids::{CatalogVersion, PartitionId, QueueId, Slot};
+use laneway_core::ids::{BundleId, CatalogVersion, MessageId, PartitionId, QueueId, Slot};
 use laneway_core::internal::MessageAction;
-use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::jobs::{JobOperation, dead_letter_group};
+use laneway_core::internal::workflows::JobId;
 use laneway_core::messages::*;
 use laneway_core::slots::Split;
 use laneway_core::time::WallTime;
@@ -15,18 +17,22 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 /// Index of the dead-letter queue in [`Generator::queues`]. The others are its sources.
-const DLQ: usize = 0;
+pub(super) const DLQ: usize = 0;
 
 pub(super) struct Generator {
     pub(super) pair: Lockstep,
     pub(super) rng: StdRng,
     queue_type: QueueType,
     pub(super) has_jobs: bool,
+    pub(super) has_workflows: bool,
+    /// The jobs that were seen in a queue, until their records expire.
+    pub(super) jobs: BTreeSet<JobId>,
     pub(super) partition: PartitionId,
     /// The slots that new messages go to.
     pub(super) slots: [Slot; 2],
     pub(super) queues: [QueueId; 3],
-    receipts: Vec<(QueueId, Receipt)>,
+    pub(super) receipts: Vec<(QueueId, Receipt)>,
+    pub(super) prepared: Vec<BundleId>,
     /// Commands that arrive late, or for a second time.
     late: Vec<MessageCommand>,
 }
@@ -38,17 +44,20 @@ impl Generator {
             rng: StdRng::seed_from_u64(seed),
             queue_type,
             has_jobs,
+            has_workflows: false,
+            jobs: BTreeSet::new(),
             partition: PartitionId(0),
             slots: [Slot(0), Slot(1)],
             queues: [QueueId(0); 3],
             receipts: Vec::new(),
+            prepared: Vec::new(),
             late: Vec::new(),
         }
     }
 
     /// Splits the partition once, and goes on with one of its halves.
     pub(super) fn split(&mut self) -> Result<(), String> {
-        if self.slots[0] == self.slots[1] || self.pair.holds_batch() {
+        if self.slots[0] == self.slots[1] || self.pair.holds_batch() || !self.prepared.is_empty() {
             return Ok(());
         }
         let mut child = self.pair.split(Split {
@@ -65,6 +74,7 @@ impl Generator {
         self.slots = [Slot(self.partition.0); 2];
         self.receipts
             .retain(|(_, receipt)| receipt.position.lane.slot() == self.slots[0]);
+        self.jobs.retain(|id| id.slot() == self.slots[0]);
         self.late.clear();
         Ok(())
     }
@@ -149,6 +159,9 @@ impl Generator {
         let Some(row) = self.pair.machine.messages().queue(queue).cloned() else {
             return Some(self.create(index));
         };
+        if self.has_workflows && self.rng.random_ratio(2, 3) {
+            return self.draw_workflow(&row);
+        }
         let operation = match self.rng.random_range(0..if self.has_jobs { 330 } else { 215 }) {
             0 => {
                 self.pair.delete_queue(DeleteQueue {
@@ -259,14 +272,20 @@ impl Generator {
                 known: self.rng.random_ratio(1, 15).then_some(duplicate),
                 ..SendItem::default()
             });
+            let items = items.collect();
+            let mut group = if queue.is_fifo() {
+                lane.to_string()
+            } else {
+                String::new()
+            };
+            // As a topic sends its dead letters.
+            if queue.queue_id() == self.queues[DLQ] && count == 2 {
+                group = dead_letter_group(self.queues[1], &group);
+            }
             lanes.push(SendLane {
                 slot,
-                group: if queue.is_fifo() {
-                    lane.to_string()
-                } else {
-                    String::new()
-                },
-                items: items.collect(),
+                group,
+                items,
                 block: Block::default(),
             });
         }
@@ -277,7 +296,7 @@ impl Generator {
         })
     }
 
-    fn receive(&mut self) -> Operation {
+    pub(super) fn receive(&mut self) -> Operation {
         Operation::Receive(Receive {
             nonce: self.rng.random(),
             messages_max: self.pick(&[1, 2, 5, 10, 100]),
@@ -324,7 +343,7 @@ impl Generator {
         }]))
     }
 
-    fn dead_letter(&mut self, queue: QueueId) -> Option<Operation> {
+    pub(super) fn dead_letter(&mut self, queue: QueueId) -> Option<Operation> {
         let (count, keeps_age) = (self.pick(&[2, 100]), self.rng.random_ratio(3, 4));
         let (tables, since) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
         let copies = tables
@@ -332,9 +351,12 @@ impl Generator {
             .into_iter()
             .map(|message| DeadLetterCopy {
                 from: message.position,
-                age: keeps_age.then_some(Age {
-                    since,
-                    rank: message.position.offset,
+                age: keeps_age.then(|| {
+                    let rank = message.position.offset;
+                    match rank.0 % 3 {
+                        0 => Age { since, rank },
+                        id => Age { since, rank }.tagged(MessageId(id.into())),
+                    }
                 }),
                 block: Block::default(),
             });

@@ -12,19 +12,10 @@ use super::generator::Generator;
 
 impl Generator {
     pub(super) fn draw_job(&mut self, queue: &Queue) -> Option<Operation> {
-        let (id, now) = (queue.queue_id(), self.pair.machine.stamps().wall);
+        let id = queue.queue_id();
         let operation = match self.rng.random_range(0..100) {
             0..45 => self.send_jobs(queue),
-            45..65 => {
-                // A leader whose clock is ahead proposes some too early.
-                let ahead = now.plus_seconds(self.pick(&[0, 0, 2]));
-                let due = self.pair.machine.messages().messages_due(id, ahead, 50);
-                let copies = due.into_iter().map(|from| {
-                    let to = RequeueTo::Ready(self.group(queue, from.lane.slot()));
-                    self.requeue(from, to)
-                });
-                JobOperation::Requeue(copies.collect())
-            }
+            45..65 => self.release_due(queue),
             65..73 => {
                 let (from, due) = (self.any_message(id)?.position, self.due());
                 let ready = RequeueTo::Ready(self.group(queue, from.lane.slot()));
@@ -55,6 +46,22 @@ impl Generator {
         Some(Operation::Job(operation))
     }
 
+    pub(super) fn release_due(&mut self, queue: &Queue) -> JobOperation {
+        // A leader whose clock is ahead proposes some too early.
+        let now = self.pair.machine.stamps().wall;
+        let ahead = now.plus_seconds(self.pick(&[0, 0, 2]));
+        let due = self
+            .pair
+            .machine
+            .messages()
+            .messages_due(queue.queue_id(), ahead, 50);
+        let copies = due.into_iter().map(|from| {
+            let to = RequeueTo::Ready(self.group(queue, from.lane.slot()));
+            self.requeue(from, to)
+        });
+        JobOperation::Requeue(copies.collect())
+    }
+
     /// Mostly turns an operation into its counterpart with job controls.
     pub(super) fn add_controls(&mut self, queue: QueueId, operation: Operation) -> Operation {
         let version = self.pair.machine.catalog_version();
@@ -74,6 +81,11 @@ impl Generator {
                 JobOperation::Receive(receive, grant)
             }
             Operation::Expire(prefixes) => JobOperation::Retention(prefixes),
+            Operation::Settle(settle) if self.has_workflows => self.report(settle),
+            Operation::Job(JobOperation::Send(send, jobs)) if self.has_workflows => {
+                let keeps = self.keeps(jobs.len());
+                JobOperation::SendKept(send, jobs, keeps)
+            }
             Operation::Import(import) | Operation::ImportUnexpired(import) => {
                 let keys = self.moved_keys(import.messages.iter().map(|copy| copy.from));
                 JobOperation::Import(import, reject_expired, keys)
@@ -83,9 +95,15 @@ impl Generator {
     }
 
     pub(super) fn draw_job_settings(&mut self, patch: &mut QueuePatch) {
-        let rate = |count, per_seconds| Some(Rate { count, per_seconds });
+        let rate = |count, per_seconds, burst| Some(Rate::new(count, per_seconds).with_burst(burst));
+        let rates = [
+            rate(1, 1, None),
+            rate(4, 2, None),
+            rate(4, 2, Some(0)),
+            rate(4, 2, Some(2)),
+        ];
         let mut limit = || Limit {
-            rate: self.pick(&[None, None, rate(1, 1), rate(4, 2)]),
+            rate: self.pick(&[[None; 4], rates].concat()),
             in_flight_max: self.pick(&[None, None, Some(1), Some(3)]),
         };
         patch.set_limits(limit(), Some(limit()));
@@ -93,7 +111,7 @@ impl Generator {
         patch.set_flag(Flag::Priorities, self.rng.random());
     }
 
-    fn send_jobs(&mut self, queue: &Queue) -> JobOperation {
+    pub(super) fn send_jobs(&mut self, queue: &Queue) -> JobOperation {
         let (mut lanes, mut jobs) = (Vec::new(), Vec::new());
         for _ in 0..self.pick(&[1, 1, 2, 3]) {
             let slot = self.pick(&self.slots.clone());
@@ -211,7 +229,7 @@ impl Generator {
         }
     }
 
-    fn any_message(&mut self, queue: QueueId) -> Option<Receipt> {
+    pub(super) fn any_message(&mut self, queue: QueueId) -> Option<Receipt> {
         let messages = self
             .pair
             .machine

@@ -422,3 +422,18 @@ fn replayed_push_changes_nothing() {
     assert_eq!((world.store.stats(), world.store.retained_bytes_total()), before);
     world.check();
 }
+
+#[test]
+fn headers_are_complete_when_the_payloads_exceed_one_read() {
+    let mut world = World::new(OPTIONS);
+    for _ in 0..4 {
+        world.run(push(0, 10, 60_000)).unwrap();
+    }
+    for (messages_max, count) in [(usize::MAX, 40), (25, 25), (0, 1)] {
+        let headers = world
+            .store
+            .headers(LaneId(0), Offset(0), Offset(50), messages_max);
+        let offsets: Vec<_> = headers.unwrap().iter().map(|header| header.offset.0).collect();
+        assert_eq!(offsets, Vec::from_iter(0..count));
+    }
+}

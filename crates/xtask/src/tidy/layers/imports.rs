@@ -1,19 +1,25 @@
-//! Finds paths into the crate root in source text that rustfmt has formatted.
+//! Finds paths into a module in source text that rustfmt has formatted.
 
 use std::collections::BTreeMap;
 
-/// The names that a file takes from the crate root. `depth` is 1 for `src/a.rs` and 2 for `src/a/b.rs`.
-pub(super) fn from_root(source: &str, depth: usize) -> Vec<&str> {
+/// The names that a file takes from `owner`, which is a top-level module or, if `None`, the crate root.
+/// `depth` counts from the owner: it is 1 for `a.rs` and 2 for `a/b.rs`.
+pub(super) fn from_owner<'a>(source: &'a str, owner: Option<&'a str>, depth: usize) -> Vec<&'a str> {
     let tokens = tokens(source);
-    let supers = ["super", ":", ":"].repeat(depth);
+    let relative = ["super", ":", ":"].repeat(depth);
+    let absolute: Vec<_> = std::iter::once("crate")
+        .chain(owner)
+        .flat_map(|name| [name, ":", ":"])
+        .collect();
     let mut names = Vec::new();
-    for at in 0..tokens.len() {
+    for at in (0..tokens.len()).filter(|at| !tokens[..*at].ends_with(&[":", ":"])) {
         let rest = &tokens[at..];
         match rest
-            .strip_prefix(&["crate", ":", ":"])
-            .or_else(|| rest.strip_prefix(&supers[..]))
+            .strip_prefix(&absolute[..])
+            .or_else(|| rest.strip_prefix(&relative[..]))
         {
             Some(group @ ["{", ..]) => names.extend(first_segments(group)),
+            Some(["super", ..]) => {}
             Some([name, ..]) => names.push(*name),
             _ => {}
         }
@@ -84,7 +90,8 @@ mod tests {
     fn groups_inline_paths_and_super_are_followed() {
         let source = "use crate::{\na::{x, y},\nB,\n};\nuse super::z;\nuse super::super::c;\n\
                       /// [`crate::z`]\npub(crate) fn f() { crate::d::g() }\nmod tests {\nuse crate::z;";
-        assert_eq!(from_root(source, 2), ["a", "B", "c", "d"]);
+        assert_eq!(from_owner(source, None, 2), ["a", "B", "c", "d"]);
+        assert_eq!(from_owner(source, Some("d"), 1), ["z", "g"]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Releasing, rescheduling and cancelling messages. A message changes lanes as a copy, which the leader makes.
 
+use crate::history::HistoryKey;
 use crate::ids::QueueId;
 use crate::messages::jobs::{Job, Requeue, RequeueTo, SCHEDULED_GROUP, Unchanged};
 use crate::messages::{DeliveryState, LaneName, Position};
@@ -17,6 +18,7 @@ impl Engine<'_> {
                 message.due().filter(|due| *due <= now).ok_or(Unchanged::Gone)?,
             ),
             RequeueTo::Later(_) if name.source.is_some() => return Err(Unchanged::DeadLetter),
+            RequeueTo::Later(_) if self.tables.waits_for_step(copy.from) => return Err(Unchanged::InFlight),
             RequeueTo::Later(due) => (SCHEDULED_GROUP.to_owned(), due.resolve(now)),
         };
         let name = LaneName {
@@ -30,9 +32,15 @@ impl Engine<'_> {
             due,
             ..self.take_job(copy.from).unwrap_or_default()
         };
+        let history = self.histories().take(HistoryKey::of_message(copy.from));
+        let id = self.detach_job(copy.from, queue);
         self.edit_messages(&[copy.from], |_, record| record.state = DeliveryState::Done);
         let position = self.append_moved(queue, name, None, copy.block);
         self.add_jobs(position, &[job], true);
+        self.resume_job(id, position);
+        if let Some(history) = history {
+            self.histories().put(HistoryKey::of_message(position), history);
+        }
         Ok(due)
     }
 

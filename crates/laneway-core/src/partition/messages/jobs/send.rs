@@ -25,25 +25,44 @@ impl Engine<'_> {
     pub(super) fn send_jobs(
         &mut self,
         queue: QueueId,
-        mut send: SendBatch,
-        mut items: &[JobItem],
+        send: SendBatch,
+        items: &[JobItem],
+        keeps: &[Option<u32>],
     ) -> Result<Vec<Sent>, Rejection> {
-        let count: usize = send.lanes.iter().map(|lane| lane.items.len()).sum();
-        assert_eq!(count, items.len(), "one job item for each item of a send");
         self.check_send(queue, &send)?;
+        self.check_job_room(queue)?;
+        self.check_record_room(keeps.iter().flatten().count())?;
+        Ok(self.store_jobs(queue, send, items, keeps))
+    }
+
+    pub(in crate::partition::messages) fn check_job_room(&self, queue: QueueId) -> Result<(), Rejection> {
         let index = &self.tables.index.queues[&queue];
         if index.counts.tracked + index.jobs.rows >= JOBS_MAX {
             return Err(Rejection::JobsFull);
         }
+        Ok(())
+    }
+
+    /// Stores a send that was checked. `keeps` may be empty if no item is a job.
+    pub(in crate::partition::messages) fn store_jobs(
+        &mut self,
+        queue: QueueId,
+        mut send: SendBatch,
+        mut items: &[JobItem],
+        keeps: &[Option<u32>],
+    ) -> Vec<Sent> {
+        let count: usize = send.lanes.iter().map(|lane| lane.items.len()).sum();
+        assert_eq!(count, items.len(), "one job item for each item of a send");
         self.bind_key(queue, &send);
         let mut results = Vec::with_capacity(count);
         for lane in &mut send.lanes {
             let jobs = items.split_off(..lane.items.len()).expect("counted above");
+            let keeps = keeps.get(results.len()..).unwrap_or_default();
             if let ([item], [job]) = (&lane.items[..], jobs)
                 && item.known.is_none()
             {
                 let item = *item;
-                let sent = self.send_one(queue, lane, job);
+                let sent = self.send_one(queue, lane, job, keeps.first().copied().flatten());
                 // The row has the time of the original, which must be recent enough for it to outlast the retries.
                 if sent.wall.plus_seconds(DEDUP_WINDOW_SECONDS) > self.now.wall {
                     self.remember(queue, &item, sent);
@@ -55,11 +74,29 @@ impl Engine<'_> {
                     .iter()
                     .zip(jobs)
                     .filter(|(item, _)| item.known.is_none());
-                let jobs: Vec<_> = new.map(|(item, job)| self.new_job(queue, item, job)).collect();
-                self.add_jobs(first, &jobs, false);
+                let rows: Vec<_> = new.map(|(item, job)| self.new_job(queue, item, job)).collect();
+                self.add_jobs(first, &rows, false);
+                self.keep_jobs(first, &lane.items, jobs, keeps);
             }
         }
-        Ok(results)
+        results
+    }
+
+    /// Makes jobs of those new items that ask for it. The first new one is at `position`.
+    fn keep_jobs(
+        &mut self,
+        mut position: Position,
+        items: &[SendItem],
+        jobs: &[JobItem],
+        keeps: &[Option<u32>],
+    ) {
+        let all = items.iter().zip(jobs).zip(keeps);
+        for ((_, job), keep) in all.filter(|((item, _), _)| item.known.is_none()) {
+            if let Some(seconds) = keep {
+                self.keep_job(position, (self.now.wall, job.seed), *seconds);
+            }
+            position = position.successor();
+        }
     }
 
     fn new_job(&self, queue: QueueId, item: &SendItem, job: &JobItem) -> Job {
@@ -77,7 +114,7 @@ impl Engine<'_> {
     }
 
     /// Stores the only item of a lane, unless its source or unique key makes it a duplicate.
-    fn send_one(&mut self, queue: QueueId, lane: &mut SendLane, item: &JobItem) -> Sent {
+    fn send_one(&mut self, queue: QueueId, lane: &mut SendLane, item: &JobItem, keep: Option<u32>) -> Sent {
         let mut job = self.new_job(queue, &lane.items[0], item);
         let sent = |offset, wall, duplicate| Sent {
             offset,
@@ -113,6 +150,9 @@ impl Engine<'_> {
         }
         let position = self.store(queue, lane).expect("the item is new");
         self.add_jobs(position, &[job], false);
+        if let Some(seconds) = keep {
+            self.keep_job(position, (job.sent, item.seed), seconds);
+        }
         sent(position.offset, job.sent, is_replacement)
     }
 

@@ -233,10 +233,7 @@ fn key_at_its_limit_delays_no_other() {
     driver.send("busy", &[0; 4]);
     driver.send(&lane_group(1, "busy"), &[0]);
     let before = driver.receive(SOURCE, 1);
-    let rate = Some(Rate {
-        count: 2,
-        per_seconds: 20,
-    });
+    let rate = Some(Rate::new(2, 20));
     driver.patch(|patch| {
         patch.set_limits(
             Limit::default(),
@@ -260,12 +257,27 @@ fn key_at_its_limit_delays_no_other() {
 }
 
 #[test]
+fn key_gets_its_burst_and_then_the_rate() {
+    for (burst, expected) in [(None, [10, 1, 1]), (Some(3), [3, 1, 1]), (Some(0), [1, 1, 1])] {
+        let mut driver = Driver::new(QueueType::Standard);
+        let limit = Limit {
+            rate: Some(Rate::new(10, 100).with_burst(burst)),
+            in_flight_max: None,
+        };
+        driver.patch(|patch| patch.set_limits(Limit::default(), Some(limit)));
+        driver.send("key", &[0; 20]);
+        let counts = [0, 11, 11].map(|seconds| {
+            driver.pass(seconds);
+            driver.receive(SOURCE, 20).len()
+        });
+        assert_eq!(counts, expected, "{burst:?}");
+    }
+}
+
+#[test]
 fn source_sends_each_sequence_number_once_and_deleting_the_queue_leaves_no_rows() {
     let mut driver = Driver::new(QueueType::Standard);
-    let rate = Some(Rate {
-        count: 1,
-        per_seconds: 9_000,
-    });
+    let rate = Some(Rate::new(1, 9_000));
     driver.patch(|patch| {
         patch.set_limits(
             Limit::default(),

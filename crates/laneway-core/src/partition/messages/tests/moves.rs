@@ -14,7 +14,7 @@ impl Driver {
         }
     }
 
-    fn start_redrive(&mut self) {
+    pub(super) fn start_redrive(&mut self) {
         let redrive = ActiveRedrive {
             id: TASK,
             destination: None,
@@ -30,7 +30,7 @@ impl Driver {
     }
 
     /// Holds the next messages and returns their import.
-    fn hold(&mut self, count: usize) -> Import {
+    pub(super) fn hold(&mut self, count: usize) -> Import {
         let through = self
             .tables()
             .redrive_backlog(DLQ, TASK)
@@ -61,7 +61,7 @@ impl Driver {
         }
     }
 
-    fn complete(&mut self, import: &Import) {
+    pub(super) fn complete(&mut self, import: &Import) {
         let MessageReply::Imported(result) = self.run(DLQ, Operation::Import(import.clone())) else {
             panic!("rejected")
         };
@@ -94,6 +94,34 @@ fn exhausted_message_moves_once_and_expires_by_its_age() {
     driver.pass(1);
     driver.run(DLQ, Operation::Expire(Vec::new()));
     assert_eq!(driver.counts(DLQ), [0, 0, 0]);
+}
+
+#[test]
+fn sent_dead_letters_are_redriven_to_the_source_that_their_group_names() {
+    let mut driver = Driver::new(QueueType::Fifo);
+    let group = crate::messages::jobs::dead_letter_group(SOURCE, "a:b");
+    assert_eq!(group, "\0from1:a:b", "the log stores this form");
+    let lane = SendLane {
+        slot: Slot(7),
+        group,
+        items: vec![SendItem::default(); 2],
+        block: Block::default(),
+    };
+    assert_eq!(lane.name().group, "a:b");
+    let send = SendBatch {
+        version: driver.next_version(),
+        idempotency: None,
+        lanes: vec![lane],
+    };
+    driver.run(DLQ, Operation::Send(send));
+    assert_eq!(driver.tables().dead_lettered(SOURCE), 2);
+    driver.start_redrive();
+    let import = driver.hold(2);
+    driver.complete(&import);
+    assert_eq!(
+        (driver.counts(SOURCE), driver.counts(DLQ)),
+        ([2, 0, 0], [0, 0, 0])
+    );
 }
 
 #[test]

@@ -68,6 +68,11 @@ pub(in crate::queen::state) fn parse_all(
 }
 
 impl TimerOp {
+    /// `None` if it cancels.
+    pub(in crate::queen::state) fn scheduled_queue(&self) -> Option<&str> {
+        self.schedule.as_ref().map(|_| self.key.scope())
+    }
+
     pub(in crate::queen::state) fn payload_bytes(&self) -> usize {
         self.schedule
             .as_ref()

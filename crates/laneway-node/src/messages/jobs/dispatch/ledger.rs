@@ -214,10 +214,10 @@ impl Ledger {
         self.spend(question.lost, now);
         if let Some(rate) = self.limit.rate.filter(|_| !was_fenced) {
             // The debt may be that of an earlier, slower rate.
-            let debt = Duration::from_micros(status.debt_us.min(rate.per_us()));
+            let debt = Duration::from_micros(status.debt_us.min(rate.capacity_us()));
             self.busy_until = self.busy_until.max(now + debt);
             if self.has_predecessor {
-                let emptied = Duration::from_micros(rate.spend(0, rate.count));
+                let emptied = Duration::from_micros(rate.debt_us_max());
                 self.assumed_busy_until.get_or_insert(now + emptied);
             }
         }

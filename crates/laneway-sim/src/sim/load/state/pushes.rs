@@ -21,7 +21,7 @@ const LANES: u32 = 3;
 const DELAY_MS_MAX: u64 = 3_000;
 
 /// How often each payload must be in the queue.
-type Copies = BTreeMap<Bytes, RangeInclusive<usize>>;
+pub(super) type Copies = BTreeMap<Bytes, RangeInclusive<usize>>;
 
 /// Two clients move amounts between accounts, and push a message with each move. The balances must be the sums of the messages.
 pub(super) async fn transfers(connect: impl Fn() -> Client, scope: &str) -> Checked {
@@ -150,7 +150,7 @@ pub(super) async fn timers(mut client: Client, scope: &str) -> Checked {
 }
 
 /// It has no transaction id, so that deduplication cannot hide a second push.
-fn message(client: &mut Client, queue: &str) -> PushItem {
+pub(super) fn message(client: &mut Client, queue: &str) -> PushItem {
     PushItem {
         queue: queue.into(),
         lane: lane_name(client.rng.random_range(0..LANES)).into(),
@@ -161,7 +161,7 @@ fn message(client: &mut Client, queue: &str) -> PushItem {
     }
 }
 
-fn copies_after<T>(attempt: &Attempt<T>) -> RangeInclusive<usize> {
+pub(super) fn copies_after<T>(attempt: &Attempt<T>) -> RangeInclusive<usize> {
     match attempt {
         Ok(_) => 1..=1,
         Err(Failure::Unknown(_)) => 0..=1,
@@ -170,7 +170,7 @@ fn copies_after<T>(attempt: &Attempt<T>) -> RangeInclusive<usize> {
 }
 
 /// Reads all messages, and fails unless they are the expected ones.
-async fn read_queue(
+pub(super) async fn read_queue(
     broker: &mut SimBroker,
     queue: &str,
     copies: &Copies,

@@ -82,10 +82,7 @@ fn lost_grant_counts_until_its_partition_is_fenced_again() {
 
 #[test]
 fn successor_inherits_the_debt_and_ends_its_predecessor() {
-    let rate = Some(Rate {
-        count: 10,
-        per_seconds: 3600,
-    });
+    let rate = Some(Rate::new(10, 3600));
     let (mut old, mut new) = (
         ledger(Limit {
             rate,
@@ -169,10 +166,7 @@ fn even_backlog_fills_the_limit_without_borrowing() {
 #[test]
 fn bucket_counts_as_emptied_until_every_partition_has_reported_its_debt() {
     let limit = Limit {
-        rate: Some(Rate {
-            count: 10,
-            per_seconds: 100,
-        }),
+        rate: Some(Rate::new(10, 100)),
         in_flight_max: None,
     };
     let (mut ledger, now) = (successor(limit, [0, 0]), Instant::now());

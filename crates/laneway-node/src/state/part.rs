@@ -19,7 +19,7 @@ use crate::routing::AtLeader;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TransactPart {
     /// The transaction's id and coordinator, if it spans partitions. The part is then only prepared.
-    pub(in crate::state) prepare: Option<(BundleId, PartitionId)>,
+    pub(super) prepare: Option<(BundleId, PartitionId)>,
     pub(super) leases: Vec<LeaseId>,
     /// The leases of the whole transaction. An ack without a lease may use any of them.
     pub(super) named_leases: Vec<LeaseId>,
@@ -28,12 +28,12 @@ pub(crate) struct TransactPart {
 }
 
 impl TransactPart {
-    pub(in crate::state) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.leases.is_empty() && self.acks.is_empty() && self.pushes.is_empty()
     }
 
     /// Finds the messages that its acks name.
-    pub(in crate::state) async fn resolve(
+    pub(super) async fn resolve(
         self,
         replicas: &Replicas,
         group: PartitionId,

@@ -1,0 +1,118 @@
+//! Jobs with results, and workflows. This file has the routes, and the modules have the typed API.
+
+pub(crate) mod handle;
+pub(crate) mod named;
+pub(crate) mod workflow;
+
+use std::time::Duration;
+
+use laneway_wire::workflows::{
+    AddJobsRequest, AddJobsResponse, Job, JobPage, JobState, Workflow, WorkflowPage, WorkflowRequest,
+    WorkflowState,
+};
+use serde::de::DeserializeOwned;
+
+use crate::handle::whole_seconds;
+use crate::path::{push_query, push_segment};
+use crate::{Client, ClientError};
+
+const JOBS: &str = "/v1/jobs";
+const WORKFLOWS: &str = "/v1/workflows";
+
+impl Client {
+    /// Reads a job. It first waits for the job's end, for up to `wait`, which is at most a minute.
+    pub async fn job(&self, id: &str, wait: Duration) -> Result<Job, ClientError> {
+        self.get_record(path(JOBS, &[id]), wait).await
+    }
+
+    /// Cancels a job, also a running one. Fails with `job_ended` if it has succeeded.
+    pub async fn cancel_job(&self, id: &str) -> Result<Job, ClientError> {
+        self.post(&path(JOBS, &[id, "cancel"]), &serde_json::Map::new())
+            .await
+    }
+
+    /// Creates a workflow, wholly or not at all.
+    pub async fn create_workflow(&self, workflow: &WorkflowRequest) -> Result<Workflow, ClientError> {
+        self.post(WORKFLOWS, workflow).await
+    }
+
+    /// Reads a workflow. It first waits while the workflow runs, for up to `wait`, which is at most a minute.
+    pub async fn workflow(&self, id: &str, wait: Duration) -> Result<Workflow, ClientError> {
+        self.get_record(path(WORKFLOWS, &[id]), wait).await
+    }
+
+    /// Lists up to `limit` workflows, newest first.
+    pub async fn workflows(
+        &self,
+        state: Option<WorkflowState>,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<WorkflowPage, ClientError> {
+        let state = state.map(WorkflowState::as_str);
+        self.get(&page_path(WORKFLOWS.to_owned(), state, limit, cursor))
+            .await
+    }
+
+    /// Cancels a workflow and all its jobs that have not ended. Fails with `job_ended` if it has succeeded.
+    pub async fn cancel_workflow(&self, id: &str) -> Result<Workflow, ClientError> {
+        self.post(&path(WORKFLOWS, &[id, "cancel"]), &serde_json::Map::new())
+            .await
+    }
+
+    /// Lists up to `limit` jobs of a step, in the order added.
+    pub async fn step_jobs(
+        &self,
+        workflow: &str,
+        step: &str,
+        state: Option<JobState>,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<JobPage, ClientError> {
+        let path = path(WORKFLOWS, &[workflow, "steps", step, "jobs"]);
+        self.get(&page_path(path, state.map(JobState::as_str), limit, cursor))
+            .await
+    }
+
+    /// Adds jobs to a step, all or none.
+    pub async fn add_jobs(
+        &self,
+        workflow: &str,
+        step: &str,
+        jobs: &AddJobsRequest,
+    ) -> Result<AddJobsResponse, ClientError> {
+        self.post(&path(WORKFLOWS, &[workflow, "steps", step, "jobs"]), jobs)
+            .await
+    }
+
+    async fn get_record<T: DeserializeOwned>(
+        &self,
+        mut path: String,
+        wait: Duration,
+    ) -> Result<T, ClientError> {
+        push_query(&mut path, "waitTime", &whole_seconds(wait).to_string());
+        self.get_waiting(&path, wait)
+            .await?
+            .ok_or_else(|| ClientError::BadAnswer {
+                status: 204,
+                reason: "it has no body".to_owned(),
+            })
+    }
+}
+
+fn path(base: &str, segments: &[&str]) -> String {
+    let mut path = base.to_owned();
+    for segment in segments {
+        push_segment(&mut path, segment);
+    }
+    path
+}
+
+fn page_path(mut path: String, state: Option<&str>, limit: usize, cursor: Option<&str>) -> String {
+    push_query(&mut path, "limit", &limit.to_string());
+    for (name, value) in [("state", state), ("cursor", cursor)] {
+        if let Some(value) = value {
+            push_query(&mut path, name, value);
+        }
+    }
+    path
+}

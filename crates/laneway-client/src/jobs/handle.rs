@@ -1,0 +1,203 @@
+//! Following and cancelling a job or a workflow, from any process.
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use laneway_wire::queues::PAGE_MAX;
+use laneway_wire::workflows::{Job, JobState, Workflow, WorkflowState};
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio::time::sleep;
+
+use crate::{Client, Cluster, LanewayError};
+
+/// A node that hangs is noticed after this time plus the request timeout.
+const LONG_POLL: Duration = Duration::from_secs(20);
+
+/// A node that is shutting down ends a long poll at once.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// A job whose result is an `R`.
+#[derive(Clone, Debug)]
+pub struct JobHandle<R> {
+    cluster: Cluster,
+    id: String,
+    pub(super) is_duplicate: bool,
+    result: PhantomData<fn() -> R>,
+}
+
+/// Why [`JobHandle::result`] has no result.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobError {
+    /// The job failed, or was cancelled or skipped. Its record has the `state`, `reason` and `error`.
+    #[error("{}", describe(.0))]
+    Unsuccessful(Box<Job>),
+    /// The record could not be read, or its result has another type.
+    #[error(transparent)]
+    Request(#[from] LanewayError),
+}
+
+/// A workflow that was started.
+#[derive(Clone, Debug)]
+pub struct WorkflowHandle {
+    cluster: Cluster,
+    id: String,
+    pub(super) is_duplicate: bool,
+}
+
+impl Cluster {
+    /// The job with this id. It sends no request.
+    pub fn job<R>(&self, id: &str) -> JobHandle<R> {
+        JobHandle {
+            cluster: self.clone(),
+            id: id.to_owned(),
+            is_duplicate: false,
+            result: PhantomData,
+        }
+    }
+
+    /// The workflow with this id. It sends no request.
+    pub fn workflow_handle(&self, id: &str) -> WorkflowHandle {
+        WorkflowHandle {
+            cluster: self.clone(),
+            id: id.to_owned(),
+            is_duplicate: false,
+        }
+    }
+}
+
+impl<R> JobHandle<R> {
+    /// The id, for [`Cluster::job`].
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Whether the send stored nothing, and this is the job of an earlier one.
+    pub fn is_duplicate(&self) -> bool {
+        self.is_duplicate
+    }
+
+    /// Reads the job's record. Fails with `job_not_found` once that has expired.
+    pub async fn status(&self) -> Result<Job, LanewayError> {
+        self.read(Duration::ZERO).await
+    }
+
+    /// Waits for the job's end. Dropping the future, as `tokio::time::timeout` does, cancels nothing.
+    pub async fn result(&self) -> Result<R, JobError>
+    where
+        R: DeserializeOwned,
+    {
+        loop {
+            let job = self.read(LONG_POLL).await?;
+            match job.state {
+                JobState::Succeeded => return Ok(result_of(&job)?),
+                state if state.has_ended() => return Err(JobError::Unsuccessful(Box::new(job))),
+                _ => sleep(POLL_PAUSE).await,
+            }
+        }
+    }
+
+    /// Cancels the job, or returns false if it has succeeded. A running handler stops at its next renewal or progress.
+    pub async fn cancel(&self) -> Result<bool, LanewayError> {
+        let cancel = |client: Client| async move { client.cancel_job(&self.id).await };
+        was_cancelled(self.cluster.request(cancel).await)
+    }
+
+    async fn read(&self, wait: Duration) -> Result<Job, LanewayError> {
+        let read = |client: Client| async move { client.job(&self.id, wait).await };
+        self.cluster.request(read).await
+    }
+}
+
+impl WorkflowHandle {
+    /// The id, for [`Cluster::workflow_handle`].
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Whether the broker already had this workflow.
+    pub fn is_duplicate(&self) -> bool {
+        self.is_duplicate
+    }
+
+    /// Reads the state of the workflow and its steps.
+    pub async fn status(&self) -> Result<Workflow, LanewayError> {
+        self.read(Duration::ZERO).await
+    }
+
+    /// Waits until the workflow has ended, also without success, or is parked. Dropping the future cancels nothing.
+    pub async fn wait(&self) -> Result<Workflow, LanewayError> {
+        loop {
+            let workflow = self.read(LONG_POLL).await?;
+            if workflow.state != WorkflowState::Running {
+                return Ok(workflow);
+            }
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Cancels every job that has not ended, or returns false if the workflow has succeeded.
+    pub async fn cancel(&self) -> Result<bool, LanewayError> {
+        let cancel = |client: Client| async move { client.cancel_workflow(&self.id).await };
+        was_cancelled(self.cluster.request(cancel).await)
+    }
+
+    /// The results of a step's jobs that have succeeded, in the order added.
+    pub async fn results<T: DeserializeOwned>(&self, step: &str) -> Result<Vec<T>, LanewayError> {
+        self.map_jobs(step, Some(JobState::Succeeded), |job| result_of(&job))
+            .await
+    }
+
+    /// The jobs of a step, in the order added. [`Client::step_jobs`] reads one page.
+    pub async fn jobs(&self, step: &str, state: Option<JobState>) -> Result<Vec<Job>, LanewayError> {
+        self.map_jobs(step, state, Ok).await
+    }
+
+    async fn map_jobs<T>(
+        &self,
+        step: &str,
+        state: Option<JobState>,
+        convert: fn(Job) -> Result<T, LanewayError>,
+    ) -> Result<Vec<T>, LanewayError> {
+        let (mut all, mut next) = (Vec::new(), None::<String>);
+        loop {
+            let cursor = next.as_deref();
+            let read = |client: Client| async move {
+                client.step_jobs(&self.id, step, state, PAGE_MAX, cursor).await
+            };
+            let page = self.cluster.request(read).await?;
+            for job in page.jobs {
+                all.push(convert(job)?);
+            }
+            next = page.next_cursor;
+            if next.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn read(&self, wait: Duration) -> Result<Workflow, LanewayError> {
+        let read = |client: Client| async move { client.workflow(&self.id, wait).await };
+        self.cluster.request(read).await
+    }
+}
+
+fn result_of<T: DeserializeOwned>(job: &Job) -> Result<T, LanewayError> {
+    serde_json::from_str(job.result.as_deref().map_or("null", RawValue::get))
+        .map_err(|error| LanewayError::new("wrong_type", format!("the result of job {}: {error}", job.id)))
+}
+
+fn was_cancelled<T>(response: Result<T, LanewayError>) -> Result<bool, LanewayError> {
+    match response {
+        Err(error) if error.code() == "job_ended" => Ok(false),
+        response => response.map(|_| true),
+    }
+}
+
+fn describe(job: &Job) -> String {
+    let reason = job.reason.map(|reason| format!(" ({})", reason.as_str()));
+    let error = job.error.as_ref().map(|error| format!(": {error}"));
+    let (reason, error) = (reason.unwrap_or_default(), error.unwrap_or_default());
+    format!("job {} ended as {}{reason}{error}", job.id, job.state.as_str())
+}

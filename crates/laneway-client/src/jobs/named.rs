@@ -1,0 +1,233 @@
+//! Named jobs. The attribute `job` has the name and the body has the arguments, as in the other libraries.
+
+use std::collections::BTreeSet;
+use std::marker::PhantomData;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use laneway_wire::Given;
+use laneway_wire::queues::{Backoff, QueueSettings, RedrivePolicy, RetryPolicy};
+use laneway_wire::workflows::WorkflowJob;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::Instant;
+
+use super::handle::JobHandle;
+use crate::failover::RETRY_TIMEOUT;
+use crate::handle::{Kind, whole_seconds};
+use crate::{Client, Cluster, LanewayError, NewMessage, Producer, Queue};
+
+pub(crate) const NAME_ATTRIBUTE: &str = "job";
+
+const KEEP: Duration = Duration::from_secs(24 * 3600);
+
+const ATTEMPTS_MAX: u32 = 10;
+const BACKOFF_SECONDS_MAX: u32 = 3600;
+const DEAD_LETTER_SECONDS: u32 = 14 * 24 * 3600;
+
+/// A job of one queue, with arguments `A` and a result `R`. Cheap to clone; share one, so that sends travel together.
+///
+/// A missing queue is created with exponential backoff, 10 attempts and the dead-letter queue `<queue>-dead`.
+#[derive(Debug)]
+pub struct NamedJob<A, R> {
+    pub(crate) queue: Queue,
+    name: Arc<str>,
+    producer: Arc<OnceLock<Producer>>,
+    types: PhantomData<fn(A) -> R>,
+}
+
+/// A job with its arguments, for a step of a workflow. An error in making it fails the request that gets it.
+#[derive(Clone, Debug)]
+#[must_use = "a call does nothing until it is in a workflow"]
+pub struct Call(pub(crate) Result<WorkflowJob, LanewayError>);
+
+impl Queue {
+    /// Names a job of this message queue. It sends no request.
+    pub fn job<A, R>(&self, name: &str) -> NamedJob<A, R> {
+        NamedJob {
+            queue: self.clone(),
+            name: name.into(),
+            producer: Arc::default(),
+            types: PhantomData,
+        }
+    }
+
+    pub(crate) fn check_for_jobs(&self) -> Result<(), LanewayError> {
+        match self.kind {
+            Kind::Message => Ok(()),
+            Kind::Lane => Err(LanewayError::invalid(
+                "jobs need a message queue: use Cluster::message_queue",
+            )),
+        }
+    }
+
+    /// Never changes a queue that exists. Returns false if that is known to have no dead-letter queue.
+    pub(crate) async fn create_if_missing(&self, deadline: Option<Instant>) -> Result<bool, LanewayError> {
+        let name = &format!("name:{}", self.name);
+        let read = |client: Client| async move { client.message_queue(name).describe().await };
+        match self.cluster.retry(None, deadline, read).await {
+            Ok(queue) => return Ok(queue.redrive.is_some()),
+            Err(error) if is_missing(&error) => {}
+            // A key may use a queue that it cannot read, so other errors are left to the caller's own request.
+            Err(_) => return Ok(true),
+        }
+        for settings in &safe_settings(&self.name) {
+            let create = |client: Client| async move { client.declare_message_queue(settings).await };
+            if let Err(error) = self.cluster.retry(None, deadline, create).await
+                && error.code() != "queue_exists"
+            {
+                return Err(error);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Cluster {
+    /// Makes a request for jobs of these queues. If one is missing, it creates that and makes the request again.
+    pub(crate) async fn creating_queues<T, F>(
+        &self,
+        queues: BTreeSet<&str>,
+        request: impl Fn() -> F,
+    ) -> Result<T, LanewayError>
+    where
+        F: Future<Output = Result<T, LanewayError>>,
+    {
+        match request().await {
+            Err(error) if is_missing(&error) => {}
+            result => return result,
+        }
+        let deadline = Some(Instant::now() + RETRY_TIMEOUT);
+        for name in queues {
+            Box::pin(self.message_queue(name).create_if_missing(deadline)).await?;
+        }
+        request().await
+    }
+}
+
+impl<A, R> NamedJob<A, R> {
+    /// The name by which a worker finds its handler.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl<A: Serialize, R> NamedJob<A, R> {
+    /// Sends the job, and returns when it is durable. Its record lasts for a day after its end.
+    pub async fn send(&self, arguments: &A) -> Result<JobHandle<R>, LanewayError> {
+        self.send_with(arguments, |message| message).await
+    }
+
+    /// Like [`Self::send`], with options such as `|message| message.priority(9)`.
+    pub async fn send_with(
+        &self,
+        arguments: &A,
+        options: impl FnOnce(NewMessage) -> NewMessage,
+    ) -> Result<JobHandle<R>, LanewayError> {
+        let message = options(self.message(arguments)?);
+        let (cluster, producer) = (
+            &self.queue.cluster,
+            self.producer.get_or_init(|| self.queue.producer()),
+        );
+        let send = || producer.send(message.clone());
+        let sent = cluster.creating_queues([&*self.queue.name].into(), send).await?;
+        let Some(id) = &sent.job_id else {
+            let text = format!(
+                "this is a duplicate of message {}, which has no job record",
+                sent.id
+            );
+            return Err(LanewayError::new("job_not_found", text));
+        };
+        let mut handle = cluster.job(id);
+        handle.is_duplicate = sent.duplicate;
+        Ok(handle)
+    }
+
+    /// The job as a message, for a [`Transaction`](crate::Transaction) or a [`Producer`]. These create no queue.
+    pub fn message(&self, arguments: &A) -> Result<NewMessage, LanewayError> {
+        let message = NewMessage::raw(self.encode(arguments)?);
+        Ok(message.attribute(NAME_ATTRIBUTE, self.name()).keep(KEEP))
+    }
+
+    /// The job for a step of a workflow. It sends no request.
+    pub fn call(&self, arguments: &A) -> Call {
+        let job = self.encode(arguments).map(|body| {
+            let mut job = WorkflowJob::default();
+            (job.queue, job.body) = (self.queue.name.to_string(), body.get().to_owned());
+            job
+        });
+        Call(job).attribute(NAME_ATTRIBUTE, self.name())
+    }
+
+    fn encode(&self, arguments: &A) -> Result<Box<RawValue>, LanewayError> {
+        self.queue.check_for_jobs()?;
+        let body = to_raw_value(arguments)?;
+        if size_of::<A>() == 0 && body.get() == "null" {
+            return Ok(to_raw_value(&serde_json::Map::new())?);
+        }
+        Ok(body)
+    }
+}
+
+impl<A, R> Clone for NamedJob<A, R> {
+    fn clone(&self) -> Self {
+        Self {
+            producer: Arc::clone(&self.producer),
+            ..self.queue.job(&self.name)
+        }
+    }
+}
+
+impl Call {
+    /// Delays the job from the start of its step, in whole seconds, rounded up.
+    pub fn delay(self, delay: Duration) -> Self {
+        self.with(|job| job.delay = Some(whole_seconds(delay)))
+    }
+
+    /// Sets the priority: 0, the default, to 9, which is delivered first.
+    pub fn priority(self, priority: u8) -> Self {
+        self.with(|job| job.priority = Some(priority))
+    }
+
+    /// Adds an attribute.
+    pub fn attribute(self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.with(|job| drop(job.attributes.insert(name.into(), value.into())))
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut WorkflowJob)) -> Self {
+        if let Ok(job) = &mut self.0 {
+            change(job);
+        }
+        self
+    }
+}
+
+/// The other libraries write "no arguments" as `{}`, and serde writes `()` as `null`.
+pub(crate) fn decode_arguments<A: DeserializeOwned>(body: &str) -> serde_json::Result<A> {
+    match serde_json::from_str(body) {
+        Err(_) if size_of::<A>() == 0 && body == "{}" => serde_json::from_str("null"),
+        result => result,
+    }
+}
+
+fn is_missing(error: &LanewayError) -> bool {
+    error.code() == "queue_not_found"
+}
+
+/// The dead-letter queue, and then the queue.
+fn safe_settings(name: &str) -> [QueueSettings; 2] {
+    let (mut dead, mut queue) = (QueueSettings::default(), QueueSettings::default());
+    (dead.name, dead.retention) = (Some(format!("{name}-dead")), Some(DEAD_LETTER_SECONDS));
+    queue.name = Some(name.to_owned());
+    queue.retry = Given::Value(RetryPolicy {
+        delay: Some(1),
+        backoff: Some(Backoff::Exponential),
+        max_delay: Some(BACKOFF_SECONDS_MAX),
+    });
+    queue.redrive = Given::Value(RedrivePolicy {
+        dead_letter_queue: format!("name:{name}-dead"),
+        max_receive_count: ATTEMPTS_MAX,
+    });
+    [dead, queue]
+}

@@ -1,0 +1,37 @@
+//! How a worker introduces itself, so that the console and `ctl` can list it.
+
+use std::sync::Arc;
+
+use super::Worker;
+use crate::failover::unique_id;
+use crate::handle::Kind;
+use crate::path::push_query;
+
+impl Worker {
+    /// The value of the header for one run.
+    pub(super) fn new_identity(&self) -> Arc<str> {
+        let mut query = String::new();
+        push_query(&mut query, "id", &unique_id()[..16]);
+        push_query(&mut query, "host", &host_name());
+        push_query(&mut query, "pid", &std::process::id().to_string());
+        push_query(&mut query, "concurrency", &self.concurrency.to_string());
+        if self.queue.kind == Kind::Lane {
+            push_query(&mut query, "queue", &self.queue.name);
+            push_query(&mut query, "group", self.group.as_deref().unwrap_or_default());
+        }
+        query.trim_start_matches('?').into()
+    }
+}
+
+/// Empty if neither Linux nor the environment names the host.
+fn host_name() -> String {
+    let of_kernel = std::fs::read("/proc/sys/kernel/hostname").ok();
+    let of_environment = || {
+        ["HOSTNAME", "COMPUTERNAME"]
+            .into_iter()
+            .find_map(std::env::var_os)
+    };
+    let bytes = of_kernel.or_else(|| Some(of_environment()?.into_encoded_bytes()));
+    let name = String::from_utf8_lossy(bytes.as_deref().unwrap_or_default());
+    name.trim().chars().take(255).collect()
+}

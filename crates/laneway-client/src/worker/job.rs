@@ -1,0 +1,173 @@
+//! What the handler of a named job gets.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use laneway_wire::queues::ReceivedJob;
+use laneway_wire::workflows::{AddJobsRequest, JOBS_PER_REQUEST_MAX, WorkflowJob};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::sleep;
+
+use super::{Failure, Message};
+use crate::{Call, Client, Cluster, LanewayError};
+
+const RESULT_BYTES_MAX: usize = 64 << 10;
+const PROGRESS_BYTES_MAX: usize = 4 << 10;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A page of added jobs ends with the job that reaches this size, well below the broker's 16 MiB.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// A running job. If it is cancelled, its handler's future is dropped at the next renewal or progress.
+#[derive(Clone, Debug)]
+pub struct Job(Message);
+
+/// For calling a handler in a test, with a [test message](crate::Queue::test_message).
+impl From<Message> for Job {
+    fn from(message: Message) -> Self {
+        Self(message)
+    }
+}
+
+impl Job {
+    /// The job's id. A message that was sent without `keep`, as by a schedule, has no id and stores no result.
+    pub fn id(&self) -> Option<&str> {
+        self.record().map(|record| record.id.as_str())
+    }
+
+    /// The id of its workflow.
+    pub fn workflow(&self) -> Option<&str> {
+        self.record()?.workflow.as_deref()
+    }
+
+    /// The name of its step.
+    pub fn step(&self) -> Option<&str> {
+        self.record()?.step.as_deref()
+    }
+
+    /// Its message, with the attempt and the attributes. A transaction that acknowledges it stores no result.
+    pub fn message(&self) -> &Message {
+        &self.0
+    }
+
+    /// Reports progress of up to 4 KiB, without waiting. Return its error, which dead-letters the job.
+    ///
+    /// The latest value is sent at most once a second, and once more if the attempt does not succeed.
+    pub fn progress(&self, value: &(impl Serialize + ?Sized)) -> Result<(), Failure> {
+        let (value, lease) = (encode("progress", value, PROGRESS_BYTES_MAX)?, &self.0.lease);
+        // A clone may outlive its handler.
+        if self.0.index >= lease.handled.load(SeqCst) {
+            let mut values = lease.reports.values();
+            values.progress = Some((self.0.index, value.into()));
+            // Without a record there is nowhere to send it.
+            values.is_progress_sent = self.record().is_none();
+            lease.reports.has_progress.notify_one();
+        }
+        Ok(())
+    }
+
+    /// The latest progress, which at first is that of an earlier attempt.
+    pub fn last_progress<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        let own = self.0.lease.reports.values().progress.clone();
+        let own = own.as_ref().filter(|(index, _)| *index == self.0.index);
+        let latest = own.map(|(_, value)| &**value);
+        let latest = latest.or_else(|| self.record()?.progress.as_deref());
+        serde_json::from_str(latest.map_or("null", RawValue::get))
+    }
+
+    /// The results of the jobs that have succeeded in a step of its workflow, in the order added.
+    pub async fn results<T: DeserializeOwned>(&self, step: &str) -> Result<Vec<T>, LanewayError> {
+        let workflow = self.cluster().workflow_handle(self.own_workflow()?);
+        workflow.results(step).await
+    }
+
+    /// Adds any number of jobs to its own step, or to one that waits for it, and returns how many were new.
+    ///
+    /// Each has a key, and a key that the step has is skipped. So another attempt can add them all again.
+    pub async fn add<K: ToString>(
+        &self,
+        step: &str,
+        calls: impl IntoIterator<Item = (K, Call)>,
+    ) -> Result<usize, LanewayError> {
+        let (mut page, mut bytes, mut added) = (Vec::new(), 0, 0);
+        for (key, call) in calls {
+            let mut job = call.0?;
+            job.key = Some(key.to_string());
+            let attributes = job
+                .attributes
+                .iter()
+                .map(|(name, value)| name.len() + value.len());
+            bytes += job.body.len() + attributes.sum::<usize>();
+            page.push(job);
+            if page.len() == JOBS_PER_REQUEST_MAX || bytes >= PAGE_BYTES_MAX {
+                added += self.add_page(step, std::mem::take(&mut page)).await?;
+                bytes = 0;
+            }
+        }
+        if !page.is_empty() {
+            added += self.add_page(step, page).await?;
+        }
+        Ok(added)
+    }
+
+    async fn add_page(&self, step: &str, jobs: Vec<WorkflowJob>) -> Result<usize, LanewayError> {
+        let mut request = AddJobsRequest::default();
+        (request.receipt, request.jobs) = (self.0.lease.receipts[self.0.index].clone(), jobs);
+        let (cluster, workflow, request) = (self.cluster(), self.own_workflow()?, &request);
+        let queues = request.jobs.iter().map(|job| job.queue.as_str()).collect();
+        let attempt = move |client: Client| async move { client.add_jobs(workflow, step, request).await };
+        let response = cluster
+            .creating_queues(queues, || cluster.request(attempt))
+            .await?;
+        Ok(response.jobs.iter().filter(|job| !job.duplicate).count())
+    }
+
+    /// Leaves the result for the ack.
+    pub(super) fn finish(&self, result: &impl Serialize) -> Result<(), Failure> {
+        if self.record().is_some() {
+            let result = encode("result", result, RESULT_BYTES_MAX)?;
+            let mut values = self.0.lease.reports.values();
+            values.progress = None;
+            if result.get() != "null" {
+                values.results.insert(self.0.index, result);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn keep_sending_progress(&self) -> Infallible {
+        loop {
+            self.0.lease.reports.has_progress.notified().await;
+            Box::pin(self.0.lease.send_progress()).await;
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    }
+
+    fn record(&self) -> Option<&ReceivedJob> {
+        self.0.content.job.as_deref()
+    }
+
+    fn own_workflow(&self) -> Result<&str, LanewayError> {
+        self.workflow()
+            .ok_or_else(|| LanewayError::invalid("this job is not part of a workflow"))
+    }
+
+    fn cluster(&self) -> &Cluster {
+        &self.0.lease.worker.queue.cluster
+    }
+}
+
+/// Another attempt would only produce the same value, so both errors dead-letter the job.
+fn encode(what: &str, value: &(impl Serialize + ?Sized), bytes_max: usize) -> Result<Box<RawValue>, Failure> {
+    let value = to_raw_value(value)
+        .map_err(|error| Failure::DeadLetter(format!("the {what} is not JSON: {error}")))?;
+    match value.get().len() {
+        bytes if bytes > bytes_max => Err(Failure::DeadLetter(format!(
+            "payload_too_large: the {what} has {bytes} bytes, and the limit is {bytes_max}"
+        ))),
+        _ => Ok(value),
+    }
+}

@@ -1,0 +1,140 @@
+//! A worker that chooses each message's handler by the job's name.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use futures_util::future::{BoxFuture, TryFutureExt, ready};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::job::Job;
+use super::run::Handler;
+use super::{Failure, Message, Worker, stop_signal};
+use crate::jobs::named::{NAME_ATTRIBUTE, decode_arguments};
+use crate::{LanewayError, NamedJob};
+
+/// Runs the named jobs of one message queue. An unknown name fails the attempt, so that a newer worker can take it.
+#[must_use = "a worker does nothing until it runs"]
+pub struct JobWorker {
+    worker: Worker,
+    handlers: BTreeMap<String, Handler>,
+    /// A mistake in adding a job, which running reports.
+    problem: Option<String>,
+}
+
+impl Worker {
+    /// Makes this a worker for named jobs, and adds the first. See [`JobWorker::job`].
+    pub fn job<A, R, F>(
+        self,
+        job: &NamedJob<A, R>,
+        handler: impl Fn(Job, A) -> F + Send + Sync + 'static,
+    ) -> JobWorker
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, Failure>> + Send + 'static,
+    {
+        let worker = JobWorker {
+            worker: self,
+            handlers: BTreeMap::new(),
+            problem: None,
+        };
+        worker.job(job, handler)
+    }
+}
+
+impl JobWorker {
+    /// Adds a job's handler. Arguments that do not decode, or a result of more than 64 KiB, dead-letter the job at once.
+    pub fn job<A, R, F>(
+        mut self,
+        job: &NamedJob<A, R>,
+        handler: impl Fn(Job, A) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        A: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, Failure>> + Send + 'static,
+    {
+        let handle: Handler = Box::new(move |message: Message| {
+            let arguments = match decode_arguments(message.body()) {
+                Ok(arguments) => arguments,
+                Err(error) => return fail(Failure::DeadLetter(format!("invalid arguments: {error}"))),
+            };
+            let job = Job::from(message);
+            let handling = handler(job.clone(), arguments);
+            Box::pin(async move {
+                tokio::select! {
+                    biased;
+                    result = async { job.finish(&handling.await?) } => result,
+                    never = job.keep_sending_progress() => match never {},
+                }
+            })
+        });
+        let name = job.name();
+        if job.queue.name != self.worker.queue.name {
+            self.problem = Some(format!(
+                "the job {name:?} belongs to the queue {:?}",
+                job.queue.name
+            ));
+        } else if self.handlers.insert(name.to_owned(), handle).is_some() {
+            self.problem = Some(format!("the job {name:?} has two handlers"));
+        }
+        self
+    }
+
+    /// Like [`Worker::work`].
+    pub async fn work(self) -> Result<(), LanewayError> {
+        self.run(stop_signal()?).await
+    }
+
+    /// Like [`Worker::run`]. It first creates the queue if that is missing.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), LanewayError> {
+        let Self {
+            worker,
+            handlers,
+            problem,
+        } = self;
+        if let Some(problem) = problem {
+            return Err(LanewayError::invalid(problem));
+        }
+        worker.queue.check_for_jobs()?;
+        worker.validate()?;
+        let mut stop = pin!(stop);
+        let can_dead_letter = tokio::select! {
+            created = Box::pin(worker.queue.create_if_missing(None)) => created?,
+            () = &mut stop => return Ok(()),
+        };
+        if !can_dead_letter {
+            tracing::warn!(queue = %worker.queue.name, "the queue has no dead-letter queue, so failing jobs keep retrying");
+        }
+        let dispatch = move |message: Message| {
+            let name = message
+                .attributes()
+                .get(NAME_ATTRIBUTE)
+                .map_or("", String::as_str);
+            let handling = match handlers.get(name) {
+                Some(handler) => handler(message),
+                None => fail(Failure::Error(format!("unknown job {name:?}"))),
+            };
+            handling.map_err(move |failure| match failure {
+                // The broker would deliver it again at once.
+                Failure::DeadLetter(reason) if !can_dead_letter => Failure::Error(reason),
+                failure => failure,
+            })
+        };
+        worker.run(dispatch, stop).await
+    }
+}
+
+impl std::fmt::Debug for JobWorker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("JobWorker")
+            .field("worker", &self.worker)
+            .field("jobs", &self.handlers.keys())
+            .finish_non_exhaustive()
+    }
+}
+
+fn fail(failure: Failure) -> BoxFuture<'static, Result<(), Failure>> {
+    Box::pin(ready(Err(failure)))
+}

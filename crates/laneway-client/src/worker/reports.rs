@@ -1,0 +1,40 @@
+//! The results and progress of a run's jobs, on their way to the broker.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde_json::value::RawValue;
+use tokio::sync::Notify;
+
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    values: Mutex<Values>,
+    pub(super) has_progress: Notify,
+}
+
+/// Messages are named by their position in the run.
+#[derive(Debug, Default)]
+pub(super) struct Values {
+    pub(super) results: BTreeMap<usize, Box<RawValue>>,
+    /// The latest progress of the running job.
+    pub(super) progress: Option<(usize, Arc<RawValue>)>,
+    pub(super) is_progress_sent: bool,
+}
+
+impl Reports {
+    pub(super) fn values(&self) -> MutexGuard<'_, Values> {
+        self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn unsent_progress(&self) -> Option<(usize, Arc<RawValue>)> {
+        let values = self.values();
+        values.progress.clone().filter(|_| !values.is_progress_sent)
+    }
+
+    /// The handler may have reported newer progress meanwhile.
+    pub(super) fn mark_sent(&self, sent: &Arc<RawValue>) {
+        let mut values = self.values();
+        let is_latest = matches!(&values.progress, Some((_, latest)) if Arc::ptr_eq(latest, sent));
+        values.is_progress_sent |= is_latest;
+    }
+}

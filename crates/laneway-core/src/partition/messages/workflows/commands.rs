@@ -1,0 +1,245 @@
+//! Creating, extending and cancelling workflows, and cancelling jobs.
+
+use std::collections::BTreeSet;
+
+use super::steps::decision;
+use crate::messages::jobs::{Job, SCHEDULED_GROUP, id_tag, lane_group};
+use crate::messages::workflows::{
+    JobEnd, JobId, JobRecord, Member, NewJob, NewJobs, NewWorkflow, Phase, Plan, StepState,
+    WORKFLOW_JOBS_MAX, WORKFLOW_QUEUES_MAX, Workflow, WorkflowCommand, WorkflowId, WorkflowRefusal,
+    WorkflowReply, WorkflowState,
+};
+use crate::messages::{DeliveryState, LaneName, MessageReply, Receipt, ReceiptError, Rejection};
+use crate::parking::MessageAction;
+use crate::partition::messages::Engine;
+
+/// The error is the reply of a command that changed nothing.
+type Checked<T> = Result<T, MessageReply>;
+
+fn refuse<T>(refusal: WorkflowRefusal) -> Checked<T> {
+    Err(MessageReply::Workflow(WorkflowReply::Refused(refusal)))
+}
+
+fn reject<T>(rejection: Rejection) -> Checked<T> {
+    Err(MessageReply::Rejected(rejection))
+}
+
+impl Engine<'_> {
+    pub(in crate::partition::messages) fn run_workflow(&mut self, command: WorkflowCommand) -> MessageReply {
+        let result = match command {
+            WorkflowCommand::Create(new) => self.create_workflow(*new),
+            WorkflowCommand::Add(id, receipt, new) => self.extend_workflow(id, receipt, &new),
+            WorkflowCommand::Cancel(id) => match self.tables.workflow(id, self.now.wall).map(|it| it.state) {
+                None => refuse(WorkflowRefusal::NotFound),
+                Some(WorkflowState::Succeeded) => refuse(WorkflowRefusal::Succeeded),
+                Some(WorkflowState::Failed | WorkflowState::Cancelled) => Ok(WorkflowReply::Cancelled),
+                Some(WorkflowState::Running | WorkflowState::Parked) => {
+                    self.cancel_workflow(id);
+                    Ok(WorkflowReply::Cancelled)
+                }
+            },
+            WorkflowCommand::CancelJob(id) => self.cancel_job(id),
+        };
+        result.map_or_else(|reply| reply, MessageReply::Workflow)
+    }
+
+    fn create_workflow(&mut self, NewWorkflow { id, plan, jobs }: NewWorkflow) -> Checked<WorkflowReply> {
+        let now = self.now.wall;
+        if self.tables.workflow(id, now).is_some() {
+            return Ok(WorkflowReply::Created { duplicate: true });
+        }
+        if self.tables.workflows.contains_key(&id) {
+            // The rounds have yet to remove an expired one with this key.
+            return reject(Rejection::KeyPending);
+        }
+        if !plan.is_sound() {
+            return refuse(WorkflowRefusal::Invalid);
+        }
+        let queues = self.check_jobs(id, &plan, &jobs)?;
+        // The first steps start before their jobs are stored, which then need no copy.
+        let waiting = vec![(StepState::Waiting, now); plan.steps.len()];
+        let steps = plan.steps.iter().map(|step| (decision(step, &waiting), now));
+        let workflow = Workflow {
+            steps: steps.collect(),
+            plan,
+            created: now,
+            state: WorkflowState::Running,
+            ended: None,
+            queues: Vec::new(),
+            jobs: 0,
+        };
+        self.insert_workflow(id, workflow);
+        self.store_members(id, &jobs, queues);
+        self.decide(id);
+        Ok(WorkflowReply::Created { duplicate: false })
+    }
+
+    fn extend_workflow(&mut self, id: WorkflowId, receipt: Receipt, new: &NewJobs) -> Checked<WorkflowReply> {
+        let Some(workflow) = self.tables.workflow(id, self.now.wall) else {
+            return refuse(WorkflowRefusal::NotFound);
+        };
+        let record = self
+            .tables
+            .job_id(receipt.position)
+            .map(|job| &self.tables.records[&job]);
+        let Some(record) = record.filter(|_| workflow.ended.is_none()) else {
+            return refuse(WorkflowRefusal::Receipt(ReceiptError::Gone));
+        };
+        if let Err(error) = self.check_receipt(record.queue, receipt) {
+            return refuse(WorkflowRefusal::Receipt(error));
+        }
+        // While such a job runs, the step can neither have ended nor have been decided without it.
+        let steps: BTreeSet<_> = new.jobs.iter().map(|job| job.step).collect();
+        let holds_open = |member: Member| {
+            let precedes = |step: &u8| *step == member.step || workflow.plan.waits_for(*step, member.step);
+            member.workflow == id && member.phase == Phase::Started && steps.iter().all(precedes)
+        };
+        if !record.member.is_some_and(holds_open) {
+            return refuse(WorkflowRefusal::WrongStep);
+        }
+        let queues = self.check_jobs(id, &workflow.plan, new)?;
+        Ok(WorkflowReply::Added(self.store_members(id, new, queues)))
+    }
+
+    /// Returns the names of all the workflow's queues with those of these jobs.
+    fn check_jobs(&self, id: WorkflowId, plan: &Plan, new: &NewJobs) -> Checked<Vec<String>> {
+        let existing = self.tables.workflows.get(&id);
+        let mut names: BTreeSet<_> = existing.iter().flat_map(|it| it.queues.iter().cloned()).collect();
+        if new
+            .jobs
+            .iter()
+            .any(|job| usize::from(job.step) >= plan.steps.len())
+        {
+            return refuse(WorkflowRefusal::Invalid);
+        }
+        for queue in new.jobs.iter().map(|job| job.queue).collect::<BTreeSet<_>>() {
+            let Some(row) = self.tables.queue(queue) else {
+                return reject(Rejection::QueueGone);
+            };
+            if row.version > new.version {
+                return reject(Rejection::Outdated);
+            }
+            if row.is_fifo() || row.single_slot || row.project != plan.project {
+                return refuse(WorkflowRefusal::Invalid);
+            }
+            self.check_job_room(queue).or_else(reject)?;
+            names.insert(row.name.clone());
+        }
+        let added = new
+            .jobs
+            .iter()
+            .filter(|job| self.job_with_key(id, job).is_none())
+            .count();
+        if existing.map_or(0, |it| it.jobs as usize) + added > WORKFLOW_JOBS_MAX as usize {
+            return refuse(WorkflowRefusal::TooManyJobs);
+        }
+        if names.len() > WORKFLOW_QUEUES_MAX {
+            return refuse(WorkflowRefusal::TooManyQueues);
+        }
+        if added > 0 && self.tables.lanes.len() >= self.limits.lanes_max as usize {
+            return reject(Rejection::LanesFull);
+        }
+        self.check_record_room(added + usize::from(existing.is_none()))
+            .or_else(reject)?;
+        Ok(names.into_iter().collect())
+    }
+
+    fn job_with_key(&self, id: WorkflowId, job: &NewJob) -> Option<JobId> {
+        self.tables
+            .index
+            .records
+            .keys
+            .get(&(id, job.step, job.key?))
+            .copied()
+    }
+
+    fn store_members(&mut self, id: WorkflowId, new: &NewJobs, queues: Vec<String>) -> Vec<(JobId, bool)> {
+        let mut number = self.tables.workflows[&id].jobs;
+        let mut results = Vec::with_capacity(new.jobs.len());
+        for job in &new.jobs {
+            let record = self.new_record(job.queue, self.now.wall, job.seed);
+            let own_id = || JobId::of(id.slot(), job.queue, record.message);
+            let job_id = self.job_with_key(id, job).unwrap_or_else(own_id);
+            let is_duplicate = self.tables.records.contains_key(&job_id);
+            if !is_duplicate {
+                let record = self.store_member(id, job, number, record);
+                self.insert_record(job_id, record);
+                number += 1;
+            }
+            results.push((job_id, is_duplicate));
+        }
+        self.edit_workflow(id, |workflow| (workflow.jobs, workflow.queues) = (number, queues));
+        results
+    }
+
+    /// Appends the job's message, and completes its record.
+    fn store_member(&mut self, id: WorkflowId, job: &NewJob, number: u32, record: JobRecord) -> JobRecord {
+        let (state, started) = self.tables.workflows[&id].steps[usize::from(job.step)];
+        let default_delay = self.tables.queues[&job.queue].queue.settings.delay_seconds;
+        let delay_seconds = job.delay_seconds.unwrap_or(default_delay);
+        let (is_held, due) = (
+            state != StepState::Running,
+            started.plus_seconds(delay_seconds.into()),
+        );
+        let group = if is_held || due > self.now.wall {
+            SCHEDULED_GROUP.to_owned()
+        } else {
+            lane_group(job.priority, "")
+        };
+        let name = LaneName {
+            slot: id.slot(),
+            source: None,
+            group,
+        };
+        let position = self.append_moved(job.queue, name, None, job.block);
+        let controls = Job {
+            tag: id_tag(record.message),
+            sent: record.sent,
+            due,
+            follows: is_held,
+            ..Job::default()
+        };
+        self.add_jobs(position, &[controls], false);
+        let member = Member {
+            workflow: id,
+            step: job.step,
+            number,
+            key: job.key,
+            phase: if is_held {
+                Phase::Held(delay_seconds)
+            } else {
+                Phase::Started
+            },
+        };
+        JobRecord {
+            position: Some(position),
+            member: Some(member),
+            ..record
+        }
+    }
+
+    fn cancel_job(&mut self, id: JobId) -> Checked<WorkflowReply> {
+        let Some(record) = self.tables.live_record(id, self.now.wall) else {
+            return refuse(WorkflowRefusal::NotFound);
+        };
+        if matches!(record.end, Some((_, JobEnd::Succeeded))) {
+            return refuse(WorkflowRefusal::Succeeded);
+        }
+        let Some(position) = record.position else {
+            return Ok(WorkflowReply::Cancelled);
+        };
+        let Some(queue) = self.tables.live_lane(position.lane).map(|lane| lane.queue) else {
+            self.end_retired_job(id, position);
+            return Ok(WorkflowReply::Cancelled);
+        };
+        // A redrive or a transaction is about to decide what becomes of the message.
+        let state = self.tables.state_at(queue, position);
+        if matches!(state, Some(DeliveryState::Held | DeliveryState::PREPARED)) {
+            return reject(Rejection::KeyPending);
+        }
+        self.intervene_at(queue, position, MessageAction::Delete);
+        let now = self.now.wall;
+        self.edit_record(id, |record| record.end = Some((now, JobEnd::Cancelled)));
+        Ok(WorkflowReply::Cancelled)
+    }
+}

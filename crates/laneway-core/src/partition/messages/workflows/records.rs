@@ -1,0 +1,208 @@
+//! Keeping a job's record in step with its message.
+
+use crate::command::Block;
+use crate::ids::{MessageId, QueueId};
+use crate::messages::jobs::JobOperation;
+use crate::messages::workflows::{JobEnd, JobId, JobRecord, Phase, RECORDS_MAX};
+use crate::messages::{
+    Delivery, MessageReply, Operation, Position, Rejection, Settle, SettleAction, uuid_v7,
+};
+use crate::partition::messages::Engine;
+use crate::reply::Effect;
+use crate::time::WallTime;
+
+impl JobEnd {
+    /// How a job ends whose message the operation deletes.
+    pub(in crate::partition::messages) fn of(operation: &Operation) -> Self {
+        match operation {
+            Operation::Settle(_) | Operation::Job(JobOperation::Report(..)) => Self::Succeeded,
+            Operation::Receive(_)
+            | Operation::Expire(_)
+            | Operation::Job(
+                JobOperation::Receive(..)
+                | JobOperation::Expire
+                | JobOperation::Retention(_)
+                | JobOperation::SettleExpired(_),
+            ) => Self::Expired,
+            Operation::Send(_)
+            | Operation::Purge
+            | Operation::DeadLetter { .. }
+            | Operation::Hold { .. }
+            | Operation::HoldV2 { .. }
+            | Operation::HoldDeadLetters { .. }
+            | Operation::Import(_)
+            | Operation::ImportUnexpired(_)
+            | Operation::FinishBatch(_)
+            | Operation::Transfer(_)
+            | Operation::Intervene(_)
+            | Operation::Job(_) => Self::Cancelled,
+        }
+    }
+}
+
+impl Engine<'_> {
+    pub(in crate::partition::messages) fn check_record_room(&self, added: usize) -> Result<(), Rejection> {
+        if added > 0 && self.tables.record_count() + added > RECORDS_MAX {
+            return Err(Rejection::RecordsFull);
+        }
+        Ok(())
+    }
+
+    /// The record of a message that is being sent, without its place.
+    pub(super) fn new_record(&self, queue: QueueId, sent: WallTime, seed: u128) -> JobRecord {
+        let row = &self.tables.queues[&queue].queue;
+        JobRecord {
+            queue,
+            project: row.project.as_str().into(),
+            queue_name: row.name.as_str().into(),
+            message: MessageId(uuid_v7(sent, seed)),
+            sent,
+            keep_seconds: 0,
+            position: None,
+            end: None,
+            attempts: 0,
+            error: None,
+            progress: None,
+            result: None,
+            value_bytes: [0; 2],
+            member: None,
+        }
+    }
+
+    /// Makes a new message a job. A replacement has the id of the message that it replaces, so it starts that job again.
+    pub(in crate::partition::messages) fn keep_job(
+        &mut self,
+        position: Position,
+        (sent, seed): (WallTime, u128),
+        keep_seconds: u32,
+    ) {
+        let queue = self.tables.lanes[&position.lane].queue;
+        let record = JobRecord {
+            keep_seconds,
+            position: Some(position),
+            ..self.new_record(queue, sent, seed)
+        };
+        let id = JobId::of(position.lane.slot(), queue, record.message);
+        match self.tables.records.get(&id).map(|old| old.member) {
+            Some(Some(_)) => return,
+            Some(None) => self.remove_record(id),
+            None => {}
+        }
+        self.insert_record(id, record);
+    }
+
+    /// Records that a job's message has left its queue, or that its dead letter has.
+    pub(in crate::partition::messages) fn end_job(&mut self, id: JobId, end: JobEnd, last: Option<Delivery>) {
+        let (record, now) = (&self.tables.records[&id], self.now.wall);
+        let workflow = record
+            .member
+            .map(|member| &self.tables.workflows[&member.workflow]);
+        let parks = end == JobEnd::DeadLettered && workflow.is_some_and(|workflow| workflow.plan.parks);
+        if record.end.is_none() {
+            self.effects.push(Effect::Ended(id.0));
+        }
+        self.edit_record(id, |record| {
+            record.position = None;
+            if record.end.is_none() {
+                record.end = Some((now, end));
+                record.add_attempts(last.as_ref());
+                record.error.take_if(|_| end == JobEnd::Succeeded);
+            }
+            if let Some(member) = &mut record.member {
+                member.phase = match member.phase {
+                    counted @ (Phase::Succeeded | Phase::Failed) => counted,
+                    Phase::Started if end == JobEnd::Succeeded => Phase::Succeeded,
+                    Phase::Started | Phase::Parked if parks => Phase::Parked,
+                    Phase::Held(_) | Phase::Started | Phase::Parked => Phase::Failed,
+                };
+            }
+        });
+    }
+
+    /// Ends a job whose message is in a purged or deleted queue.
+    pub(in crate::partition::messages) fn end_retired_job(&mut self, id: JobId, position: Position) {
+        let (end, last) = (self.tables.retired_end(position), self.tables.record(position));
+        self.end_job(id, end, last.cloned());
+    }
+
+    /// Lets a job outlive its message, which the caller replaces with a copy before it calls [`Self::resume_job`].
+    pub(in crate::partition::messages) fn detach_job(
+        &mut self,
+        position: Position,
+        to: QueueId,
+    ) -> Option<JobId> {
+        let id = self.tables.job_id(position)?;
+        if self.tables.live_record(id, self.now.wall)?.queue != to {
+            return None;
+        }
+        let last = self.tables.record(position).cloned();
+        self.edit_record(id, |record| {
+            record.position = None;
+            record.add_attempts(last.as_ref().filter(|_| record.end.is_none()));
+        });
+        Some(id)
+    }
+
+    /// Gives a job a message in its own queue again.
+    pub(in crate::partition::messages) fn resume_job(&mut self, id: Option<JobId>, position: Position) {
+        let Some(id) = id else { return };
+        self.edit_record(id, |record| {
+            (record.position, record.end) = (Some(position), None);
+            if let Some(member) = record.member.as_mut().filter(|it| it.phase == Phase::Parked) {
+                member.phase = Phase::Started;
+            }
+        });
+    }
+
+    pub(in crate::partition::messages) fn link_dead_letter(&mut self, id: Option<JobId>, position: Position) {
+        if let Some(id) = id {
+            self.edit_record(id, |record| record.position = Some(position));
+        }
+    }
+
+    /// Settles, and stores the values of the receipts that were live.
+    pub(in crate::partition::messages) fn report(
+        &mut self,
+        queue: QueueId,
+        settle: &Settle,
+        values: &[Option<Block>],
+    ) -> MessageReply {
+        let running: Vec<_> = (settle.receipts.iter())
+            .map(|(receipt, _)| {
+                let id = self.tables.job_id_at(queue, receipt.position);
+                id.filter(|_| self.check_receipt(queue, *receipt).is_ok())
+            })
+            .collect();
+        let reply = self.settle(queue, settle);
+        let MessageReply::Settled { results, .. } = &reply else {
+            return reply;
+        };
+        let items = settle.receipts.iter().zip(values).zip(results);
+        for ((((_, action), value), settled), id) in items.zip(running) {
+            if let (Some(id), Some(block), Ok(())) = (id, value, settled) {
+                self.store_value(id, *block, *action == SettleAction::Ack);
+            }
+        }
+        reply
+    }
+
+    fn store_value(&mut self, id: JobId, block: Block, is_result: bool) {
+        // A request may name a receipt twice.
+        if is_result && self.tables.records[&id].result.is_some() {
+            return;
+        }
+        let (offset, mut old) = (self.values().store(id.slot(), block), None);
+        self.edit_record(id, |record| {
+            let value = if is_result {
+                &mut record.result
+            } else {
+                &mut record.progress
+            };
+            old = value.replace(offset);
+            record.value_bytes[usize::from(is_result)] = block.bytes;
+        });
+        if let Some(old) = old {
+            self.values().release(id.slot(), old);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The details that workers send with a failure, and the failures that routes show.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::{OptionFuture, join_all};
+use laneway_core::command::AckStatus;
+use laneway_core::internal::history::{self, Cause};
+use laneway_node::AckItem;
+use laneway_node::internal::{DescribeFailure, FailedDelivery, FailureSubject};
+use laneway_node::messages::QueueRef;
+use laneway_wire::failures::{AckBatchDetails, ErrorDetails, Failure};
+
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::stamp;
+
+/// A read may hold a message's payload.
+const CONCURRENCY: usize = 8;
+
+/// The recent failures of each subject, oldest first. `None` has none.
+pub(crate) async fn read(
+    gateway: &Gateway,
+    subjects: Vec<Option<FailureSubject>>,
+) -> Result<Vec<Vec<Failure>>, ApiError> {
+    let (service, mut all) = (gateway.node.dead_letter_service(), Vec::new());
+    for subjects in subjects.chunks(CONCURRENCY) {
+        let mut reads = Vec::new();
+        for subject in subjects {
+            reads.push(OptionFuture::from(
+                subject.clone().map(|subject| service.failures(subject)),
+            ));
+        }
+        for failures in join_all(reads).await {
+            all.push(failures.transpose()?.into_iter().flatten().map(shown).collect());
+        }
+    }
+    Ok(all)
+}
+
+fn shown(failure: history::Failure) -> Failure {
+    let mut shown = Failure::default();
+    (shown.at, shown.attempt) = (stamp::micros(failure.at), failure.attempt);
+    match failure.cause {
+        Cause::Expired => (shown.expired, shown.error) = (true, "lease expired".to_owned()),
+        Cause::Reported { error, details } => {
+            let stack = String::from_utf8_lossy(&details.stack).into_owned();
+            shown.error = error;
+            shown.error_class = Some(details.class).filter(|class| !class.is_empty());
+            shown.stack = Some(stack).filter(|stack| !stack.is_empty());
+        }
+    }
+    shown
+}
+
+/// Stores the class and stack trace of each receipt's failure. The nack that follows reports a bad queue or receipt.
+pub(crate) async fn describe_nacks(
+    gateway: &Gateway,
+    queue: &QueueRef,
+    nacks: Vec<(&str, Option<&str>, Option<&str>)>,
+) {
+    if nacks
+        .iter()
+        .all(|(_, class, stack)| class.is_none() && stack.is_none())
+    {
+        return;
+    }
+    let Ok(queue) = Box::pin(gateway.node.message_queues().resolve(queue)).await else {
+        return;
+    };
+    let mut failures = Vec::new();
+    for (receipt, class, stack) in nacks {
+        let Ok(receipt) = receipt.parse() else { continue };
+        let delivery = FailedDelivery::Message(queue.queue_id(), receipt);
+        failures.extend(DescribeFailure::new(
+            delivery,
+            class.unwrap_or_default(),
+            stack.unwrap_or_default(),
+        ));
+    }
+    gateway
+        .node
+        .dead_letter_service()
+        .describe_failures(failures)
+        .await;
+}
+
+/// Stores the details of the failures in the body of a Queen ack, which has been parsed as `items`.
+///
+/// These routes ignore keys that they do not know, so details of another type are ignored too.
+pub(crate) async fn describe_acks(gateway: &Gateway, items: &[AckItem], body: &[u8], is_batch: bool) {
+    let is_failure = |item: &AckItem| matches!(item.status, AckStatus::Failed | AckStatus::DeadLetter);
+    if !items.iter().any(is_failure) {
+        return;
+    }
+    let details = if is_batch {
+        crate::json::parse(body).map(|batch: AckBatchDetails| batch.acknowledgments)
+    } else {
+        crate::json::parse(body).map(|one: ErrorDetails| vec![one])
+    };
+    let (mut failures, mut seen) = (Vec::new(), BTreeSet::new());
+    for (item, details) in items.iter().zip(details.unwrap_or_default()) {
+        let (Ok(lane), Some(Ok(lease))) = (item.lane, item.lease_id) else {
+            continue;
+        };
+        // Only a lane's first failure counts.
+        if is_failure(item) && seen.insert((lane, lease)) {
+            let delivery = FailedDelivery::Lane {
+                lane,
+                group: Arc::clone(&item.group),
+                lease,
+                transaction_id: Arc::clone(&item.transaction_id),
+            };
+            let (class, stack) = (
+                details.error_class.unwrap_or_default(),
+                details.stack.unwrap_or_default(),
+            );
+            failures.extend(DescribeFailure::new(delivery, &class, &stack));
+        }
+    }
+    gateway
+        .node
+        .dead_letter_service()
+        .describe_failures(failures)
+        .await;
+}

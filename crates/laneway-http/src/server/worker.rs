@@ -1,0 +1,82 @@
+//! The header with which a worker identifies itself on receives and lease renewals.
+
+use axum::extract::Request;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use laneway_node::internal::{Worker, as_worker};
+use laneway_node::messages::QueueRef;
+use laneway_wire::limits::{GROUP_DEFAULT, WORKER_HEADER};
+
+use super::partial;
+use super::router::Route;
+use crate::access::caller;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::names::Segments;
+
+const ID_BYTES_MAX: usize = 64;
+const HOST_BYTES_MAX: usize = 255;
+
+#[derive(Debug)]
+struct Header {
+    worker: Worker,
+    /// The renewal of a lane queue's lease names neither of these.
+    queue: String,
+    group: String,
+}
+
+/// The route's handler, on behalf of the worker that the request names.
+pub(super) fn start_handler(
+    route: &Route,
+    gateway: Gateway,
+    request: Request,
+) -> BoxFuture<'static, Result<Response, ApiError>> {
+    let header = request.headers().get(WORKER_HEADER);
+    let Some(Header { worker, queue, group }) = header.and_then(|value| parse(value.as_bytes())) else {
+        return partial::start_handler(route, gateway, request);
+    };
+    let is_lane = route.operation.path.ends_with("/extend");
+    if !is_lane && !route.operation.path.ends_with("/visibility") {
+        return Box::pin(as_worker(worker, partial::start_handler(route, gateway, request)));
+    }
+    let caller = caller(request.extensions()).clone();
+    let in_path = Segments::of(request.uri().path()).get(2).unwrap_or_default();
+    let renewal = partial::start_handler(route, gateway.clone(), request);
+    Box::pin(as_worker(worker, async move {
+        let response = renewal.await?;
+        let inspector = gateway.node.inspector();
+        if is_lane {
+            inspector.record_lane_renewal(&caller, &queue, &group);
+        } else {
+            inspector.record_renewal(&QueueRef::new(caller.project(), in_path.trim()));
+        }
+        Ok(response)
+    }))
+}
+
+/// The header only informs operators, so nothing in it fails a request. Without an `id` it counts as absent.
+fn parse(value: &[u8]) -> Option<Header> {
+    let mut header = Header {
+        worker: Worker {
+            host: String::new(),
+            pid: None,
+            id: String::new(),
+            concurrency: None,
+        },
+        queue: String::new(),
+        group: GROUP_DEFAULT.to_owned(),
+    };
+    for (name, text) in url::form_urlencoded::parse(value) {
+        let cut = |bytes_max| text[..text.floor_char_boundary(bytes_max)].to_owned();
+        match &*name {
+            "id" => header.worker.id = cut(ID_BYTES_MAX),
+            "host" => header.worker.host = cut(HOST_BYTES_MAX),
+            "pid" => header.worker.pid = text.parse().ok(),
+            "concurrency" => header.worker.concurrency = text.parse().ok(),
+            "queue" => header.queue = text.into_owned(),
+            "group" if !text.is_empty() => header.group = text.into_owned(),
+            _ => {}
+        }
+    }
+    (!header.worker.id.is_empty()).then_some(header)
+}

@@ -1,0 +1,62 @@
+//! Reading and cancelling one job.
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_node::access::Permission;
+use laneway_node::internal::workflows::{JobId, JobStatus};
+use laneway_wire::workflows as wire;
+
+use super::{params, view};
+use crate::access::reads::record_job_read;
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+use crate::queues::call::{Call, NoFields};
+
+const NOT_FOUND: &str = "job_not_found";
+
+pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &["waitTime"]).await?;
+    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::wait_seconds(&call)?);
+    if wait_seconds > 0 {
+        authorize(&call, id).await?;
+    }
+    let status = read(&call, id, wait_seconds).await?;
+    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+}
+
+pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let id = params::id(&call, NOT_FOUND)?;
+    let record = read(&call, id, 0).await?.job.record;
+    // The message of a job that has ended is a dead letter.
+    if record.end.is_some() && record.position.is_some() {
+        call.caller().check(Permission::Purge)?;
+    }
+    let status = Box::pin(call.messages().cancel_job(call.caller().project(), id)).await?;
+    Ok(json::response(StatusCode::OK, &disclose(&call, status)))
+}
+
+/// The job for a response. A result or progress is the user's data, so reading one is audited.
+pub(super) fn disclose(call: &Call, status: JobStatus) -> wire::Job {
+    if status.result.is_some() || status.progress.is_some() {
+        record_job_read(&call.gateway, &status.job.record.queue_name, status.job.id);
+    }
+    view::job(status)
+}
+
+async fn authorize(call: &Call, id: JobId) -> Result<(), ApiError> {
+    if call.caller().has_patterns() {
+        read(call, id, 0).await?;
+    }
+    Ok(())
+}
+
+async fn read(call: &Call, id: JobId, wait_seconds: u32) -> Result<JobStatus, ApiError> {
+    let (caller, stop) = (call.caller(), call.gateway.closing());
+    let status = Box::pin(call.messages().job(caller.project(), id, wait_seconds, stop)).await?;
+    caller.check_queue(&status.job.record.queue_name)?;
+    Ok(status)
+}

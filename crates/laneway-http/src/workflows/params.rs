@@ -1,0 +1,43 @@
+//! The parameters in the path and the query.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use laneway_node::{ErrorClass, RequestError};
+use laneway_wire::input::duration;
+
+use crate::error::ApiError;
+use crate::names::quoted;
+use crate::queues::call::Call;
+
+/// The id in the path. A malformed one fails with the code `missing`.
+pub(super) fn id<T: FromStr>(call: &Call, missing: &'static str) -> Result<T, ApiError> {
+    let text = call.segment(2)?;
+    text.trim().parse().map_err(|_| {
+        ApiError::from(RequestError {
+            class: ErrorClass::NotFound,
+            code: missing,
+            message: format!("{} is not an id of 32 hexadecimal digits", quoted(&text)),
+        })
+    })
+}
+
+pub(super) fn wait_seconds(call: &Call) -> Result<u32, ApiError> {
+    let Some(text) = call.query.text("waitTime") else {
+        return Ok(0);
+    };
+    duration(text, Duration::from_secs(1))
+        .and_then(|seconds| u32::try_from(seconds).ok())
+        .ok_or_else(|| ApiError::bad_request(format!("waitTime {} is not a number of seconds", quoted(text))))
+}
+
+/// The state that `?state=` names. `word` gives a state's form on the wire.
+pub(super) fn state<T: Copy, W: FromStr<Err = String> + PartialEq>(
+    call: &Call,
+    all: &[T],
+    word: fn(T) -> W,
+) -> Result<Option<T>, ApiError> {
+    let wanted = call.query.text("state").map(str::parse::<W>).transpose();
+    let wanted = wanted.map_err(|error| ApiError::bad_request(format!("state {error}")))?;
+    Ok(wanted.and_then(|wanted| all.iter().copied().find(|state| word(*state) == wanted)))
+}

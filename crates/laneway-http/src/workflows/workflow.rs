@@ -1,0 +1,171 @@
+//! Creating, reading and cancelling workflows, and the jobs of their steps.
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use laneway_node::access::Denied;
+use laneway_node::internal::workflows::{
+    StepJob, StepRequest, When, Workflow, WorkflowId, WorkflowRequest, WorkflowStatus,
+};
+use laneway_node::messages::ErrorCode;
+use laneway_wire::queues::JobMessage;
+use laneway_wire::workflows::{self as wire, JOBS_PER_REQUEST_MAX, STEPS_MAX};
+
+use super::{job, params, view};
+use crate::error::ApiError;
+use crate::gateway::Gateway;
+use crate::json;
+use crate::queues::call::{Call, NoFields};
+use crate::sending::new_message;
+
+const NOT_FOUND: &str = "workflow_not_found";
+const LISTING: &[&str] = &["limit", "cursor", "state"];
+
+/// Parsing stops after this many list items: the jobs, the steps, and the names in their `after`.
+const ITEMS_MAX: usize = JOBS_PER_REQUEST_MAX + STEPS_MAX * STEPS_MAX;
+
+pub(crate) async fn create(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let body: wire::WorkflowRequest = call.long_body(ITEMS_MAX, too_many)?;
+    let mut steps = Vec::with_capacity(body.steps.len());
+    for step in body.steps {
+        let when = match step.when {
+            Some(wire::When::Failed) => When::Failed,
+            Some(wire::When::Ended) => When::Ended,
+            _ => When::Succeeded,
+        };
+        let jobs = step_jobs(&call, step.jobs).await?;
+        let (name, after) = (step.name, step.after);
+        steps.push(StepRequest {
+            name,
+            after,
+            when,
+            jobs,
+        });
+    }
+    let new = WorkflowRequest {
+        key: body.key,
+        keep_seconds: body.keep,
+        timeout_seconds: body.timeout,
+        parks: body.on_failure == Some(wire::OnFailure::Park),
+        steps,
+    };
+    let (project, key) = (call.caller().project(), call.idempotency_key()?);
+    let (status, duplicate) = Box::pin(call.messages().create_workflow(project, new, key)).await?;
+    // The first workflow of this key may use other queues.
+    check_queues(&call, &status.workflow)?;
+    let mut body = view::workflow(status);
+    body.duplicate = Some(duplicate);
+    let status = if duplicate {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    Ok(json::response(status, &body))
+}
+
+pub(crate) async fn list(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, LISTING).await?;
+    let state = params::state(&call, &view::WORKFLOW_STATES, view::workflow_state)?;
+    let (project, page) = (call.caller().project(), call.page()?);
+    let page = Box::pin(call.messages().workflows(project, state, &page)).await?;
+    let items = page.items.into_iter();
+    let readable = items.filter(|status| check_queues(&call, &status.workflow).is_ok());
+    let mut body = wire::WorkflowPage::default();
+    (body.workflows, body.next_cursor) = (readable.map(view::workflow).collect(), page.next_cursor);
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+pub(crate) async fn get(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &["waitTime"]).await?;
+    let (id, wait_seconds) = (params::id(&call, NOT_FOUND)?, params::wait_seconds(&call)?);
+    if wait_seconds > 0 {
+        authorize(&call, id).await?;
+    }
+    let status = read(&call, id, wait_seconds).await?;
+    Ok(json::response(StatusCode::OK, &view::workflow(status)))
+}
+
+pub(crate) async fn cancel(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let NoFields {} = call.body()?;
+    let id = params::id(&call, NOT_FOUND)?;
+    authorize(&call, id).await?;
+    let status = Box::pin(call.messages().cancel_workflow(call.caller().project(), id)).await?;
+    Ok(json::response(StatusCode::OK, &view::workflow(status)))
+}
+
+pub(crate) async fn list_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, LISTING).await?;
+    let (id, step) = (params::id(&call, NOT_FOUND)?, call.segment(4)?);
+    let state = params::state(&call, &view::JOB_STATES, view::job_state)?;
+    let (project, page) = (call.caller().project(), call.page()?);
+    let (workflow, page) = Box::pin(call.messages().step_jobs(project, id, &step, state, &page)).await?;
+    check_queues(&call, &workflow)?;
+    let jobs = page.items.into_iter().map(|status| job::disclose(&call, status));
+    let mut body = wire::JobPage::default();
+    (body.jobs, body.next_cursor) = (jobs.collect(), page.next_cursor);
+    Ok(json::response(StatusCode::OK, &body))
+}
+
+pub(crate) async fn add_jobs(gateway: Gateway, request: Request) -> Result<Response, ApiError> {
+    let call = Call::read(gateway, request, &[]).await?;
+    let body: wire::AddJobsRequest = call.long_body(JOBS_PER_REQUEST_MAX, too_many)?;
+    let (id, step) = (params::id(&call, NOT_FOUND)?, call.segment(4)?);
+    authorize(&call, id).await?;
+    let (project, jobs) = (call.caller().project(), step_jobs(&call, body.jobs).await?);
+    let added = Box::pin(call.messages().add_jobs(project, id, &step, &body.receipt, jobs)).await?;
+    let mut body = wire::AddJobsResponse::default();
+    for (id, duplicate) in added {
+        let mut job = wire::AddedJob::default();
+        (job.id, job.duplicate) = (id.to_string(), duplicate);
+        body.jobs.push(job);
+    }
+    Ok(json::response(StatusCode::CREATED, &body))
+}
+
+fn too_many(_: usize) -> ApiError {
+    ApiError::bad_request(format!(
+        "a request can have at most {JOBS_PER_REQUEST_MAX} jobs and {STEPS_MAX} steps; a running job can add more jobs in pages"
+    ))
+}
+
+/// The jobs as the node takes them, if the caller may use their queues.
+async fn step_jobs(call: &Call, given: Vec<wire::WorkflowJob>) -> Result<Vec<StepJob>, ApiError> {
+    let (trace_parent, mut jobs) = (call.trace_parent(), Vec::with_capacity(given.len()));
+    for given in given {
+        let queue = call.authorize(&given.queue, ErrorCode::QueueNotFound).await?;
+        let mut message = JobMessage::default();
+        (message.body, message.attributes) = (given.body, given.attributes);
+        (message.priority, message.delay) = (given.priority, given.delay);
+        let (mut message, job) = new_message(message).map_err(ApiError::bad_request)?;
+        message.trace_parent = trace_parent;
+        let key = given.key;
+        jobs.push(StepJob {
+            key,
+            queue,
+            message,
+            job,
+        });
+    }
+    Ok(jobs)
+}
+
+async fn authorize(call: &Call, id: WorkflowId) -> Result<(), ApiError> {
+    if call.caller().has_patterns() {
+        read(call, id, 0).await?;
+    }
+    Ok(())
+}
+
+async fn read(call: &Call, id: WorkflowId, wait_seconds: u32) -> Result<WorkflowStatus, ApiError> {
+    let (project, stop) = (call.caller().project(), call.gateway.closing());
+    let status = Box::pin(call.messages().workflow(project, id, wait_seconds, stop)).await?;
+    check_queues(call, &status.workflow)?;
+    Ok(status)
+}
+
+fn check_queues(call: &Call, workflow: &Workflow) -> Result<(), Denied> {
+    let mut queues = workflow.queues.iter();
+    queues.try_for_each(|queue| call.caller().check_queue(queue))
+}

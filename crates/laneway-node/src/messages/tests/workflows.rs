@@ -1,0 +1,116 @@
+//! Records of jobs and workflows across splits and partitions.
+
+use std::future::pending;
+
+use bytes::Bytes;
+
+use super::*;
+use crate::internal::Job;
+use crate::internal::test_util::grow;
+use crate::internal::workflows::{JobState, StepRequest, When, WorkflowRequest};
+
+#[tokio::test]
+async fn progress_and_results_survive_a_split_and_end_a_wait() {
+    let fixture = Fixture::start().await;
+    let (api, queue) = (fixture.api(), QueueRef::new("", "spread"));
+    let new = NewQueue {
+        name: "spread".into(),
+        ..NewQueue::default()
+    };
+    api.create_queue(new, None).await.unwrap();
+    let job = Job {
+        keep_seconds: Some(600),
+        ..Job::default()
+    };
+    for _ in 0..16 {
+        let message = (NewMessage::default(), job.clone());
+        api.send_kept(&queue, vec![message], None).await.unwrap();
+    }
+    let report = async |receipt: Receipt, action, value: String| {
+        let request = SettleRequest {
+            receipts: vec![(receipt.to_string(), action)],
+            lenient: false,
+        };
+        let results = api.report(&queue, request, vec![Some(value.into())], None).await;
+        assert_eq!(results, Ok(vec![Ok(())]));
+    };
+    let receive = async || {
+        let mut all = Vec::new();
+        while all.len() < 16 {
+            let request = ReceiveRequest {
+                messages_max: 16,
+                visibility_seconds: Some(9_000),
+                ..ReceiveRequest::default()
+            };
+            all.extend(api.receive_jobs(&queue, request, None, pending()).await.unwrap());
+        }
+        all
+    };
+    for (received, job) in receive().await {
+        report(
+            received.receipt,
+            SettleAction::Release,
+            job.unwrap().id.to_string(),
+        )
+        .await;
+    }
+    grow(&fixture.node, 2).await;
+
+    for (received, job) in receive().await {
+        let job = job.unwrap();
+        assert_eq!(received.message.attributes, []);
+        assert_eq!(job.progress, Some(job.id.to_string().into()));
+        let ack = report(received.receipt, SettleAction::Ack, "7".to_owned());
+        let (status, ()) = tokio::join!(api.job("", job.id, 60, pending()), ack);
+        let status = status.unwrap();
+        assert_eq!(
+            (status.job.state, status.result),
+            (JobState::Succeeded, Some(Bytes::from("7")))
+        );
+        assert_eq!(
+            api.job("other", job.id, 0, pending()).await.unwrap_err().code,
+            "job_not_found"
+        );
+    }
+    fixture.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn pages_list_each_workflow_of_the_project_once() {
+    let fixture = Fixture::start().await;
+    grow(&fixture.node, 2).await;
+    let (api, mut expected) = (fixture.api(), Vec::new());
+    for project in ["", "other"].repeat(10) {
+        let step = StepRequest {
+            name: "only".into(),
+            after: Vec::new(),
+            when: When::Succeeded,
+            jobs: Vec::new(),
+        };
+        let new = WorkflowRequest {
+            steps: vec![step],
+            ..WorkflowRequest::default()
+        };
+        let (status, _) = api.create_workflow(project, new, None).await.unwrap();
+        expected.extend(project.is_empty().then_some((status.workflow.created, status.id)));
+    }
+    expected.sort_unstable_by(|a, b| b.cmp(a));
+    let (mut page, mut listed) = (
+        PageRequest {
+            limit: 3,
+            cursor: None,
+        },
+        Vec::new(),
+    );
+    loop {
+        let found = api.workflows("", None, &page).await.unwrap();
+        assert!(found.items.len() <= 3);
+        listed.extend(found.items.iter().map(|it| (it.workflow.created, it.id)));
+        page.cursor = found.next_cursor;
+        if page.cursor.is_none() {
+            break;
+        }
+    }
+    assert_eq!(listed, expected);
+    fixture.node.shutdown().await;
+}

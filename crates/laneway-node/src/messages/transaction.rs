@@ -1,0 +1,339 @@
+//! The acks and sends of a transaction: validating them, and dividing them among partitions. `state` commits them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use laneway_core::ids::{PartitionId, QueueId, Slot};
+use laneway_core::internal::state::{MessageFailure, MessagePart};
+use laneway_core::internal::workflows::JobId;
+use laneway_core::messages::{Rejection, SendBatch, uuid_v7};
+use laneway_core::reply::Pushed;
+use laneway_replica::spans::{Span, Stage};
+
+use super::jobs::job::Job;
+use super::leader::Leader;
+use super::routed::{Routed, batch, sizes};
+use super::{
+    Error, ErrorCode, MessageId, Messages, NewMessage, Queue, QueueRef, SentMessage, SettleError, spans,
+};
+use crate::api::RequestError;
+use crate::quotas::Reservation;
+use crate::routing::{Route, RouteTable};
+
+/// An ack or a send in a transaction.
+#[derive(Clone, Debug)]
+pub struct MessageOp {
+    pub queue: QueueRef,
+    pub action: MessageOpAction,
+}
+
+#[derive(Clone, Debug)]
+pub enum MessageOpAction {
+    /// Acknowledges the delivery with this receipt.
+    Ack(String),
+    Send(Box<(NewMessage, Job)>),
+}
+
+impl MessageOp {
+    pub fn is_send(&self) -> bool {
+        matches!(self.action, MessageOpAction::Send(_))
+    }
+}
+
+/// Why a [`MessageOp`] rolled its transaction back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MessageRollback {
+    QueueNotFound,
+    Receipt(SettleError),
+    /// Its dedup id is already stored.
+    Duplicate,
+}
+
+/// Why a transaction's operations cannot be applied.
+#[derive(Debug)]
+pub(crate) enum MessageError {
+    /// With the index of the operation.
+    RolledBack(usize, MessageRollback),
+    Failed(RequestError),
+}
+
+impl From<Error> for MessageError {
+    fn from(Error { code, message }: Error) -> Self {
+        Self::Failed(RequestError {
+            class: code.class(),
+            code: code.as_str(),
+            message,
+        })
+    }
+}
+
+/// One attempt's operations, by partition.
+#[derive(Default)]
+pub(crate) struct MessagePlan {
+    pub(crate) shares: BTreeMap<Route, MessageShare>,
+    /// Holds the sends' room in their quotas.
+    reserved: Vec<Reservation>,
+}
+
+/// The operations for one partition.
+#[derive(Default)]
+pub(crate) struct MessageShare {
+    pub(crate) parts: Vec<MessagePart>,
+    pub(crate) frames: Vec<u8>,
+    /// One for each part.
+    origins: Vec<Origins>,
+}
+
+/// Which operations the acks and items of a part stand for.
+#[derive(Default)]
+struct Origins {
+    acks: Vec<usize>,
+    sends: Vec<SendOrigin>,
+}
+
+struct SendOrigin {
+    index: usize,
+    /// Later operations with the same dedup id.
+    duplicates: Vec<usize>,
+    id_seed: u128,
+    /// Where it goes, if it is a job.
+    job: Option<(Slot, QueueId)>,
+}
+
+impl Messages {
+    /// Validates and encrypts by the queues' rows as this node knows them. A partition rejects a plan by an older row.
+    pub(crate) async fn plan(
+        &self,
+        table: &RouteTable,
+        ops: &[MessageOp],
+    ) -> Result<MessagePlan, MessageError> {
+        let mut by_queue: BTreeMap<QueueId, (Arc<Queue>, Vec<usize>)> = BTreeMap::new();
+        for (index, op) in ops.iter().enumerate() {
+            let queue = match self.checked_queue(op).await {
+                Err(error) if error.code == ErrorCode::QueueNotFound => {
+                    return Err(MessageError::RolledBack(index, MessageRollback::QueueNotFound));
+                }
+                result => result?,
+            };
+            let (row, indexes) = by_queue
+                .entry(queue.queue_id())
+                .or_insert_with(|| (Arc::clone(&queue), Vec::new()));
+            *row = queue;
+            indexes.push(index);
+        }
+        let mut plan = MessagePlan::default();
+        for (queue, indexes) in by_queue.into_values() {
+            let (mut sends, mut messages, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+            for index in indexes {
+                match &ops[index].action {
+                    MessageOpAction::Ack(receipt) => plan.add_ack(table, &queue, index, receipt)?,
+                    MessageOpAction::Send(send) => {
+                        sends.push(index);
+                        messages.push(send.0.clone());
+                        jobs.push(send.1.clone());
+                    }
+                }
+            }
+            if sends.is_empty() {
+                continue;
+            }
+            self.router.check_gateway_disk().map_err(MessageError::Failed)?;
+            let queue = self.prepare(queue, (&messages, &jobs)).await?;
+            let mut errors = vec![None; sends.len()];
+            let routed = self.route(table, &queue, (&messages, &jobs), None, &mut errors);
+            if let Some(error) = errors.into_iter().flatten().find_map(Result::err) {
+                return Err(naming(&queue, &error).into());
+            }
+            let reserved = self.quotas.admit_send(&queue, sizes(&routed)).await;
+            plan.reserved.extend(reserved.map_err(MessageError::Failed)?);
+            let label_time = self.label_time(&routed);
+            for (route, items) in &routed {
+                let share = plan.shares.entry(*route).or_default();
+                let send = batch(&queue, items, None, label_time, &mut share.frames);
+                share.add_send(&queue, send, items, &sends);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The operation's queue, if that accepts its message.
+    async fn checked_queue(&self, op: &MessageOp) -> Result<Arc<Queue>, Error> {
+        let queue = self.resolve(&op.queue).await?;
+        let MessageOpAction::Send(send) = &op.action else {
+            return Ok(queue);
+        };
+        if self.check_job(&queue, &send.0, &send.1).is_ok() {
+            return Ok(queue);
+        }
+        // No partition sees a rejected message, so nothing else would notice that the settings are stale.
+        let queue = self.queue(&op.queue).await?;
+        self.check_job(&queue, &send.0, &send.1)
+            .map_err(|error| naming(&queue, &error))?;
+        Ok(queue)
+    }
+
+    /// At the leader, waits until the partition knows the queues of the parts.
+    pub(crate) async fn await_queues(
+        &self,
+        partition: PartitionId,
+        parts: &[MessagePart],
+    ) -> Result<(), RequestError> {
+        match parts.iter().map(|part| part.send.version).max() {
+            Some(version) => Leader::at_version(&self.replicas, partition, version)
+                .await
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Counts and traces the operations of a transaction that has committed.
+    pub(crate) fn record_commit(
+        &self,
+        ops: &[MessageOp],
+        sent: &BTreeMap<usize, SentMessage>,
+        took: Duration,
+    ) {
+        let acks = ops.iter().filter(|op| !op.is_send()).count();
+        let stored = sent.iter().filter(|(_, sent)| !sent.duplicate);
+        self.traffic.acknowledged.fetch_add(acks as u64, Relaxed);
+        self.traffic
+            .sent
+            .fetch_add(stored.clone().count() as u64, Relaxed);
+        let traced = stored.filter_map(|(index, sent)| {
+            let MessageOp {
+                queue,
+                action: MessageOpAction::Send(send),
+            } = &ops[*index]
+            else {
+                return None;
+            };
+            let parent = spans::find(&send.0.stored_attributes())?;
+            Some(Span::new(Stage::Send, parent, &self.find(queue).ok()?.name, sent.id).with_duration(took))
+        });
+        spans::record(&self.replicas, traced);
+    }
+}
+
+impl MessagePlan {
+    fn add_ack(
+        &mut self,
+        table: &RouteTable,
+        queue: &Queue,
+        index: usize,
+        receipt: &str,
+    ) -> Result<(), MessageError> {
+        let malformed = MessageRollback::Receipt(SettleError::Malformed);
+        let receipt: super::Receipt = receipt
+            .parse()
+            .map_err(|_| MessageError::RolledBack(index, malformed))?;
+        let share = self
+            .shares
+            .entry(table.route(receipt.position.lane.slot()))
+            .or_default();
+        let (part, origins) = share.part_of(queue);
+        part.acks.push(receipt);
+        origins.acks.push(index);
+        Ok(())
+    }
+}
+
+impl MessageShare {
+    /// Queues are planned one after another, so only the last part can be this queue's.
+    fn part_of(&mut self, queue: &Queue) -> (&mut MessagePart, &mut Origins) {
+        if self
+            .parts
+            .last()
+            .is_none_or(|part| part.queue != queue.queue_id())
+        {
+            self.parts.push(MessagePart {
+                queue: queue.queue_id(),
+                acks: Vec::new(),
+                send: SendBatch {
+                    version: queue.version,
+                    idempotency: None,
+                    lanes: Vec::new(),
+                },
+                jobs: Vec::new(),
+                keeps: Vec::new(),
+            });
+            self.origins.push(Origins::default());
+        }
+        let last = self.parts.len() - 1;
+        (&mut self.parts[last], &mut self.origins[last])
+    }
+
+    /// `indexes` has the operation of each of the queue's messages.
+    fn add_send(&mut self, queue: &Queue, send: SendBatch, items: &[Routed<'_>], indexes: &[usize]) {
+        let (part, origins) = self.part_of(queue);
+        part.send = send;
+        for item in items {
+            part.jobs.push(item.job);
+            part.keeps.push(item.keep_seconds);
+            origins.sends.push(SendOrigin {
+                index: indexes[item.index],
+                duplicates: item.duplicates.iter().map(|at| indexes[*at]).collect(),
+                id_seed: item.envelope.id_seed,
+                job: item.keep_seconds.map(|_| (item.lane.0, queue.queue_id())),
+            });
+        }
+    }
+
+    /// Translates a partition's rejection of one of the parts.
+    pub(crate) fn error(&self, part: u32, failure: MessageFailure) -> MessageError {
+        let origins = self.origins.get(part as usize);
+        let rollback = match failure {
+            MessageFailure::Queue(rejection) => return Error::from(rejection).into(),
+            MessageFailure::Receipt(at, error) => origins
+                .and_then(|origins| origins.acks.get(at as usize))
+                .map(|index| (*index, MessageRollback::Receipt(SettleError::Rejected(error)))),
+            MessageFailure::Duplicate(at) => origins
+                .and_then(|origins| origins.sends.get(at as usize))
+                .map(|origin| (origin.index, MessageRollback::Duplicate)),
+        };
+        match rollback {
+            Some((index, why)) => MessageError::RolledBack(index, why),
+            None => Error::from(Rejection::Outdated).into(),
+        }
+    }
+
+    /// Adds the partition's results, one for each part, by the index of their operation.
+    pub(crate) fn collect(
+        &self,
+        results: &[Option<Pushed>],
+        all: &mut BTreeMap<usize, SentMessage>,
+        jobs: &mut BTreeMap<usize, JobId>,
+    ) {
+        for (origins, pushed) in self.origins.iter().zip(results) {
+            let items = pushed.iter().flat_map(|pushed| &pushed.items);
+            for (origin, item) in origins.sends.iter().zip(items) {
+                let sent = |duplicate| SentMessage {
+                    id: MessageId(uuid_v7(item.wall, origin.id_seed)),
+                    seq: item.offset.0,
+                    duplicate,
+                };
+                all.insert(origin.index, sent(item.duplicate));
+                all.extend(origin.duplicates.iter().map(|index| (*index, sent(true))));
+                if let Some((slot, queue)) = origin.job {
+                    let id = JobId::of(slot, queue, sent(false).id);
+                    jobs.extend(
+                        origin
+                            .duplicates
+                            .iter()
+                            .chain([&origin.index])
+                            .map(|index| (*index, id)),
+                    );
+                }
+            }
+        }
+    }
+}
+
+fn naming(queue: &Queue, error: &Error) -> Error {
+    let text = format!(
+        "a message for the message queue {:?}: {error}; nothing was done",
+        queue.name
+    );
+    Error::new(error.code, text)
+}

@@ -1,0 +1,401 @@
+//! Creating a workflow and adding jobs to it: validation, and the stored form of its jobs.
+
+use std::iter::once;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use laneway_core::ids::{CatalogVersion, Slot};
+use laneway_core::internal::jobs::{Due, Flag};
+use laneway_core::internal::workflows::{
+    JobId, NewJob, NewJobs, NewWorkflow, Plan, STEPS_MAX, StepPlan, When, WorkflowCommand, WorkflowId,
+    WorkflowReply,
+};
+use laneway_core::messages::{MessageReply, Rejection};
+
+use super::change::ChangeWorkflow;
+use super::errors::{done_but_unread, failed, refused, step_not_found};
+use super::read::{Response, WorkflowStatus, step_index};
+use crate::api::RequestError;
+use crate::messages::idempotency::hash128;
+use crate::messages::jobs::job::Job;
+use crate::messages::payloads::write_block;
+use crate::messages::routed::envelope;
+use crate::messages::validate::{self, BATCH_BYTES_MAX, ID_CHARS_MAX, KEEP_SECONDS};
+use crate::messages::{Error, ErrorCode, Messages, NewMessage, Queue, QueueRef, Receipt, SettleError};
+use crate::routing::unexpected;
+
+const DAY_SECONDS: u32 = 86_400;
+const REQUEST_JOBS_MAX: usize = 1_000;
+
+/// How often the jobs are validated, if their queues keep changing.
+const VALIDATIONS_MAX: u32 = 8;
+
+#[derive(Clone, Debug, Default)]
+pub struct WorkflowRequest {
+    pub key: Option<String>,
+    /// By default a day.
+    pub keep_seconds: Option<u32>,
+    /// By default a week.
+    pub timeout_seconds: Option<u32>,
+    pub parks: bool,
+    pub steps: Vec<StepRequest>,
+}
+
+#[derive(Clone, Debug)]
+pub struct StepRequest {
+    pub name: String,
+    pub after: Vec<String>,
+    pub when: When,
+    pub jobs: Vec<StepJob>,
+}
+
+#[derive(Clone, Debug)]
+pub struct StepJob {
+    pub key: Option<String>,
+    pub queue: QueueRef,
+    pub message: NewMessage,
+    pub job: Job,
+}
+
+/// A job of a request, with its place there.
+struct Placed<'a> {
+    step: u8,
+    step_name: &'a str,
+    index: usize,
+    job: &'a StepJob,
+}
+
+fn place<'a>(step: u8, step_name: &'a str, jobs: &'a [StepJob]) -> impl Iterator<Item = Placed<'a>> {
+    let jobs = jobs.iter().enumerate();
+    jobs.map(move |(index, job)| Placed {
+        step,
+        step_name,
+        index,
+        job,
+    })
+}
+
+impl Placed<'_> {
+    fn naming(&self, error: &Error) -> RequestError {
+        let Self {
+            step,
+            step_name,
+            index,
+            ..
+        } = self;
+        let message = format!("steps[{step}] ({step_name:?}): jobs[{index}]: {error}");
+        failed(Error::new(error.code, message))
+    }
+}
+
+#[doc(hidden)]
+impl Messages {
+    /// Creates a workflow wholly or not at all. The flag tells that its key, or else the idempotency key, had one already.
+    pub fn create_workflow<'a>(
+        &'a self,
+        project: &'a str,
+        new: WorkflowRequest,
+        idempotency_key: Option<&'a str>,
+    ) -> Response<'a, (WorkflowStatus, bool)> {
+        Box::pin(async move {
+            let plan = plan(project, &new).map_err(failed)?;
+            self.require_records().await?;
+            let named = match (&new.key, idempotency_key) {
+                (Some(key), _) => Some(hash128(&("workflow", project, key))),
+                (None, key) => key.map(|key| hash128(&("workflow request", project, key))),
+            };
+            let id = WorkflowId(named.unwrap_or_else(rand::random));
+            let mut jobs = Vec::new();
+            for (at, step) in (0..).zip(&new.steps) {
+                jobs.extend(place(at, &step.name, &step.jobs));
+            }
+            let create = |jobs| {
+                WorkflowCommand::Create(Box::new(NewWorkflow {
+                    id,
+                    plan: plan.clone(),
+                    jobs,
+                }))
+            };
+            let duplicate = match self.store_jobs(id.slot(), &jobs, &create).await? {
+                // A random id can only meet this request's own earlier attempt.
+                WorkflowReply::Created { duplicate } => duplicate && named.is_some(),
+                other => return Err(unexpected(&other)),
+            };
+            if !duplicate {
+                self.traffic.sent.fetch_add(jobs.len() as u64, Relaxed);
+            }
+            let status = self.read_workflow(project, id).await.map_err(done_but_unread)?;
+            Ok((status, duplicate))
+        })
+    }
+
+    /// Adds jobs to a step, all or none. Returns each one's id, and whether the step had its key already.
+    pub fn add_jobs<'a>(
+        &'a self,
+        project: &'a str,
+        id: WorkflowId,
+        step: &'a str,
+        receipt: &'a str,
+        jobs: Vec<StepJob>,
+    ) -> Response<'a, Vec<(JobId, bool)>> {
+        Box::pin(async move {
+            let receipt: Receipt = receipt
+                .parse()
+                .map_err(|_| failed(SettleError::Malformed.into()))?;
+            if jobs.is_empty() {
+                return Err(failed(Error::invalid(format!(
+                    "jobs must have 1 to {REQUEST_JOBS_MAX} items"
+                ))));
+            }
+            let workflow = self.read_workflow(project, id).await?.workflow;
+            let at = step_index(&workflow, step).ok_or_else(step_not_found)?;
+            let jobs: Vec<_> = place(at, step, &jobs).collect();
+            if let Some(keyless) = jobs.iter().find(|placed| placed.job.key.is_none()) {
+                return Err(keyless.naming(&Error::invalid("key is required, so that a retry adds nothing")));
+            }
+            let add = |jobs| WorkflowCommand::Add(id, receipt, jobs);
+            match self.store_jobs(id.slot(), &jobs, &add).await? {
+                WorkflowReply::Added(added) => {
+                    let stored = added.iter().filter(|(_, duplicate)| !duplicate).count();
+                    self.traffic.sent.fetch_add(stored as u64, Relaxed);
+                    Ok(added)
+                }
+                other => Err(unexpected(&other)),
+            }
+        })
+    }
+}
+
+impl Messages {
+    async fn store_jobs(
+        &self,
+        slot: Slot,
+        jobs: &[Placed<'_>],
+        command: &(dyn Fn(NewJobs) -> WorkflowCommand + Sync),
+    ) -> Result<WorkflowReply, RequestError> {
+        check_size(jobs).map_err(failed)?;
+        self.router.check_gateway_disk()?;
+        for _ in 0..VALIDATIONS_MAX {
+            let Some(queues) = self.queues_of(jobs).await? else {
+                continue;
+            };
+            let (new, blob) = self.frames(jobs, &queues)?;
+            // All the queues are of one project.
+            let _reserved = match queues.first() {
+                Some(queue) => {
+                    self.quotas
+                        .admit_send(queue, once(((slot, ""), blob.len())))
+                        .await?
+                }
+                None => None,
+            };
+            let change = ChangeWorkflow {
+                version: new.version,
+                command: command(new),
+                blob: blob.into(),
+            };
+            match self.change_workflow(change).await? {
+                MessageReply::Workflow(WorkflowReply::Refused(refusal)) => return Err(refused(refusal)),
+                MessageReply::Workflow(reply) => return Ok(reply),
+                MessageReply::Rejected(Rejection::Outdated | Rejection::QueueGone) => {
+                    self.router.catalog_up_to_date().await?;
+                }
+                other => return Err(failed(Error::of_reply(&other))),
+            }
+        }
+        Err(failed(Rejection::Outdated.into()))
+    }
+
+    /// Each job's queue, which accepts it. `None` if one has changed meanwhile: a command has one version for all.
+    async fn queues_of(&self, jobs: &[Placed<'_>]) -> Result<Option<Vec<Arc<Queue>>>, RequestError> {
+        let mut queues = Vec::with_capacity(jobs.len());
+        for placed in jobs {
+            let queue = self.queue_of(placed.job).await;
+            queues.push(queue.map_err(|error| placed.naming(&error))?);
+        }
+        let mut enabled = Vec::new();
+        for (placed, queue) in jobs.iter().zip(&queues) {
+            if placed.job.job.priority > 0 && !queue.has(Flag::Priorities) && !enabled.contains(&queue.id) {
+                enabled.push(queue.id);
+                self.enable_priorities(queue.queue_id()).await;
+            }
+        }
+        let are_current = self.catalog(|catalog| {
+            let version = |queue: &Queue| catalog.queue(queue.queue_id()).map(|row| row.version);
+            queues.iter().all(|queue| version(queue) == Some(queue.version))
+        });
+        Ok(are_current.then_some(queues))
+    }
+
+    async fn queue_of(&self, job: &StepJob) -> Result<Arc<Queue>, Error> {
+        let queue = self.resolve(&job.queue).await?;
+        if self.check_member(&queue, job).is_ok() {
+            return Ok(queue);
+        }
+        // No partition sees a rejected job, so nothing else would notice that the settings are stale.
+        let queue = self.queue(&job.queue).await?;
+        self.check_member(&queue, job)?;
+        Ok(queue)
+    }
+
+    fn check_member(
+        &self,
+        queue: &Queue,
+        StepJob {
+            key, message, job, ..
+        }: &StepJob,
+    ) -> Result<(), Error> {
+        if queue.is_fifo() || queue.single_slot {
+            return Err(Error::invalid(format!(
+                "a workflow needs a standard queue, and {:?} is not one",
+                queue.name
+            )));
+        }
+        for (field, is_given) in [
+            ("groupId", message.group_id.is_some() || message.tenant.is_some()),
+            ("dedupId", message.dedup_id.is_some()),
+            ("uniqueKey", job.unique.is_some()),
+            ("ttl", job.ttl_ms.is_some() || message.ttl_ms.is_some()),
+            ("keep", job.keep_seconds.is_some()),
+            ("deliverAt", matches!(job.due, Some(Due::At(_)))),
+        ] {
+            if is_given {
+                return Err(Error::invalid(format!(
+                    "{field} does not apply to a job of a workflow"
+                )));
+            }
+        }
+        validate::text("key", key.as_deref(), ID_CHARS_MAX)?;
+        self.check_job(queue, message, job)
+    }
+
+    fn frames(&self, jobs: &[Placed<'_>], queues: &[Arc<Queue>]) -> Result<(NewJobs, Vec<u8>), RequestError> {
+        let (mut new, mut blob) = (Vec::with_capacity(jobs.len()), Vec::new());
+        for (placed, queue) in jobs.iter().zip(queues) {
+            let StepJob {
+                key, message, job, ..
+            } = placed.job;
+            let sealed = self
+                .keyring
+                .seal_body(&queue.name, &message.body, queue.is_encrypted());
+            let sealed = sealed.map_err(|error| placed.naming(&error.into()))?;
+            let mut envelope = envelope(message, job, false, true);
+            envelope.id_seed = rand::random();
+            new.push(NewJob {
+                step: placed.step,
+                key: key.as_ref().map(hash128),
+                queue: queue.queue_id(),
+                seed: envelope.id_seed,
+                priority: job.priority,
+                delay_seconds: match job.due {
+                    Some(Due::AfterSeconds(seconds)) => Some(seconds),
+                    _ => message.delay_seconds,
+                },
+                block: write_block(&mut blob, |blob| {
+                    envelope.push_frame(blob, sealed.as_deref().unwrap_or(&message.body));
+                }),
+            });
+        }
+        let version = queues
+            .iter()
+            .map(|queue| queue.version)
+            .max()
+            .unwrap_or(CatalogVersion(0));
+        Ok((NewJobs { version, jobs: new }, blob))
+    }
+}
+
+fn check_size(jobs: &[Placed<'_>]) -> Result<(), Error> {
+    if jobs.len() > REQUEST_JOBS_MAX {
+        return Err(Error::invalid(format!(
+            "a request can have at most {REQUEST_JOBS_MAX} jobs, not {}; let a job add the others",
+            jobs.len()
+        )));
+    }
+    let messages = jobs.iter().map(|placed| &placed.job.message);
+    let bytes: usize = messages
+        .map(|it| validate::message_bytes(&it.body, &it.attributes))
+        .sum();
+    if bytes > BATCH_BYTES_MAX {
+        let text = format!("the jobs have {bytes} bytes together, and the limit is {BATCH_BYTES_MAX}");
+        return Err(Error::new(ErrorCode::MessageTooLarge, text));
+    }
+    Ok(())
+}
+
+fn plan(project: &str, new: &WorkflowRequest) -> Result<Plan, Error> {
+    validate::text("key", new.key.as_deref(), ID_CHARS_MAX)?;
+    validate::range("keep", new.keep_seconds, KEEP_SECONDS)?;
+    validate::range("timeout", new.timeout_seconds, 1..=90 * DAY_SECONDS)?;
+    if !(1..=STEPS_MAX).contains(&new.steps.len()) {
+        let count = new.steps.len();
+        return Err(Error::invalid(format!(
+            "steps must have 1 to {STEPS_MAX} items, not {count}"
+        )));
+    }
+    let naming = |at: u8, why: &str| {
+        let name = &new.steps[usize::from(at)].name;
+        Error::invalid(format!("steps[{at}] ({:?}): {why}", shortened(name)))
+    };
+    let steps = (0..).zip(&new.steps);
+    let steps = steps.map(|(at, step)| step_plan(&new.steps, at, step).map_err(|why| naming(at, &why)));
+    let plan = Plan {
+        project: project.to_owned(),
+        key: new.key.clone(),
+        keep_seconds: new.keep_seconds.unwrap_or(DAY_SECONDS),
+        timeout_seconds: new.timeout_seconds.unwrap_or(7 * DAY_SECONDS),
+        parks: new.parks,
+        steps: steps.collect::<Result<_, _>>()?,
+    };
+    match (0..=u8::MAX)
+        .take(plan.steps.len())
+        .find(|at| plan.waits_for(*at, *at))
+    {
+        Some(at) => Err(naming(at, "after forms a cycle, so the step waits for itself")),
+        None => Ok(plan),
+    }
+}
+
+fn step_plan(all: &[StepRequest], at: u8, step: &StepRequest) -> Result<StepPlan, String> {
+    let index = |name: &str| {
+        (0..=u8::MAX)
+            .zip(all)
+            .find(|(_, step)| step.name == name)
+            .map(|(at, _)| at)
+    };
+    let name = &step.name;
+    // A name is a segment of a path, where `..` would be resolved.
+    if name.len() > ID_CHARS_MAX
+        || name.bytes().all(|byte| byte == b'.')
+        || !name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte))
+    {
+        return Err(format!(
+            "name must have 1 to {ID_CHARS_MAX} of A-Z, a-z, 0-9, '_', '-', '.' and ':', and not only dots"
+        ));
+    }
+    if index(name) != Some(at) {
+        return Err("an earlier step has this name".to_owned());
+    }
+    if step.when == When::Failed && step.after.is_empty() {
+        return Err("when is failed, but after names no step that could fail".to_owned());
+    }
+    let mut after = Vec::new();
+    for name in &step.after {
+        let earlier =
+            index(name).ok_or_else(|| format!("after names the unknown step {:?}", shortened(name)))?;
+        if !after.contains(&earlier) {
+            after.push(earlier);
+        }
+    }
+    Ok(StepPlan {
+        name: name.clone(),
+        after,
+        when: step.when,
+    })
+}
+
+fn shortened(name: &str) -> String {
+    name.chars().take(ID_CHARS_MAX).collect()
+}

@@ -1,0 +1,156 @@
+//! Listing a project's workflows across partitions, and counting the parked ones.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use laneway_core::ids::PartitionId;
+use laneway_core::internal::workflows::{Workflow, WorkflowId, WorkflowState};
+use laneway_core::partition::MessageTables;
+use laneway_replica::Replicas;
+use serde::{Deserialize, Serialize};
+
+use super::errors::failed;
+use super::read::{PAGE_BYTES_MAX, Response, SCAN_MAX, WorkflowStatus, workflow_bytes};
+use crate::api::RequestError;
+use crate::budget;
+use crate::messages::{Error, Messages, Page, PageRequest, WallTime, validate};
+use crate::routing::AtLeader;
+
+const STATES: [WorkflowState; 5] = [
+    WorkflowState::Running,
+    WorkflowState::Parked,
+    WorkflowState::Succeeded,
+    WorkflowState::Failed,
+    WorkflowState::Cancelled,
+];
+
+/// A place in the listing, whose order is descending.
+type Key = (WallTime, WorkflowId);
+
+/// The parked workflows of each partition, as of its last round of upkeep on this node.
+#[derive(Debug, Default)]
+pub(crate) struct Parked(Mutex<BTreeMap<PartitionId, u64>>);
+
+impl Parked {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[doc(hidden)]
+impl Messages {
+    /// Newest first. A page may be short or empty and still have a cursor.
+    pub fn workflows<'a>(
+        &'a self,
+        project: &'a str,
+        state: Option<WorkflowState>,
+        page: &'a PageRequest,
+    ) -> Response<'a, Page<WorkflowStatus>> {
+        Box::pin(async move {
+            let cursor: Option<String> = validate::page(page).map_err(failed)?;
+            let before =
+                cursor.map(|text| parse_cursor(&text).ok_or_else(|| failed(Error::invalid_cursor())));
+            let before = before.transpose()?;
+            self.require_records().await?;
+            let grant = budget::reserve(0..=PAGE_BYTES_MAX).await?;
+            let list = ListWorkflows {
+                project: project.to_owned(),
+                state,
+                before,
+                limit: page.limit,
+                bytes_max: grant.bytes() / u64::from(self.router.slots().count()),
+            };
+            let (mut all, mut end) = (Vec::new(), None);
+            for (found, its_end) in self.router.ask_all(list).await? {
+                all.extend(found);
+                end = end.max(its_end);
+            }
+            let all = all.iter().map(|status| (status.id, &status.workflow)).collect();
+            let (items, end) = first_page(all, end, page.limit, u64::MAX);
+            grant.keep(items.iter().map(WorkflowStatus::bytes).sum());
+            let next_cursor = end.map(|(created, id)| format!("{}.{id}", created.0));
+            Ok(Page { items, next_cursor })
+        })
+    }
+
+    /// In the partitions that this node leads.
+    pub fn parked_workflows(&self) -> u64 {
+        let parked = self.parked.lock();
+        let led = parked
+            .iter()
+            .filter(|(partition, _)| self.replicas.leads(**partition));
+        led.map(|(_, count)| count).sum()
+    }
+}
+
+fn parse_cursor(text: &str) -> Option<Key> {
+    let (created, id) = text.split_once('.')?;
+    Some((WallTime(created.parse().ok()?), id.parse().ok()?))
+}
+
+/// Workflows in order, and the place after which there may be more.
+type Listed = (Vec<WorkflowStatus>, Option<Key>);
+
+/// Merges several scans, which are all complete only down to `end`.
+fn first_page(mut all: Vec<(WorkflowId, &Workflow)>, end: Option<Key>, limit: u32, bytes_max: u64) -> Listed {
+    all.retain(|(id, workflow)| Some((workflow.created, *id)) >= end);
+    all.sort_unstable_by_key(|(id, workflow)| Reverse((workflow.created, *id)));
+    let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
+    for (id, workflow) in all {
+        if items.len() == limit as usize || bytes > bytes_max {
+            return (items, last);
+        }
+        bytes += workflow_bytes(workflow);
+        last = Some((workflow.created, id));
+        items.push(WorkflowStatus {
+            id,
+            workflow: workflow.clone(),
+            counts: Vec::new(),
+        });
+    }
+    (items, end)
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListWorkflows {
+    project: String,
+    state: Option<WorkflowState>,
+    before: Option<Key>,
+    limit: u32,
+    bytes_max: u64,
+}
+
+impl ListWorkflows {
+    fn scan(&self, tables: &MessageTables, now: WallTime) -> Listed {
+        let (mut all, mut end) = (Vec::new(), None);
+        for state in STATES
+            .into_iter()
+            .filter(|state| self.state.is_none_or(|wanted| wanted == *state))
+        {
+            // One more than a page tells that there is another.
+            let (full, mut last) = (all.len() + self.limit as usize + 1, None);
+            for (scanned, (id, workflow)) in tables.workflows_in(state, self.before, now).enumerate() {
+                if scanned == SCAN_MAX || all.len() == full {
+                    end = end.max(last);
+                    break;
+                }
+                last = Some((workflow.created, id));
+                all.extend((workflow.plan.project == self.project).then_some((id, workflow)));
+            }
+        }
+        first_page(all, end, self.limit, self.bytes_max)
+    }
+}
+
+impl AtLeader for ListWorkflows {
+    const WRITES: bool = false;
+    type Answer = Listed;
+
+    async fn run(self, replicas: &Replicas, group: PartitionId) -> Result<Listed, RequestError> {
+        let partition = replicas.own_partition(group)?;
+        let listed =
+            partition.look_linear(move |running| self.scan(running.machine.messages(), running.now().wall));
+        listed.await
+    }
+}

@@ -1,0 +1,70 @@
+//! Waiting for a job or workflow to end. The gateway waits, so that no call to a peer stays open.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use laneway_core::ids::Slot;
+use tokio::time::{Instant, sleep_until};
+
+use super::errors::failed;
+use crate::api::RequestError;
+use crate::messages::{Messages, validate};
+
+/// The pause between reads, for the ends that this node's replica does not signal.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A node without a replica of the partition gets no signal, and doubles its pause from this.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+impl Messages {
+    /// Reads until `read` says that the record has ended, the time is up, or `stop` resolves.
+    pub(super) async fn until_ended<'a, T: Send>(
+        &'a self,
+        (slot, id): (Slot, u128),
+        wait_seconds: u32,
+        mut stop: BoxFuture<'a, ()>,
+        read: impl Fn() -> BoxFuture<'a, Result<(T, bool), RequestError>> + Send,
+    ) -> Result<T, RequestError> {
+        validate::range("waitTime", wait_seconds, validate::WAIT_SECONDS).map_err(failed)?;
+        let deadline = Instant::now() + Duration::from_secs(wait_seconds.into());
+        let (mut last, mut parking, mut pause) = (None, None, PAUSE_MIN);
+        loop {
+            let replica = self.replicas.partition(self.router.partition_of_slot(slot));
+            let mut watch = replica
+                .filter(|_| wait_seconds > 0)
+                .map(|replica| replica.ends.watch(id));
+            let reading = read();
+            let known = match (reading.await, last.take()) {
+                (Ok((record, true)), _) => return Ok(record),
+                (Ok((record, false)), _) => record,
+                // A wait outlasts an election. What it read before was true during the request.
+                (Err(error), Some(record)) if error.is_no_leader() => record,
+                (Err(error), _) => return Err(error),
+            };
+            if Instant::now() >= deadline {
+                return Ok(known);
+            }
+            if parking.is_none() {
+                parking = Some(self.waiters.parking_slot()?);
+            }
+            pause = if watch.is_some() {
+                PAUSE_MAX
+            } else {
+                PAUSE_MAX.min(2 * pause)
+            };
+            let ended = async {
+                match &mut watch {
+                    Some(watch) => watch.ended().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = &mut stop => return Ok(known),
+                () = ended => {}
+                () = sleep_until(deadline.min(Instant::now() + pause)) => {}
+            }
+            last = Some(known);
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! `laneway ctl job` and `laneway ctl workflow`
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use clap::{Args, Subcommand};
+use laneway_client::wire::workflows::{Job, JobPage, JobState, Workflow, WorkflowPage, WorkflowState};
+use laneway_client::{Client, ClientError};
+use serde_json::value::RawValue;
+
+use super::facts::add_facts;
+use super::retry::{POLL_INTERVAL, retrying};
+use super::table::Table;
+use super::terminal::{self, Exit};
+use super::{printed, shown};
+use crate::flags;
+
+const LONG_POLL: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum JobCommand {
+    /// Show a job's state, progress, result and error.
+    #[command(alias = "show")]
+    Get { id: String },
+    /// Wait for a job's end, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
+    Wait(WaitArgs),
+    /// Cancel a job, also a running one. If it is a dead letter, that is deleted.
+    Cancel { id: String },
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum WorkflowCommand {
+    /// List workflows, newest first.
+    List {
+        /// Only those that are running, parked, succeeded, failed or cancelled.
+        #[arg(long)]
+        state: Option<WorkflowState>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Show a workflow, and each step's jobs by state.
+    #[command(alias = "show")]
+    Get { id: String },
+    /// List the jobs of a step, in the order added.
+    Jobs {
+        id: String,
+        step: String,
+        /// Only those that are waiting, ready, running, succeeded, failed, cancelled or skipped.
+        #[arg(long)]
+        state: Option<JobState>,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// Wait until a workflow ends or is parked, and show it. Exits 4 unless it succeeded, and 5 if --max-wait passes first.
+    Wait(WaitArgs),
+    /// Cancel a workflow and all its jobs that have not ended.
+    Cancel { id: String },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    id: String,
+    /// Stop waiting after this time, such as 5m. That cancels nothing [default: no limit].
+    #[arg(long, value_name = "DURATION", value_parser = flags::seconds)]
+    max_wait: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Paging {
+    /// Rows of a page, 1 to 100.
+    #[arg(long, default_value_t = 20)]
+    limit: usize,
+    /// Continue where an earlier page ended.
+    #[arg(long)]
+    cursor: Option<String>,
+}
+
+impl JobCommand {
+    pub(super) fn changes(&self) -> bool {
+        matches!(self, Self::Cancel { .. })
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let job = match self {
+            Self::Get { id } => client.job(id, Duration::ZERO).await?,
+            Self::Cancel { id } => client.cancel_job(id).await?,
+            Self::Wait(args) => {
+                let read = |wait| client.job(&args.id, wait);
+                let job = args.poll(read, |job| job.state.has_ended()).await?;
+                let report = shown(json, &job, describe_job)?;
+                return match job.state {
+                    JobState::Succeeded => Ok(report),
+                    state if state.has_ended() => exit_with(&report, Exit::Unsuccessful(state.as_str())),
+                    state => exit_with(&report, Exit::Unfinished(state.as_str())),
+                };
+            }
+        };
+        shown(json, &job, describe_job)
+    }
+}
+
+impl WorkflowCommand {
+    pub(super) fn changes(&self) -> bool {
+        matches!(self, Self::Cancel { .. })
+    }
+
+    pub(super) async fn run(&self, client: &Client, json: bool) -> Result<String> {
+        let workflow = match self {
+            Self::List { state, paging } => {
+                let page = client
+                    .workflows(*state, paging.limit, paging.cursor.as_deref())
+                    .await?;
+                return shown(json, &page, workflow_table);
+            }
+            Self::Jobs {
+                id,
+                step,
+                state,
+                paging,
+            } => {
+                let page = client
+                    .step_jobs(id, step, *state, paging.limit, paging.cursor.as_deref())
+                    .await?;
+                return shown(json, &page, job_table);
+            }
+            Self::Get { id } => client.workflow(id, Duration::ZERO).await?,
+            Self::Cancel { id } => client.cancel_workflow(id).await?,
+            Self::Wait(args) => {
+                let read = |wait| client.workflow(&args.id, wait);
+                let workflow = args
+                    .poll(read, |workflow| workflow.state != WorkflowState::Running)
+                    .await?;
+                let report = shown(json, &workflow, describe_workflow)?;
+                return match workflow.state {
+                    WorkflowState::Succeeded => Ok(report),
+                    state @ WorkflowState::Running => exit_with(&report, Exit::Unfinished(state.as_str())),
+                    state => exit_with(&report, Exit::Unsuccessful(state.as_str())),
+                };
+            }
+        };
+        shown(json, &workflow, describe_workflow)
+    }
+}
+
+impl WaitArgs {
+    /// Returns the record once it is decided, or as it is when the time is up.
+    async fn poll<T, F>(&self, read: impl Fn(Duration) -> F, is_decided: fn(&T) -> bool) -> Result<T>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let limit = self
+            .max_wait
+            .map_or(Duration::MAX, |seconds| Duration::from_secs(seconds.into()));
+        let started = Instant::now();
+        let left = || limit.saturating_sub(started.elapsed());
+        // The first read is not retried, so that a wrong address fails at once.
+        let mut record = read(Duration::ZERO).await?;
+        while !is_decided(&record) && !left().is_zero() {
+            // A node that is shutting down ends a long poll at once.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            record = retrying(|| read(left().min(LONG_POLL))).await?;
+        }
+        Ok(record)
+    }
+}
+
+fn exit_with(report: &str, exit: Exit) -> Result<String> {
+    printed(terminal::print(report))?;
+    bail!(exit)
+}
+
+/// JSON has line breaks only between its tokens.
+fn one_line(value: Option<&RawValue>) -> Option<String> {
+    value.map(|value| value.get().replace(['\n', '\r', '\t'], " "))
+}
+
+fn describe_job(job: &Job) -> String {
+    let mut text = String::new();
+    add_facts(
+        &mut text,
+        &[
+            ("job", Some(&job.id)),
+            ("queue", Some(&job.queue)),
+            ("message", Some(&job.message_id)),
+            ("workflow", job.workflow.as_ref()),
+            ("step", job.step.as_ref()),
+            ("state", Some(&job.state.as_str().to_owned())),
+            (
+                "reason",
+                job.reason.map(|reason| reason.as_str().to_owned()).as_ref(),
+            ),
+            ("attempts", Some(&job.attempts.to_string())),
+            ("sent", Some(&job.sent_at)),
+            ("ended", job.ended_at.as_ref()),
+            ("progress", one_line(job.progress.as_deref()).as_ref()),
+            ("result", one_line(job.result.as_deref()).as_ref()),
+            ("error", job.error.as_ref()),
+        ],
+    );
+    text
+}
+
+fn describe_workflow(workflow: &Workflow) -> String {
+    let mut text = String::new();
+    add_facts(
+        &mut text,
+        &[
+            ("workflow", Some(&workflow.id)),
+            ("key", workflow.key.as_ref()),
+            ("state", Some(&workflow.state.as_str().to_owned())),
+            ("created", Some(&workflow.created_at)),
+            ("ended", workflow.ended_at.as_ref()),
+        ],
+    );
+    let mut table = Table::new([
+        "STEP",
+        "STATE",
+        "WAITING",
+        "READY",
+        "RUNNING",
+        "SUCCEEDED",
+        "FAILED",
+        "CANCELLED",
+        "SKIPPED",
+        "WHEN",
+        "AFTER",
+    ]);
+    for step in &workflow.steps {
+        let counts = step.counts.unwrap_or_default();
+        table.whole_row([
+            step.name.clone(),
+            step.state.as_str().to_owned(),
+            counts.waiting.to_string(),
+            counts.ready.to_string(),
+            counts.running.to_string(),
+            counts.succeeded.to_string(),
+            counts.failed.to_string(),
+            counts.cancelled.to_string(),
+            counts.skipped.to_string(),
+            if step.after.is_empty() {
+                ""
+            } else {
+                step.when.as_str()
+            }
+            .to_owned(),
+            step.after.join(", "),
+        ]);
+    }
+    format!("{text}\n{table}")
+}
+
+fn workflow_table(page: &WorkflowPage) -> String {
+    let mut table = Table::new(["WORKFLOW", "STATE", "STEPS", "CREATED AT", "ENDED AT", "KEY"]);
+    for workflow in &page.workflows {
+        table.row([
+            workflow.id.clone(),
+            workflow.state.as_str().to_owned(),
+            workflow.steps.len().to_string(),
+            workflow.created_at.clone(),
+            workflow.ended_at.clone().unwrap_or_default(),
+            workflow.key.clone().unwrap_or_default(),
+        ]);
+    }
+    table.to_string() + &more(page.next_cursor.as_deref())
+}
+
+fn job_table(page: &JobPage) -> String {
+    let mut table = Table::new(["JOB", "QUEUE", "STATE", "ATTEMPTS", "RESULT", "ERROR"]);
+    for job in &page.jobs {
+        table.row([
+            job.id.clone(),
+            job.queue.clone(),
+            job.state.as_str().to_owned(),
+            job.attempts.to_string(),
+            one_line(job.result.as_deref()).unwrap_or_default(),
+            job.error.clone().unwrap_or_default(),
+        ]);
+    }
+    table.to_string() + &more(page.next_cursor.as_deref())
+}
+
+fn more(cursor: Option<&str>) -> String {
+    cursor.map_or_else(String::new, |cursor| {
+        format!("there may be more: --cursor {cursor}\n")
+    })
+}

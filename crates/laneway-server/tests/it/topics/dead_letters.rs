@@ -1,0 +1,145 @@
+//! The reasons of undeliverable copies, and their replay.
+
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use super::delivery::{answer, numbered};
+use super::lanes::{create_lane_queue, pop};
+use super::{Cluster, column};
+use crate::broker::occurrences;
+use crate::http::Http;
+
+/// Waits until the queue holds exactly `count` dead letters.
+async fn letters(admin: &Http, queue: &str, count: usize) -> Vec<Value> {
+    let scope = format!("kind=message&queue={queue}");
+    let total = format!(r#""deadLetters":{count},"#);
+    admin
+        .until(200, &total, &format!("GET /v1/dead-letters?{scope}"))
+        .await;
+    let page = admin
+        .expect(200, &format!("GET /v1/dead-letters/messages?{scope}"))
+        .await;
+    page["messages"].as_array().unwrap().clone()
+}
+
+async fn replay(admin: &Http, queue: &str, letter: &Value, body: Value) {
+    let id = letter["id"].as_str().unwrap();
+    let line = format!("POST /v1/dead-letters/messages/{id}/replay?kind=message&queue={queue} {body}");
+    let (status, response) = admin.send(&line).await;
+    assert!(status < 300, "{status} {response}");
+}
+
+#[tokio::test]
+async fn dead_letter_has_a_reason_and_returns_only_to_its_subscription() {
+    let cluster = Cluster::start(3, "t", &["ok", "dead"]).await;
+    let admin = &cluster.admins[0];
+    let small = r#"POST /v1/queues {"name":"small","maxMessageBytes":1024,"encryptionEnabled":true}"#;
+    admin.expect(201, small).await;
+    cluster
+        .subscribe("t", json!({"queue": "ok", "deadLetterQueue": "dead"}))
+        .await;
+    let path = cluster
+        .subscribe("t", json!({"queue": "small", "deadLetterQueue": "dead"}))
+        .await;
+    let body = "a secret text".repeat(100);
+    cluster
+        .publish(
+            "t",
+            json!([{"body": body, "subject": "s", "attributes": {"a": "b"}}]),
+        )
+        .await;
+    cluster.receive("ok", 1).await;
+
+    let letter = letters(admin, "dead", 1).await.remove(0);
+    let error = letter["error"].as_str().unwrap();
+    assert!(
+        error.starts_with("queue small: ") && error.contains("maxMessageBytes"),
+        "{error}"
+    );
+    assert_eq!(
+        letter["origin"],
+        format!("t:{}", path.rsplit('/').next().unwrap())
+    );
+    assert!(!letter["failedAt"].as_str().unwrap().starts_with("1970"));
+
+    // It fails again, and must not pass for a repeat of the first dead letter.
+    replay(admin, "dead", &letter, json!({})).await;
+    let again = letters(admin, "dead", 1).await.remove(0);
+    assert_eq!(again["payloadBytes"], letter["payloadBytes"]);
+    admin
+        .expect(200, r#"PATCH /v1/queues/small {"maxMessageBytes":4096}"#)
+        .await;
+    replay(admin, "dead", &again, json!({})).await;
+    let received = cluster.receive("small", 1).await;
+    let envelope: Value = serde_json::from_str(column(&received, "body")[0]).unwrap();
+    assert_eq!(
+        json!([
+            envelope["Message"],
+            envelope["Subject"],
+            envelope["MessageAttributes"]["a"]["Value"]
+        ]),
+        json!([body, "s", "b"])
+    );
+    cluster.await_total("laneway_topic_delivered_total", 2).await;
+    assert!(letters(admin, "dead", 0).await.is_empty());
+    assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
+}
+
+#[tokio::test]
+async fn redrive_returns_a_fifo_topic_s_dead_letters_in_order_to_both_kinds_of_queue() {
+    let cluster = Cluster::start(1, "t.fifo", &["q.fifo", "dead.fifo"]).await;
+    let admin = &cluster.admins[0];
+    create_lane_queue(admin, "l", json!({})).await;
+    for (field, name) in [("queue", "q.fifo"), ("laneQueue", "l")] {
+        let spec = json!({field: name, "raw": true, "deadLetterQueue": "dead.fifo"});
+        cluster.subscribe("t.fifo", spec).await;
+    }
+    admin.expect(204, "DELETE /v1/queues/q.fifo").await;
+    admin.expect(200, "DELETE /api/v1/resources/queues/l").await;
+    cluster.publish("t.fifo", numbered(0..8)).await;
+    letters(admin, "dead.fifo", 16).await;
+
+    admin
+        .expect(201, r#"POST /v1/queues {"name":"q.fifo","type":"fifo"}"#)
+        .await;
+    create_lane_queue(admin, "l", json!({})).await;
+    let (status, started) = admin.send("POST /v1/queues/dead.fifo/redrives {}").await;
+    assert!(status < 300, "{status} {started}");
+    let expected = Vec::from_iter((0..8).map(|n| n.to_string()));
+    assert_eq!(column(&cluster.receive("q.fifo", 8).await, "body"), expected);
+    let popped = pop(admin, "l", 8).await;
+    assert_eq!(
+        Vec::from_iter(popped.iter().map(|one| one["data"].to_string())),
+        expected
+    );
+    assert_eq!(popped[0]["partition"], "g");
+}
+
+#[tokio::test]
+async fn edited_dead_letter_is_posted_to_its_url_with_the_first_id() {
+    let cluster = Cluster::start(1, "t", &["dead"]).await;
+    let admin = &cluster.admins[0];
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let spec = json!({"url": url, "raw": true, "retry": {"retries": 0}, "deadLetterQueue": "dead"});
+    cluster.subscribe("t", spec).await;
+    // A dead letter needs no lane of the quota.
+    admin.expect(200, r#"PATCH /v1/quotas/default {"lanes":0}"#).await;
+    let results = cluster.publish("t", json!([{"body": "first!"}])).await;
+    answer(&listener, 500);
+
+    let letter = letters(admin, "dead", 1).await.remove(0);
+    assert!(
+        letter["error"].as_str().unwrap().contains("status 500"),
+        "{letter}"
+    );
+    replay(admin, "dead", &letter, json!({"payload": "second!"})).await;
+    let request = answer(&listener, 204);
+    assert!(request.ends_with("second!"), "{request}");
+    assert!(
+        request.contains(results[0]["messageId"].as_str().unwrap()),
+        "{request}"
+    );
+}

@@ -1,0 +1,444 @@
+//! The workload of jobs with results and of workflows. Each workflow is a step of several jobs, one of which adds more, and
+//! then a join if they all succeed, or else an alert.
+
+use std::cell::{Cell, RefCell};
+use std::future::pending;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join3};
+use laneway_node::internal::Job;
+use laneway_node::internal::workflows::{
+    JobContext, JobId, JobState, JobStatus, StepJob, StepRequest, StepState, When, WorkflowId,
+    WorkflowRequest, WorkflowState, WorkflowStatus,
+};
+use laneway_node::messages::{
+    DEFAULT_PROJECT, Messages, NewMessage, NewRedrive, PageRequest, QueueRef, ReceiveRequest,
+    ReceivedMessage, SettleAction, SettleError, SettleRequest, WallTime,
+};
+use laneway_node::{ErrorClass, RequestError};
+
+use super::client::Client;
+use super::jobs::text;
+use super::overlap::until;
+use crate::workload::Broker;
+use crate::workload::messages::MessageBroker;
+
+type Checked<T = ()> = Result<T, String>;
+
+/// How long a step may take. It may have to outlast the faults.
+const STEP_MAX: Duration = Duration::from_secs(300);
+
+const VISIBILITY_SECONDS: u32 = 2;
+const RECEIVES_MAX: u32 = 2;
+
+const STEPS: [&str; 3] = ["fan", "join", "alert"];
+/// The keys of the jobs that the job `add` adds to its own step.
+const ADDED: [&str; 2] = ["added-1", "added-2"];
+
+/// Every run uses new queues.
+pub(super) async fn run(connect: impl Fn() -> Client) {
+    let checks = try_join(run_queue(&connect, false), run_queue(&connect, true));
+    if let Err(why) = Box::pin(checks).await {
+        connect().broker.shared.note_odd(format!("workflows: {why}"));
+    }
+}
+
+/// What the clients of one queue share.
+#[derive(Default)]
+struct Run {
+    queue: String,
+    dead_letters: String,
+    /// A parked workflow is replayed. Only the others are cancelled, so no replay follows the end of a workflow.
+    parks: bool,
+    attempts: RefCell<Vec<Attempt>>,
+    is_done: Cell<bool>,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    job: JobId,
+    /// The time of the receive by the clock of its partition.
+    at: WallTime,
+    /// Its progress and its result. No other attempt has it.
+    value: Bytes,
+    /// `None` if the worker got no answer to its ack.
+    is_acked: Option<bool>,
+}
+
+/// A workflow after its end, with the jobs of each step.
+#[derive(Debug)]
+struct Ended {
+    status: WorkflowStatus,
+    steps: Vec<Vec<JobStatus>>,
+    was_cancelled: bool,
+}
+
+async fn run_queue(connect: impl Fn() -> Client, parks: bool) -> Checked {
+    let mut client = connect();
+    let run = Run {
+        queue: client.request_id(),
+        dead_letters: client.request_id(),
+        parks,
+        ..Run::default()
+    };
+    for (name, policy) in [
+        (&run.dead_letters, None),
+        (&run.queue, Some((&*run.dead_letters, RECEIVES_MAX))),
+    ] {
+        let create = async || {
+            client
+                .broker
+                .create_queue(name, false, policy)
+                .await
+                .map_err(text)
+        };
+        until("creating a queue", STEP_MAX, create).await?;
+    }
+    let (mut workflows, mut jobs) = (Vec::new(), Vec::new());
+    let produce = async {
+        while client.broker.may_work().await {
+            workflows.push(run.run_workflow(&mut client).await?);
+            if !parks {
+                jobs.push(run.run_job(&mut client).await?);
+            }
+            client.pause(0..=1_000).await;
+        }
+        run.is_done.set(true);
+        Ok(())
+    };
+    Box::pin(try_join3(produce, run.work(connect()), run.work(connect()))).await?;
+    let attempts = run.attempts.take();
+    for job in &jobs {
+        judge_job(job, &attempts)?;
+        client.broker.shared.count("job with a record");
+    }
+    for ended in &workflows {
+        judge_workflow(ended, &attempts).map_err(|why| format!("{why}: {ended:?}"))?;
+        client.broker.shared.count(match ended.status.workflow.state {
+            WorkflowState::Succeeded => "workflow succeeded",
+            WorkflowState::Cancelled => "workflow cancelled",
+            _ => "workflow failed",
+        });
+    }
+    Ok(())
+}
+
+/// The result is that of the attempt whose ack succeeded, or of one whose ack may have.
+fn judge_job(status: &JobStatus, attempts: &[Attempt]) -> Checked {
+    let own: Vec<_> = attempts.iter().filter(|it| it.job == status.job.id).collect();
+    let has_won = |attempt: &Attempt| status.result.as_ref() == Some(&attempt.value);
+    let is_right = status.job.record.end.is_some()
+        && (status.job.state == JobState::Succeeded) == own.iter().any(|it| has_won(it))
+        && (status.job.state == JobState::Succeeded) == status.result.is_some()
+        && own
+            .iter()
+            .all(|it| it.is_acked.is_none_or(|is_acked| is_acked == has_won(it)))
+        && status
+            .progress
+            .iter()
+            .all(|progress| own.iter().any(|it| it.value == *progress))
+        && own.len() <= status.job.record.attempts as usize;
+    is_right
+        .then_some(())
+        .ok_or_else(|| format!("{status:?} does not follow from {own:?}"))
+}
+
+fn judge_workflow(ended: &Ended, attempts: &[Attempt]) -> Checked {
+    let Ended { status, steps, .. } = ended;
+    for (jobs, counts) in steps.iter().zip(&status.counts) {
+        let mut listed = [0; 7];
+        for job in jobs {
+            judge_job(job, attempts)?;
+            listed[job.job.state as usize] += 1;
+        }
+        if listed != *counts {
+            return Err(format!("a step lists {listed:?} and counts {counts:?}"));
+        }
+    }
+    let all = |step: usize, state| steps[step].iter().all(|it| it.job.state == state);
+    // The jobs are added together, once, and before the job that adds them succeeds.
+    let has_added = steps[0].len() == 2 + ADDED.len();
+    let may_lack = steps[0].len() == 2 && steps[0][0].job.state != JobState::Succeeded;
+    if !(has_added || may_lack) || steps[1..].iter().any(|jobs| jobs.len() != 1) {
+        return Err("jobs were lost or added twice".to_owned());
+    }
+    let fan_ended = steps[0].iter().filter_map(|it| Some(it.job.record.end?.0)).max();
+    let (runs, skipped) = if all(0, JobState::Succeeded) {
+        (1, 2)
+    } else {
+        (2, 1)
+    };
+    for attempt in attempts {
+        let is_of = |step: usize| steps[step][0].job.id == attempt.job;
+        if is_of(skipped) || is_of(runs) && Some(attempt.at) < fan_ended {
+            return Err(format!("{attempt:?} was of a step that had not started"));
+        }
+    }
+    let expected = match status.workflow.state {
+        WorkflowState::Cancelled if ended.was_cancelled => return Ok(()),
+        _ if runs == 1 && all(1, JobState::Succeeded) => WorkflowState::Succeeded,
+        _ => WorkflowState::Failed,
+    };
+    let is_right = status.workflow.state == expected
+        && status.workflow.steps[skipped].0 == StepState::Skipped
+        && all(skipped, JobState::Skipped)
+        && !all(runs, JobState::Skipped)
+        && (expected == WorkflowState::Succeeded || !status.workflow.plan.parks);
+    is_right
+        .then_some(())
+        .ok_or_else(|| "the outcome does not follow from the jobs".to_owned())
+}
+
+impl Run {
+    /// Its body tells the worker what to do.
+    fn step_job(&self, name: &'static str) -> StepJob {
+        StepJob {
+            key: Some(name.to_owned()),
+            queue: QueueRef::new(DEFAULT_PROJECT, &self.queue),
+            message: NewMessage {
+                body: name.into(),
+                ..NewMessage::default()
+            },
+            job: Job::default(),
+        }
+    }
+
+    fn request(&self, key: &str, second: &'static str) -> WorkflowRequest {
+        let step = |name: &str, after: &[&str], when, jobs: &[&'static str]| StepRequest {
+            name: name.to_owned(),
+            after: after.iter().map(ToString::to_string).collect(),
+            when,
+            jobs: jobs.iter().map(|name| self.step_job(name)).collect(),
+        };
+        WorkflowRequest {
+            key: Some(key.to_owned()),
+            parks: self.parks,
+            steps: vec![
+                step(STEPS[0], &[], When::Succeeded, &["add", second]),
+                step(STEPS[1], &STEPS[..1], When::Succeeded, &["work"]),
+                step(STEPS[2], &STEPS[..1], When::Failed, &["work"]),
+            ],
+            ..WorkflowRequest::default()
+        }
+    }
+
+    async fn run_workflow(&self, client: &mut Client) -> Checked<Ended> {
+        let (key, second) = (
+            client.request_id(),
+            if client.chance(40) { "fail" } else { "work" },
+        );
+        let (WorkflowStatus { id, .. }, _) = until("creating a workflow", STEP_MAX, async || {
+            let new = self.request(&key, second);
+            client
+                .ask(async |api| api.create_workflow(DEFAULT_PROJECT, new, None).await)
+                .await
+        })
+        .await?;
+        let was_cancelled = !self.parks && client.chance(25);
+        if was_cancelled {
+            client.pause(0..=500).await;
+            drop(
+                client
+                    .ask(async move |api| api.cancel_workflow(DEFAULT_PROJECT, id).await)
+                    .await,
+            );
+        }
+        let status = until("the end of a workflow", STEP_MAX, async || {
+            self.poll(client, id).await
+        })
+        .await?;
+        let mut steps = Vec::new();
+        for step in STEPS {
+            let list = async move |api: &Messages| {
+                api.step_jobs(DEFAULT_PROJECT, id, step, None, &PageRequest::default())
+                    .await
+            };
+            let (_, page) = until("listing jobs", STEP_MAX, async || client.ask(list).await).await?;
+            steps.push(page.items);
+        }
+        Ok(Ended {
+            status,
+            steps,
+            was_cancelled,
+        })
+    }
+
+    /// Fails unless the workflow has ended.
+    async fn poll(&self, client: &mut Client, id: WorkflowId) -> Checked<WorkflowStatus> {
+        let status = client
+            .ask(async move |api| api.workflow(DEFAULT_PROJECT, id, 2, pending()).await)
+            .await?;
+        if status.workflow.state == WorkflowState::Parked {
+            let queue = QueueRef::new(DEFAULT_PROJECT, &self.dead_letters);
+            // It is refused while the last one runs.
+            let redrive = client.ask(async move |api| {
+                Ok(api
+                    .start_redrive(&queue, NewRedrive::default(), None)
+                    .await
+                    .is_ok())
+            });
+            if redrive.await? {
+                client.broker.shared.count("workflow replayed");
+            }
+            client.pause(300..=600).await;
+        }
+        match status.workflow.ended {
+            Some(_) => Ok(status),
+            None => Err(format!("{status:?}")),
+        }
+    }
+
+    /// A job outside workflows, which may be cancelled while it runs.
+    async fn run_job(&self, client: &mut Client) -> Checked<JobStatus> {
+        let key = client.request_id();
+        let (_, id) = until("sending a job", STEP_MAX, async || {
+            let job = Job {
+                keep_seconds: Some(86_400),
+                ..Job::default()
+            };
+            let batch = vec![(self.step_job("work").message, job)];
+            let sent = client
+                .broker
+                .on_queue(&self.queue, Some(&key), async |api, queue, key| {
+                    api.send_kept(queue, batch, key).await?.remove(0)
+                });
+            sent.await.map_err(text)
+        })
+        .await?;
+        let id = id.ok_or("a job was sent without an id")?;
+        if client.chance(40) {
+            client.pause(0..=200).await;
+            drop(
+                client
+                    .ask(async move |api| api.cancel_job(DEFAULT_PROJECT, id).await)
+                    .await,
+            );
+        }
+        until("the end of a job", STEP_MAX, async || {
+            let status = client
+                .ask(async move |api| api.job(DEFAULT_PROJECT, id, 2, pending()).await)
+                .await?;
+            match status.job.record.end {
+                Some(_) => Ok(status),
+                None => Err(format!("{status:?}")),
+            }
+        })
+        .await
+    }
+
+    async fn work(&self, mut client: Client) -> Checked {
+        while !self.is_done.get() {
+            client.pause(20..=200).await;
+            let request = ReceiveRequest {
+                messages_max: 1,
+                wait_seconds: Some(2),
+                visibility_seconds: Some(VISIBILITY_SECONDS),
+                ..ReceiveRequest::default()
+            };
+            let receive = client
+                .broker
+                .on_queue(&self.queue, None, async move |api, queue, _| {
+                    api.receive_jobs(queue, request, None, pending()).await
+                });
+            for (received, context) in receive.await.unwrap_or_default() {
+                let context = context.ok_or_else(|| format!("{received:?} is no job"))?;
+                let value = Bytes::from(client.request_id());
+                let is_acked = self.handle(&mut client, &received, &context, &value).await;
+                self.attempts.borrow_mut().push(Attempt {
+                    job: context.id,
+                    at: WallTime(received.visible_at.0 - u64::from(VISIBILITY_SECONDS) * 1_000_000),
+                    value,
+                    is_acked,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the job was acknowledged with `value`, if that is known.
+    async fn handle(
+        &self,
+        client: &mut Client,
+        received: &ReceivedMessage,
+        context: &JobContext,
+        value: &Bytes,
+    ) -> Option<bool> {
+        let (receipt, body) = (received.receipt.to_string(), &received.message.body[..]);
+        let mut fails = body == b"fail" && client.chance(70);
+        if let (b"add", Some(id)) = (body, context.workflow) {
+            let (jobs, receipt) = (ADDED.map(|name| self.step_job(name)).into(), receipt.clone());
+            let add =
+                async move |api: &Messages| api.add_jobs(DEFAULT_PROJECT, id, STEPS[0], &receipt, jobs).await;
+            // A failure after the jobs were added makes the next attempt add them again.
+            fails = client.ask(add).await.is_err() || client.chance(25);
+        }
+        if client.chance(30) {
+            let seconds = VISIBILITY_SECONDS;
+            self.report(client, &receipt, SettleAction::Visibility { seconds }, value)
+                .await;
+        }
+        // Some attempts lose their lease just before or after the ack.
+        let pause = if client.chance(5) { 1_900..=2_300 } else { 0..=100 };
+        client.pause(pause).await;
+        if fails {
+            let nack = SettleAction::Nack {
+                delay_seconds: Some(0),
+                error: None,
+            };
+            self.report(client, &receipt, nack, value).await;
+            return Some(false);
+        }
+        let is_acked = self.report(client, &receipt, SettleAction::Ack, value).await;
+        if is_acked == Some(true) && client.chance(20) {
+            self.report(client, &receipt, SettleAction::Ack, &"repeated".into())
+                .await;
+        }
+        is_acked
+    }
+
+    /// Returns whether the receipt was accepted, if that is known.
+    async fn report(
+        &self,
+        client: &mut Client,
+        receipt: &str,
+        action: SettleAction,
+        value: &Bytes,
+    ) -> Option<bool> {
+        let request = SettleRequest {
+            receipts: vec![(receipt.to_owned(), action)],
+            lenient: false,
+        };
+        let values = vec![Some(value.clone())];
+        let report = client.broker.on_queue(&self.queue, None, async |api, queue, _| {
+            api.report(queue, request, values, None).await
+        });
+        match report.await.ok()?.remove(0) {
+            Ok(()) => Some(true),
+            Err(SettleError::Rejected(_)) => Some(false),
+            Err(_) => None,
+        }
+    }
+}
+
+impl Client {
+    /// A cancel or a receipt may come too late, but no record of the workload expires.
+    async fn ask<T: 'static>(
+        &mut self,
+        work: impl AsyncFnOnce(&Messages) -> Result<T, RequestError> + 'static,
+    ) -> Checked<T> {
+        let sent = self
+            .broker
+            .call(async move |node| Ok(work(node.message_queues()).await));
+        sent.await.result.map_err(text)?.map_err(|error| {
+            let why = format!("{}: {}", error.code, error.message);
+            if matches!(
+                error.class,
+                ErrorClass::Invalid | ErrorClass::NotFound | ErrorClass::TooLarge
+            ) {
+                self.broker.shared.note_odd(why.clone());
+            }
+            why
+        })
+    }
+}

@@ -1,0 +1,194 @@
+//! The generator's commands for job records and workflows.
+
+use laneway_core::command::Block;
+use laneway_core::internal::jobs::JobOperation;
+use laneway_core::internal::workflows::*;
+use laneway_core::messages::*;
+use rand::Rng;
+use rand::seq::{IteratorRandom, SliceRandom};
+
+use super::generator::{DLQ, Generator};
+
+/// Ids per slot. There are few, so that they are used again before and after they expire.
+const WORKFLOW_IDS: u128 = 6;
+
+impl Generator {
+    /// Mostly does what workers and upkeep would, so that workflows get to their later steps.
+    pub(super) fn draw_workflow(&mut self, row: &Queue) -> Option<MessageCommand> {
+        let mut queue = row.queue_id();
+        let operation = match self.rng.random_range(0..100) {
+            0..30 => return self.workflow_command().map(MessageCommand::Workflow),
+            30..50 => self.receive(),
+            50..72 => Operation::Settle(self.finish_attempts(row)?),
+            72..84 => Operation::Job(self.release_due(row)),
+            84..94 => self.dead_letter(queue)?,
+            94..98 => {
+                queue = self.queues[DLQ];
+                let receipt = self.any_message(queue)?;
+                let lane = self.pair.machine.messages().lane(queue, receipt.position.lane)?;
+                let to = Some((lane.name.source?, Block::default()));
+                Operation::Transfer(vec![Transfer { receipt, to }])
+            }
+            _ => return Some(MessageCommand::Trim),
+        };
+        Some(MessageCommand::on(queue, self.add_controls(queue, operation)))
+    }
+
+    fn workflow_command(&mut self) -> Option<WorkflowCommand> {
+        let slot = self.pick(&self.slots.clone());
+        let id = WorkflowId(self.rng.random_range(0..WORKFLOW_IDS) << 64 | u128::from(slot.0));
+        Some(match self.rng.random_range(0..20) {
+            0..10 => {
+                let plan = self.plan();
+                let jobs = self.new_jobs(plan.steps.len(), None);
+                WorkflowCommand::Create(Box::new(NewWorkflow { id, plan, jobs }))
+            }
+            10..17 => self.add_jobs(id)?,
+            17 => WorkflowCommand::Cancel(id),
+            _ => WorkflowCommand::CancelJob(*self.jobs.iter().choose(&mut self.rng)?),
+        })
+    }
+
+    /// The steps are in any order, and a few plans have a cycle or an unknown step.
+    fn plan(&mut self) -> Plan {
+        let mut order: Vec<u8> = (0..self.pick(&[0, 1, 2, 2, 3, 3, 4, 4])).collect();
+        order.shuffle(&mut self.rng);
+        let mut steps = Vec::new();
+        for own in 0..order.len() {
+            let earlier = order.iter().take_while(|step| usize::from(**step) != own);
+            let mut after: Vec<_> = earlier.copied().filter(|_| self.rng.random_ratio(2, 3)).collect();
+            if self.rng.random_ratio(1, 30) {
+                after.push(self.rng.random_range(0..5));
+            }
+            steps.push(StepPlan {
+                name: own.to_string(),
+                after,
+                when: self.pick(&[When::Succeeded, When::Succeeded, When::Failed, When::Ended]),
+            });
+        }
+        Plan {
+            project: if self.rng.random_ratio(1, 30) {
+                "other"
+            } else {
+                "default"
+            }
+            .to_owned(),
+            key: None,
+            keep_seconds: self.pick(&[1, 5, 20]),
+            timeout_seconds: self.pick(&[10, 50, 3_600, 3_600]),
+            parks: self.rng.random(),
+            steps,
+        }
+    }
+
+    /// Jobs for one step, or else for any of `steps`.
+    fn new_jobs(&mut self, steps: usize, step: Option<u8>) -> NewJobs {
+        let steps = u8::try_from(steps).expect("a small plan");
+        let jobs = (0..self.rng.random_range(0..=2 * steps)).map(|_| NewJob {
+            step: step.unwrap_or_else(|| self.rng.random_range(0..steps)),
+            key: self.pick(&[None, None, Some(1), Some(2)]),
+            queue: self.pick(&[self.queues[1], self.queues[1], self.queues[2]]),
+            seed: self.rng.random(),
+            priority: self.pick(&[0, 0, 9]),
+            delay_seconds: self.pick(&[None, Some(0), Some(0), Some(2)]),
+            block: Block::default(),
+        });
+        NewJobs {
+            jobs: jobs.collect(),
+            version: self.pair.machine.catalog_version(),
+        }
+    }
+
+    /// Mostly with a recent receipt of a job, for that job's workflow and step.
+    fn add_jobs(&mut self, other: WorkflowId) -> Option<WorkflowCommand> {
+        let (tables, now) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
+        let recent = self.receipts.iter().rev().take(20).map(|(queue, receipt)| {
+            let job = tables.job_id_at(*queue, receipt.position);
+            (
+                *receipt,
+                job.and_then(|id| tables.job_view(id, now)?.record.member),
+            )
+        });
+        let takes_any = self.rng.random_ratio(1, 5);
+        let (receipt, member) = recent
+            .filter(|it| takes_any || it.1.is_some())
+            .choose(&mut self.rng)?;
+        let member = member.filter(|_| self.rng.random_ratio(9, 10));
+        let step = member.map(|it| it.step).filter(|_| self.rng.random());
+        let step = step.unwrap_or_else(|| self.rng.random_range(0..4));
+        let id = member.map_or(other, |it| it.workflow);
+        Some(WorkflowCommand::Add(id, receipt, self.new_jobs(1, Some(step))))
+    }
+
+    /// Ends some of the attempts that are under way.
+    fn finish_attempts(&mut self, queue: &Queue) -> Option<Settle> {
+        let messages = self
+            .pair
+            .machine
+            .messages()
+            .queue_messages_from(queue.queue_id(), Position::MIN);
+        let running = messages.filter(|it| matches!(it.state(), DeliveryState::InFlight(_)));
+        let receipts = running.map(|it| it.receipt()).choose_multiple(&mut self.rng, 12);
+        let nack = SettleAction::Nack {
+            delay_seconds: None,
+            error: Some("failed".to_owned()),
+        };
+        let actions = [SettleAction::Ack, SettleAction::Ack, nack];
+        let receipts: Vec<_> = receipts.into_iter().map(|it| (it, self.pick(&actions))).collect();
+        (!receipts.is_empty()).then_some(Settle {
+            receipts,
+            lenient: false,
+        })
+    }
+
+    /// The place of a frame tells it from all others.
+    pub(super) fn report(&mut self, settle: Settle) -> JobOperation {
+        if self.rng.random_ratio(1, 15) {
+            return JobOperation::SettleExpired(settle);
+        }
+        let values = settle.receipts.iter().map(|_| {
+            let at = self.rng.random_range(0..1 << 30);
+            self.rng.random_ratio(3, 4).then_some(Block { at, bytes: 1 })
+        });
+        let values = values.collect();
+        JobOperation::Report(settle, values)
+    }
+
+    pub(super) fn keeps(&mut self, count: usize) -> Vec<Option<u32>> {
+        if !self.has_workflows || count > 10 {
+            return vec![None; count];
+        }
+        (0..count)
+            .map(|_| self.pick(&[None, Some(1), Some(5), Some(20)]))
+            .collect()
+    }
+
+    /// Notes the jobs that exist, and returns the cases that they and their workflows show to be covered.
+    pub(super) fn observe_workflows(&mut self) -> Vec<String> {
+        let (tables, now) = (self.pair.machine.messages(), self.pair.machine.stamps().wall);
+        let mut seen = Vec::new();
+        for queue in self.queues.into_iter().filter(|_| tables.has_records()) {
+            let messages = tables.queue_messages_from(queue, Position::MIN);
+            self.jobs
+                .extend(messages.filter_map(|it| tables.job_id_at(queue, it.position)));
+        }
+        self.jobs.retain(|id| {
+            let Some(JobView { record, .. }) = tables.job_view(*id, now) else {
+                return false;
+            };
+            seen.extend(record.end.map(|(_, end)| format!("job {end:?}")));
+            seen.extend(record.result.map(|_| "job result".to_owned()));
+            seen.extend(record.progress.map(|_| "job progress".to_owned()));
+            if let Some(member) = record.member
+                && let Some(workflow) = tables.workflow(member.workflow, now)
+            {
+                let is_replayed = member.phase == Phase::Failed && record.end.is_none();
+                seen.extend(is_replayed.then(|| "job replayed".to_owned()));
+                seen.push(format!("step {:?}", workflow.steps[usize::from(member.step)].0));
+                seen.push(format!("workflow {:?}", workflow.state));
+            }
+            true
+        });
+        seen
+    }
+}

@@ -1,0 +1,232 @@
+//! The stored forms of job records and workflows.
+
+use bytes::Bytes;
+use laneway_core::command::{Block, Command, Entry};
+use laneway_core::ids::{CatalogVersion, LaneId, MessageId, Offset, QueueId, Slot};
+use laneway_core::internal::jobs::{JobItem, JobOperation};
+use laneway_core::internal::workflows::*;
+use laneway_core::messages::*;
+use laneway_core::rows::{Row, RowKey};
+use laneway_core::time::{LeaseTime, Stamps, WallTime};
+use laneway_storage::codec::{decode, decode_entry, encode, encode_entry};
+
+use crate::golden::{golden, origin};
+
+const QUEUE: QueueId = QueueId(1);
+const RECEIPT: Receipt = Receipt {
+    position: Position {
+        lane: LaneId(2),
+        offset: Offset(3),
+    },
+    nonce: 4,
+};
+const FRAME: Block = Block { at: 0, bytes: 5 };
+const WORKFLOW: WorkflowId = WorkflowId(6);
+const JOB: JobId = JobId(7);
+
+fn plan() -> Plan {
+    let step = |name: &str, after: &[u8], when| StepPlan {
+        name: name.to_owned(),
+        after: after.to_vec(),
+        when,
+    };
+    Plan {
+        project: "shop".to_owned(),
+        key: Some("album".to_owned()),
+        keep_seconds: 8,
+        timeout_seconds: 9,
+        parks: true,
+        steps: vec![
+            step("a", &[], When::Succeeded),
+            step("b", &[0], When::Failed),
+            step("c", &[0, 1], When::Ended),
+        ],
+    }
+}
+
+/// The commands that store a frame.
+fn storing(block: Block) -> [MessageCommand; 4] {
+    let jobs = NewJobs {
+        version: CatalogVersion(10),
+        jobs: vec![NewJob {
+            step: 2,
+            key: Some(11),
+            queue: QUEUE,
+            seed: 12,
+            priority: 3,
+            delay_seconds: Some(13),
+            block,
+        }],
+    };
+    let new = NewWorkflow {
+        id: WORKFLOW,
+        plan: plan(),
+        jobs: jobs.clone(),
+    };
+    let send = SendBatch {
+        version: CatalogVersion(14),
+        idempotency: None,
+        lanes: vec![SendLane {
+            slot: Slot(15),
+            group: String::new(),
+            items: vec![SendItem::default()],
+            block,
+        }],
+    };
+    let on_queue = |operation| MessageCommand::on(QUEUE, Operation::Job(operation));
+    [
+        MessageCommand::Workflow(WorkflowCommand::Create(Box::new(new))),
+        MessageCommand::Workflow(WorkflowCommand::Add(WORKFLOW, RECEIPT, jobs)),
+        on_queue(JobOperation::SendKept(
+            send,
+            vec![JobItem::default()],
+            vec![Some(16)],
+        )),
+        on_queue(JobOperation::Report(ack(), vec![Some(block)])),
+    ]
+}
+
+fn ack() -> Settle {
+    Settle {
+        receipts: vec![(RECEIPT, SettleAction::Ack)],
+        lenient: false,
+    }
+}
+
+fn entry(commands: impl IntoIterator<Item = MessageCommand>) -> Entry {
+    Entry {
+        stamps: Stamps::default(),
+        commands: commands.into_iter().map(Command::Messages).collect(),
+        blob: Bytes::from_static(b"frame"),
+    }
+}
+
+#[test]
+fn workflow_commands_are_golden() {
+    let others = [
+        MessageCommand::Workflow(WorkflowCommand::Cancel(WORKFLOW)),
+        MessageCommand::Workflow(WorkflowCommand::CancelJob(JOB)),
+        MessageCommand::on(QUEUE, Operation::Job(JobOperation::SettleExpired(ack()))),
+    ];
+    let entry = entry(storing(FRAME).into_iter().chain(others));
+    let stored = golden("workflows-entry-1.bin", &encode_entry(origin(), &entry));
+    assert_eq!(decode_entry(&stored.into()).unwrap().1, entry);
+}
+
+#[test]
+fn workflow_command_with_a_frame_outside_its_entry_is_refused() {
+    for command in storing(Block { at: 1, ..FRAME }) {
+        let entry = entry([command]);
+        assert!(
+            decode_entry(&encode_entry(origin(), &entry)).is_err(),
+            "{entry:?}"
+        );
+    }
+}
+
+/// One for each way to end, which between them have every phase.
+fn records() -> Vec<JobRecord> {
+    let cases = [
+        (JobEnd::Succeeded, Phase::Succeeded),
+        (JobEnd::DeadLettered, Phase::Parked),
+        (JobEnd::Expired, Phase::Failed),
+        (JobEnd::Purged, Phase::Started),
+        (JobEnd::QueueDeleted, Phase::Held(17)),
+        (JobEnd::Cancelled, Phase::Failed),
+        (JobEnd::Skipped, Phase::Failed),
+    ];
+    let record = |(end, phase)| JobRecord {
+        queue: QUEUE,
+        project: "shop".into(),
+        queue_name: "media".into(),
+        message: MessageId(18),
+        sent: WallTime(19),
+        keep_seconds: 20,
+        position: Some(RECEIPT.position),
+        end: Some((WallTime(21), end)),
+        attempts: 22,
+        error: Some("failed".into()),
+        progress: Some(Offset(23)),
+        result: Some(Offset(24)),
+        value_bytes: [40, 41],
+        member: Some(Member {
+            workflow: WORKFLOW,
+            step: 1,
+            number: 25,
+            key: Some(26),
+            phase,
+        }),
+    };
+    cases.map(record).into()
+}
+
+fn workflows() -> Vec<Workflow> {
+    use StepState::*;
+    let steps = [Waiting, Running, Succeeded, Failed, Cancelled, Skipped];
+    let workflow = |state| Workflow {
+        plan: plan(),
+        created: WallTime(27),
+        state,
+        ended: Some(WallTime(28)),
+        steps: steps.map(|step| (step, WallTime(29))).into(),
+        queues: vec!["media".to_owned()],
+        jobs: 30,
+    };
+    let states = [
+        WorkflowState::Running,
+        WorkflowState::Parked,
+        WorkflowState::Succeeded,
+        WorkflowState::Failed,
+        WorkflowState::Cancelled,
+    ];
+    states.map(workflow).into()
+}
+
+fn replies() -> Vec<MessageReply> {
+    let refusals = [
+        WorkflowRefusal::NotFound,
+        WorkflowRefusal::Succeeded,
+        WorkflowRefusal::Invalid,
+        WorkflowRefusal::Receipt(ReceiptError::Expired),
+        WorkflowRefusal::WrongStep,
+        WorkflowRefusal::TooManyJobs,
+        WorkflowRefusal::TooManyQueues,
+    ];
+    let replies = [
+        WorkflowReply::Created { duplicate: true },
+        WorkflowReply::Added(vec![(JOB, true)]),
+        WorkflowReply::Cancelled,
+    ];
+    let replies = replies.into_iter().chain(refusals.map(WorkflowReply::Refused));
+    let full = MessageReply::Rejected(Rejection::RecordsFull);
+    replies.map(MessageReply::Workflow).chain([full]).collect()
+}
+
+#[test]
+fn workflow_rows_and_replies_are_golden() {
+    let mut rows = Vec::new();
+    let mut add = |key, row| rows.push((RowKey::Messages(key), Row::Messages(row)));
+    for record in records() {
+        add(
+            MessageKey::JobRecord(JOB),
+            MessageRow::JobRecord(Box::new(record)),
+        );
+    }
+    for workflow in workflows() {
+        add(
+            MessageKey::Workflow(WORKFLOW),
+            MessageRow::Workflow(Box::new(workflow)),
+        );
+    }
+    for reply in replies() {
+        add(MessageKey::Reply(31), MessageRow::Reply(LeaseTime(32), reply));
+    }
+    // Users store ids, so their hash and their text never change either.
+    let id = JobId::of(Slot(33), QUEUE, MessageId(34));
+    assert_eq!(id.slot(), Slot(33));
+    let stored = (rows, id.to_string(), WORKFLOW.to_string());
+    assert_eq!(
+        decode(&golden("workflows-rows-1.bin", &encode(&stored))).ok(),
+        Some(stored)
+    );
+}

@@ -1,0 +1,142 @@
+//! Sends, receives and settlements with the members of jobs that keep a record.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::{ReceivedMessage, SendResult, SettleResult, WorkerHints};
+
+/// Response to a send.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "SendResponse")]
+#[non_exhaustive]
+pub struct JobBatchResponse {
+    /// One result per message, in request order.
+    pub messages: Vec<JobSendResult>,
+}
+
+/// Result for one message: either `error` or the other fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "SendResult")]
+#[non_exhaustive]
+pub struct JobSendResult {
+    #[serde(flatten)]
+    pub result: SendResult,
+    /// Only if it was sent with `keep`. For a duplicate, the id of the first message's job, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_id: Option<String>,
+}
+
+impl JobSendResult {
+    pub fn new(result: SendResult, job_id: Option<String>) -> Self {
+        Self { result, job_id }
+    }
+}
+
+/// Response to a receive, with the results of its acks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ReceiveResponse")]
+#[non_exhaustive]
+pub struct Deliveries {
+    /// May be empty.
+    pub messages: Vec<Delivery>,
+    /// One result per receipt in `ack`, in request order. Absent without acks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acks: Vec<SettleResult>,
+    /// Only with messages, and if the request has the header `x-laneway-want-hints`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hints: Option<WorkerHints>,
+}
+
+/// One delivery of a message.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ReceivedMessage")]
+#[non_exhaustive]
+pub struct Delivery {
+    #[serde(flatten)]
+    pub message: ReceivedMessage,
+    /// Only if the message is a job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<ReceivedJob>,
+}
+
+impl Delivery {
+    pub fn new(message: ReceivedMessage, job: Option<ReceivedJob>) -> Self {
+        Self { message, job }
+    }
+}
+
+/// The job that a received message is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ReceivedJob {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    /// The id of its workflow.
+    pub workflow: Option<String>,
+    /// The name of its step.
+    pub step: Option<String>,
+    /// What an earlier attempt last reported.
+    pub progress: Option<Box<RawValue>>,
+}
+
+/// Body of an ack.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JobAckRequest {
+    /// 1 to 100 deliveries.
+    #[serde(deserialize_with = "super::settle::entries")]
+    #[schemars(with = "Vec<AckEntry>")]
+    pub receipts: Vec<JobAck>,
+}
+
+/// A receipt, alone or with a result.
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[schemars(inline)]
+#[expect(dead_code, reason = "only its schema is used")]
+enum AckEntry {
+    Receipt(String),
+    WithResult(JobAck),
+}
+
+/// A delivery that succeeded.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct JobAck {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Any JSON value of up to 64 KiB. It is ignored unless the message is a job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<RawValue>>,
+}
+
+/// Body of a visibility change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "VisibilityRequest")]
+#[non_exhaustive]
+pub struct ProgressRequest {
+    /// 1 to 100 changes.
+    #[serde(deserialize_with = "super::settle::entries")]
+    pub receipts: Vec<ProgressChange>,
+}
+
+/// A new deadline for a delivery.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "VisibilityChange")]
+#[non_exhaustive]
+pub struct ProgressChange {
+    /// The receipt of the delivery.
+    pub receipt: String,
+    /// Seconds from now; 0 makes the message visible. At most 12 hours after the receive.
+    #[serde(deserialize_with = "super::required_seconds")]
+    pub visibility_timeout: u32,
+    /// Any JSON value of up to 4 KiB. It is ignored unless the message is a job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Box<RawValue>>,
+}

@@ -1,0 +1,39 @@
+//! Routes of jobs and workflows. Their handlers check the permission on every queue involved.
+
+use super::Kind::{Number, Text};
+use super::queues::{CURSOR, LIMIT};
+use super::{Operation, Parameter, describe, doc};
+use crate::workflows::{
+    AddJobsRequest, AddJobsResponse, Job, JobPage, Workflow, WorkflowPage, WorkflowRequest,
+};
+
+const WAIT: Parameter = (
+    "waitTime",
+    Number,
+    "Seconds to wait for its end, 0 to 60. Default 0.",
+);
+const STATE: Parameter = ("state", Text, "Only those in this state.");
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! workflows_routes { ($expand:ident) => { $expand! {
+    get "/v1/jobs/{id}" => workflows::job::get, JobsRead, "jobs",
+        doc("Get a job, or wait for its end").query(&[WAIT]).json::<Job>();
+    post "/v1/jobs/{id}/cancel" => workflows::job::cancel, Send, "jobs",
+        doc("Cancel a job, also while it runs").json::<Job>();
+
+    post "/v1/workflows" => workflows::workflow::create, Send, "workflows",
+        doc("Create a workflow; 200 if its key exists").body::<WorkflowRequest>().created_or_existing::<Workflow>();
+    get "/v1/workflows" => workflows::workflow::list, JobsRead, "workflows",
+        doc("List workflows, newest first").query(&[LIMIT, CURSOR, STATE]).json::<WorkflowPage>();
+    get "/v1/workflows/{id}" => workflows::workflow::get, JobsRead, "workflows",
+        doc("Get a workflow, or wait until it ends or parks").query(&[WAIT]).json::<Workflow>();
+    post "/v1/workflows/{id}/cancel" => workflows::workflow::cancel, Send, "workflows",
+        doc("Cancel every job of a workflow that has not ended").json::<Workflow>();
+    get "/v1/workflows/{id}/steps/{step}/jobs" => workflows::workflow::list_jobs, JobsRead, "workflows",
+        doc("List a step's jobs with their results").query(&[LIMIT, CURSOR, STATE]).json::<JobPage>();
+    post "/v1/workflows/{id}/steps/{step}/jobs" => workflows::workflow::add_jobs, Send, "workflows",
+        doc("Add jobs to a step").body::<AddJobsRequest>().created::<AddJobsResponse>();
+} } }
+
+pub(super) const OPERATIONS: &[Operation] = workflows_routes!(describe);

@@ -1,0 +1,289 @@
+//! Bodies of `/v1/jobs` and `/v1/workflows`. A job is a message with a record, and a workflow is a graph of
+//! steps, each with any number of jobs.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::input;
+use crate::queues::{Attributes, attributes, seconds, words};
+
+/// Maximum number of steps of a workflow.
+pub const STEPS_MAX: usize = 100;
+
+/// Maximum number of jobs in one request.
+pub const JOBS_PER_REQUEST_MAX: usize = 1_000;
+
+words! {
+    /// A `waiting` job waits for a time, a retry or a step, and a `ready` one only for a worker.
+    #[derive(Default)]
+    #[non_exhaustive]
+    JobState {
+        #[default] Waiting = "waiting", Ready = "ready", Running = "running", Succeeded = "succeeded",
+        Failed = "failed", Cancelled = "cancelled", Skipped = "skipped"
+    }
+}
+
+impl JobState {
+    /// Whether it has ended. Replaying its dead letter makes a failed job ready again.
+    pub fn has_ended(self) -> bool {
+        !matches!(self, Self::Waiting | Self::Ready | Self::Running)
+    }
+}
+
+words! {
+    /// Why a job failed.
+    #[non_exhaustive]
+    JobFailure { DeadLettered = "deadLettered", Expired = "expired", Purged = "purged", QueueDeleted = "queueDeleted" }
+}
+
+words! {
+    /// A `parked` workflow waits until its dead letters are replayed or discarded.
+    #[derive(Default)]
+    #[non_exhaustive]
+    WorkflowState {
+        #[default] Running = "running", Parked = "parked", Succeeded = "succeeded", Failed = "failed",
+        Cancelled = "cancelled"
+    }
+}
+
+impl WorkflowState {
+    /// Whether the state is final.
+    pub fn has_ended(self) -> bool {
+        !matches!(self, Self::Running | Self::Parked)
+    }
+}
+
+words! {
+    /// A step succeeds if all its jobs do. It fails, once all have ended, if one failed or was cancelled.
+    #[derive(Default)]
+    #[non_exhaustive]
+    StepState {
+        #[default] Waiting = "waiting", Running = "running", Succeeded = "succeeded", Failed = "failed",
+        Cancelled = "cancelled", Skipped = "skipped"
+    }
+}
+
+words! {
+    /// A step runs if all steps in its `after` have `succeeded`, if one has `failed`, or once they have `ended`.
+    #[derive(Default)]
+    #[non_exhaustive]
+    When { #[default] Succeeded = "succeeded", Failed = "failed", Ended = "ended" }
+}
+
+words! {
+    /// With `park`, a dead-lettered job holds its step open. With `continue` it fails the step.
+    #[derive(Default)]
+    #[non_exhaustive]
+    OnFailure { #[default] Continue = "continue", Park = "park" }
+}
+
+/// The record of a job.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Job {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    /// The id of its message, also as a dead letter.
+    pub message_id: String,
+    /// The queue's name.
+    pub queue: String,
+    pub state: JobState,
+    /// Number of deliveries so far.
+    pub attempts: u32,
+    /// The last progress that a worker reported.
+    pub progress: Option<Box<RawValue>>,
+    /// What came with the ack.
+    pub result: Option<Box<RawValue>>,
+    /// The error of the last failed attempt.
+    pub error: Option<String>,
+    /// Null unless it has failed.
+    pub reason: Option<JobFailure>,
+    /// The id of its workflow.
+    pub workflow: Option<String>,
+    /// The name of its step.
+    pub step: Option<String>,
+    /// RFC 3339.
+    pub sent_at: String,
+    /// RFC 3339.
+    pub ended_at: Option<String>,
+}
+
+/// A page of a step's jobs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JobPage {
+    /// In the order added. A page that is not the last may be short or empty.
+    pub jobs: Vec<Job>,
+    /// The `cursor` of the next page; null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// Creates a workflow, wholly or not at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WorkflowRequest {
+    /// Up to 128 characters. While a workflow with this key has its record, the request is a duplicate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
+    pub key: Option<String>,
+    /// Seconds for which its records last after its end, 1 minute to 30 days. Default 1 day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub keep: Option<u32>,
+    /// Seconds until it is cancelled, up to 90 days. Default 7 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub timeout: Option<u32>,
+    /// Default `continue`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_failure: Option<OnFailure>,
+    /// 1 to 100 steps, with at most 1,000 jobs and 16 MiB together.
+    #[serde(deserialize_with = "input::objects")]
+    pub steps: Vec<StepRequest>,
+}
+
+/// A step of a new workflow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct StepRequest {
+    /// 1 to 128 of `A-Z a-z 0-9 _ - . :`, unique in the workflow.
+    pub name: String,
+    /// The names of the steps that it waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "input::list")]
+    pub after: Vec<String>,
+    /// Default `succeeded`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when: Option<When>,
+    /// They run in parallel. A running job can add more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "input::objects")]
+    pub jobs: Vec<WorkflowJob>,
+}
+
+/// A job for a step.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct WorkflowJob {
+    /// The name or id of a standard queue.
+    pub queue: String,
+    /// Any text.
+    pub body: String,
+    /// At most 10.
+    #[serde(default, skip_serializing_if = "Attributes::is_empty")]
+    #[serde(deserialize_with = "attributes")]
+    pub attributes: Attributes,
+    /// 0, the default, to 9, which is delivered first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
+    /// Seconds from the start of its step until it is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "seconds")]
+    pub delay: Option<u32>,
+    /// Up to 128 characters. A key that the step already has is a duplicate. Required when adding jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "input::optional::<input::Id, _, _>")]
+    pub key: Option<String>,
+}
+
+/// The record of a workflow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Workflow {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    pub key: Option<String>,
+    pub state: WorkflowState,
+    pub on_failure: OnFailure,
+    /// Seconds for which its records last after its end.
+    pub keep: u32,
+    /// Seconds from its creation until it is cancelled.
+    pub timeout: u32,
+    /// RFC 3339.
+    pub created_at: String,
+    /// RFC 3339.
+    pub ended_at: Option<String>,
+    /// The names of the queues that it has had jobs in.
+    pub queues: Vec<String>,
+    /// In the order given.
+    pub steps: Vec<WorkflowStep>,
+    /// Only in the response to a creation: whether the workflow already existed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duplicate: Option<bool>,
+}
+
+/// A step of a workflow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WorkflowStep {
+    pub name: String,
+    /// The names of the steps that it waits for.
+    pub after: Vec<String>,
+    pub when: When,
+    pub state: StepState,
+    /// Absent in a list of workflows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts: Option<StepCounts>,
+}
+
+/// The jobs of a step, by state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StepCounts {
+    pub waiting: u32,
+    pub ready: u32,
+    pub running: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+    pub cancelled: u32,
+    pub skipped: u32,
+}
+
+/// A page of workflows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WorkflowPage {
+    /// Newest first. A page that is not the last may be short or empty.
+    pub workflows: Vec<Workflow>,
+    /// The `cursor` of the next page; null on the last page.
+    pub next_cursor: Option<String>,
+}
+
+/// Adds jobs to a step, all or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AddJobsRequest {
+    /// The receipt of a running job of this step, or of a step that it waits for.
+    pub receipt: String,
+    /// 1 to 1,000 jobs, each with a `key`, at most 16 MiB together.
+    #[serde(deserialize_with = "input::objects")]
+    pub jobs: Vec<WorkflowJob>,
+}
+
+/// Response to adding jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AddJobsResponse {
+    /// One result per job, in request order.
+    pub jobs: Vec<AddedJob>,
+}
+
+/// Result for one job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AddedJob {
+    /// For a duplicate, the id of the first job.
+    pub id: String,
+    /// Whether the step already had this key.
+    pub duplicate: bool,
+}
