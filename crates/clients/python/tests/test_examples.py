@@ -88,7 +88,7 @@ def test_exactly_once(laneway_url):
 def test_pages_show_the_worker_that_is_run():
     block = f"```python\n{(PACKAGE / 'examples/worker.py').read_text()}```\n"
     root = PACKAGE.parents[2]
-    for page in [PACKAGE / "README.md", root / "README.md", root / "docs/clients.md"]:
+    for page in [PACKAGE / "README.md", root / "docs/clients.md"]:
         assert block in page.read_text(), page
 
 

@@ -13,7 +13,7 @@ from uuid import UUID
 
 import pydantic
 import pytest
-from conftest import WAIT, Queue, Request, wait_until
+from conftest import WAIT, Proxy, Queue, Request, wait_until
 
 import laneway
 from laneway import testing
@@ -172,14 +172,48 @@ def test_tasks_share_a_lock(url, name):
     assert counts == [0, 1, 2, 3]
 
 
-def test_put_leaves_a_schedule_paused(proxied, proxy, name):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_put_leaves_a_schedule_paused(proxied, proxy, name, is_old):
+    def respond(request):
+        if is_old and "keepPaused" in request.path:
+            return 400, b'{"error": "unknown query parameter keepPaused"}'
+        return request.forward() if may_read or request.method != "GET" else (403, b"")
+
     def put(**options):
         return proxied.schedule(name).put(1, queue=name, cron="@daily", **options)["paused"]
 
     proxied.message_queue(name).create()
+    proxy.respond, may_read = respond, True
     assert [put(), put(paused=True), put(), put(paused=False)] == [False, True, True, False]
-    proxy.respond = lambda request: (403, b"") if request.method == "GET" else request.forward()
-    assert put() is False
+    may_read = False
+    assert [put(paused=True), put()] == [True, not is_old]
+
+
+@pytest.mark.parametrize(
+    ("status", "text"), [(400, "unknown field `burst`"), (409, "burst needs feature level 4")]
+)
+def test_cluster_without_bursts_takes_only_rates_that_need_none(proxied, proxy, name, caplog, status, text):
+    def set_group_rate(rate):
+        lanes.set_rate("g", rate)
+
+    def set_key_rate(rate):
+        jobs.create(limits=laneway.Limits(per_key=laneway.KeyLimits(rate)))
+
+    lanes, jobs = proxied.lane_queue(f"{name}-lanes"), proxied.message_queue(name)
+    lanes.create()
+    refusal = status, f'{{"error": "{text}"}}'.encode()
+    proxy.respond = lambda request: refusal if b"burst" in request.body else request.forward()
+    for set_rate in (set_group_rate, set_key_rate):
+        caplog.clear()
+        set_rate(laneway.Rate(5, burst=5))
+        assert not caplog.text
+        set_rate(laneway.Rate(6))
+        assert "allows a burst" in caplog.text
+        for burst in (0, 2):
+            with pytest.raises(laneway.LanewayError, match=text):
+                set_rate(laneway.Rate(7, burst=burst))
+    assert lanes.rate("g") == laneway.Rate(6)
+    assert jobs.info()["limits"] == {"perKey": {"rate": {"count": 6, "per": 1}}}
 
 
 def test_write_at_a_quota_is_tried_once_and_spares_other_lanes(proxy, name):
@@ -207,6 +241,16 @@ def test_write_at_a_quota_is_tried_once_and_spares_other_lanes(proxy, name):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs a full backlog to drop connections")
+def test_write_fails_over_from_a_node_that_did_nothing(url, proxy, name):
+    def refuse_first(request):
+        return NO_LEADER if len(proxy.requests + other.requests) == 1 else request.forward()
+
+    with Proxy(url) as other, laneway.Client([proxy.url, other.url]) as client:
+        proxy.respond = other.respond = refuse_first
+        assert client.kv(name).incr("n", 1, forever=True).value == 1
+    assert len(proxy.requests) == len(other.requests) == 1
+
+
 def test_connection_that_times_out_has_applied_nothing(name):
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server:
         address = server.getsockname()
@@ -241,7 +285,7 @@ def test_durations_can_be_timedeltas(proxy, name):
 
 def test_payloads_can_be_dataclasses_and_models(client, name):
     class Customer(pydantic.BaseModel):
-        id: UUID
+        id: UUID = pydantic.Field(alias="customerId")
 
     @dataclass
     class Order:
@@ -250,8 +294,8 @@ def test_payloads_can_be_dataclasses_and_models(client, name):
         customer: Customer
 
     id = UUID(int=1)
-    order = Order(id, datetime(2030, 1, 2, tzinfo=timezone.utc), Customer(id=id))
-    expected = {"id": str(id), "at": "2030-01-02T00:00:00+00:00", "customer": {"id": str(id)}}
+    order = Order(id, datetime(2030, 1, 2, tzinfo=timezone.utc), Customer(customerId=id))
+    expected = {"id": str(id), "at": "2030-01-02T00:00:00+00:00", "customer": {"customerId": str(id)}}
     queue = Queue(client, "standard", name)
     queue.fill([order])
     assert queue.take(1)[0].data == json.loads(laneway.Message(order).body) == expected

@@ -72,7 +72,10 @@ def test_limits_and_rates_are_set_and_removed(client, name):
     queue.create()
     limits = Limits(rate=Rate(100, per=60), per_key=KeyLimits(max_in_flight=2))
     queue.create(limits=limits, dead_letter_queue=f"{name}-dead", dead_letter_on_expiry=True)
-    assert queue.info()["limits"] == {"rate": {"count": 100, "per": 60}, "perKey": {"maxInFlight": 2}}
+    assert queue.info()["limits"] == {
+        "rate": {"count": 100, "per": 60, "burst": 0},
+        "perKey": {"maxInFlight": 2},
+    }
     assert not queue.send(1, group="tenant").duplicate
     queue.create(limits=None, encryption_enabled=True)
     info = queue.info()
@@ -80,7 +83,7 @@ def test_limits_and_rates_are_set_and_removed(client, name):
 
     lanes = client.lane_queue(f"{name}-lanes")
     lanes.create()
-    for rate in (Rate(5), None):
+    for rate in (Rate(5), Rate(5, burst=2), None):
         lanes.set_rate("a/b", rate)
         assert lanes.rate("a/b") == rate
 
@@ -119,6 +122,30 @@ def test_a_topic_copies_matching_messages_once(proxied, proxy, name):
     topic.delete()
     with pytest.raises(laneway.NotFoundError):
         topic.publish(1)
+
+
+def test_a_topic_feeds_both_kinds_of_queue_through_a_filter_that_changes(client, name):
+    lanes, jobs, topic = (
+        Queue(client, "lane", name),
+        Queue(client, "standard", f"{name}-jobs"),
+        client.topic(name),
+    )
+    topic.create()
+    with pytest.raises(laneway.InvalidRequestError, match="pass the lane queue object"):
+        topic.subscribe(queue=name)
+    subscription = topic.subscribe(queue=lanes.api, raw=True, filter={"region": ["eu"]})
+    topic.subscribe(queue=jobs.api, raw=True)
+    topic.publish("skipped", attributes={"region": "us"})
+    topic.set_filter(subscription, {"order": [1]}, filter_scope="body")
+    first, second = (topic.publish({"order": 1}, group="ann", dedup_id="1") for _ in range(2))
+    assert (first.duplicate, second.duplicate, second.id) == (False, True, first.id)
+    topic.set_filter(subscription, None)
+    topic.publish("all")
+    wait_until(lambda: (lanes.stored(), jobs.stored()) == (2, 3))
+    assert {message.lane: message.data for message in lanes.take(2)} == {
+        "ann": {"order": 1},
+        "Default": "all",
+    }
 
 
 def test_a_fifo_topic_keeps_order_and_listings_have_every_page(client, url, name):

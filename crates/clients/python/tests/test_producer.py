@@ -67,7 +67,7 @@ def test_values_that_json_lacks_are_rejected_at_once(client, name):
 
 
 def test_dedup_ids_and_deduplication_by_content(client, name):
-    lanes, jobs = client.lane_queue(name), client.message_queue(name)
+    lanes, jobs = client.lane_queue(name), client.message_queue(f"{name}-jobs")
     jobs.create(fifo=True, content_based_deduplication=True)
     for send in [lambda: lanes.send(1, dedup_id="x"), lambda: jobs.send(1, group="a")]:
         first = send()

@@ -9,6 +9,8 @@ from ._errors import (
     ConditionError,
     DeadLetter,
     InvalidRequestError,
+    JobCancelled,
+    JobError,
     LanewayError,
     LockLostError,
     NotFoundError,
@@ -19,21 +21,29 @@ from ._errors import (
     TransactionError,
     UnavailableError,
 )
+from ._failures import Failure
+from ._job_functions import AsyncJob, AsyncJobFunction
 from ._jobs import KeyLimits, Limits, Rate
 from ._kv import AsyncKv, Entry, Written
 from ._locks import AsyncLock, AsyncPermit
 from ._message import FailedMessage, Message, Sent
+from ._outbox import outbox_insert
 from ._schedules import AsyncSchedule
 from ._sync import Client, LaneQueue, MessageQueue, Transaction, Worker
+from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Permit, Schedule, Timers, Topic
 from ._timers import AsyncTimers, Timer
 from ._topics import AsyncTopic
 from ._transaction import AsyncTransaction
 from ._webhook import verify_webhook
 from ._worker import AsyncWorker
+from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, JobCall
 
 __all__ = [
     "AsyncClient",
+    "AsyncJob",
+    "AsyncJobFunction",
+    "AsyncJobHandle",
     "AsyncKv",
     "AsyncLaneQueue",
     "AsyncLock",
@@ -44,13 +54,22 @@ __all__ = [
     "AsyncTopic",
     "AsyncTransaction",
     "AsyncWorker",
+    "AsyncWorkflow",
+    "AsyncWorkflowHandle",
     "AuthError",
     "Client",
     "ConditionError",
     "DeadLetter",
     "Entry",
     "FailedMessage",
+    "Failure",
     "InvalidRequestError",
+    "Job",
+    "JobCall",
+    "JobCancelled",
+    "JobError",
+    "JobFunction",
+    "JobHandle",
     "KeyLimits",
     "Kv",
     "LaneQueue",
@@ -76,6 +95,9 @@ __all__ = [
     "TransactionError",
     "UnavailableError",
     "Worker",
+    "Workflow",
+    "WorkflowHandle",
     "Written",
+    "outbox_insert",
     "verify_webhook",
 ]

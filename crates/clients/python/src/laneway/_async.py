@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import math
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypedDict, TypeVar, cast, overload
 
-from . import _dead_letters, _durations, _jobs, _json, _tracing
+from . import _dead_letters, _durations, _jobs, _json, _lookup, _tracing
 from ._dispatcher import StartHandler
 from ._errors import LanewayError, NotFoundError
+from ._job_functions import AsyncJob, AsyncJobFunction, Declared, JobOptions
+from ._job_worker import JobRunner
 from ._jobs import Limits, Rate
 from ._kv import AsyncKv
 from ._locks import AsyncLock
@@ -20,13 +22,23 @@ from ._message import FailedMessage, Sent
 from ._producer import Buffer, LaneProducer, MessageProducer, Producer
 from ._request import Request
 from ._schedules import AsyncSchedule
+from ._send import (
+    BaseLaneQueue,
+    BaseMessageQueue,
+    LaneSendOptions,
+    MessageSendOptions,
+    check_names,
+    message_item,
+    push_item,
+)
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
 from ._timers import AsyncTimers
 from ._topics import AsyncTopic
-from ._transaction import LANE_DEFAULT, AsyncTransaction
-from ._transport import Settings, Transport, escape, new_id
+from ._transaction import AsyncTransaction
+from ._transport import Settings, Transport, escape
 from ._worker import AsyncHandler, AsyncWorker, WorkerOptions, start_as_task
+from ._workflows import AsyncJobHandle, AsyncWorkflow, AsyncWorkflowHandle, WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -34,39 +46,15 @@ if TYPE_CHECKING:
     from . import _wire as wire
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 Start = Literal["oldest", "new"]
 
 # The broker's limit.
 _RETENTION_MAX = 14 * 24 * 3600
-
-
-class LaneSendOptions(TypedDict, total=False):
-    lane: str | None
-    """Messages of one lane are handled in order. Default `Default`."""
-    dedup_id: str | None
-    """The lane stores one message with this id within the queue's dedup window."""
-
-
-class MessageSendOptions(TypedDict, total=False):
-    group: str | None
-    """Required in a FIFO queue. Messages of one group are handled in order. Also the key of `Limits`."""
-    dedup_id: str | None
-    """One message with this id is stored within five minutes."""
-    delay: float | timedelta | None
-    """Seconds until it is delivered, up to 366 days."""
-    deliver_at: datetime | None
-    """When it is delivered, instead of `delay`. It must have a time zone."""
-    priority: int | None
-    """0, the default, to 9, which is delivered first. Not in a FIFO queue."""
-    unique_key: str | None
-    """While a message with this key is in the queue, the send is a duplicate. Not in a FIFO queue."""
-    on_duplicate: Literal["ignore", "replace"] | None
-    """`replace` gives the waiting message with this `unique_key` the new data and due time."""
-    ttl: float | timedelta | None
-    """Seconds from when it is due until it expires."""
-    attributes: Mapping[str, str] | None
-    """Up to 10."""
+# For a queue that a job creates. The attempts span about eight minutes.
+_JOB_RETRY: wire.RetryPolicy = {"delay": 1, "backoff": "exponential", "maxDelay": 3600}
+_JOB_ATTEMPTS = 10
 
 
 class LaneQueueSettings(TypedDict, total=False):
@@ -134,12 +122,33 @@ class AsyncClient:
         self._buffer = Buffer()
         self._producers: dict[tuple[type[Producer], str], Producer] = {}
         self._workers: set[AsyncWorker] = set()
+        # By queue and name.
+        self._jobs: dict[str, dict[str, Declared[...]]] = {}
 
     def lane_queue(self, name: str) -> AsyncLaneQueue:
         return AsyncLaneQueue(self, name)
 
     def message_queue(self, name: str) -> AsyncMessageQueue:
         return AsyncMessageQueue(self, name)
+
+    async def find_message(self, id: str) -> dict[str, Any] | None:
+        """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
+
+        None if nothing is known of it, as after its ack in a message queue.
+        """
+        return await _lookup.find_message(self._transport, id)
+
+    def job(self, id: str) -> AsyncJobHandle[Any]:
+        """The job with this id. It makes no request."""
+        return AsyncJobHandle(self._transport, id)
+
+    def workflow(self, **options: Unpack[WorkflowOptions]) -> AsyncWorkflow:
+        """A new workflow: add its steps, and then start it."""
+        return AsyncWorkflow(self, options)
+
+    def workflow_handle(self, id: str) -> AsyncWorkflowHandle:
+        """The workflow with this id. It makes no request."""
+        return AsyncWorkflowHandle(self._transport, id)
 
     def topic(self, name: str) -> AsyncTopic:
         return AsyncTopic(self, name)
@@ -228,7 +237,7 @@ class AsyncClient:
         return AsyncWorker(source, start, self._transport.settings.timeout, self._workers, **options)
 
 
-class AsyncLaneQueue:
+class AsyncLaneQueue(BaseLaneQueue):
     """Ordered lanes that several consumer groups can read. The first send creates the queue."""
 
     def __init__(self, client: AsyncClient, name: str) -> None:
@@ -240,16 +249,9 @@ class AsyncLaneQueue:
 
     async def submit(self, data: object, **options: Unpack[LaneSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        _check_names(options, LaneSendOptions)
-        lane = _text("lane", options.get("lane")) or LANE_DEFAULT
-        item: wire.PushItem = {
-            "queue": self.name,
-            "partition": lane,
-            "transactionId": options.get("dedup_id") or new_id(),
-            "payload": data,
-        }
+        item = push_item(self.name, data, options)
         producer = self._client._producer(LaneProducer, self.name)
-        return await producer.submit(_json.encode(item), lane, _tracing.traceparent())
+        return await producer.submit(_json.encode(item), item["partition"], _tracing.traceparent())
 
     async def work(
         self, handler: AsyncHandler, *, group: str, start: Start = "oldest", **options: Unpack[WorkerOptions]
@@ -266,7 +268,7 @@ class AsyncLaneQueue:
 
     async def create(self, **settings: Unpack[LaneQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
-        _check_names(settings, LaneQueueSettings)
+        check_names(settings, LaneQueueSettings)
         options = {
             "retryLimit": settings.get("retry_limit"),
             "dedupWindowSeconds": _durations.whole_seconds(settings.get("dedup_window")),
@@ -292,6 +294,10 @@ class AsyncLaneQueue:
         """The newest dead letters of all groups."""
         return await _dead_letters.find(self._transport, "lane", self.name, None, limit)
 
+    async def find_message(self, id: str) -> dict[str, Any] | None:
+        """Like the client's `find_message`, in this queue and its dead letters."""
+        return await _lookup.find_message(self._transport, id, "lane", self.name)
+
     async def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
         """Appends one dead letter, or all, to its lane again. Returns how many."""
         return await _dead_letters.replay(self._transport, "lane", self.name, id, only_failed_group)
@@ -299,12 +305,16 @@ class AsyncLaneQueue:
     async def rate(self, group: str) -> Rate | None:
         """The consumer group's rate, in messages."""
         rate = (await self._transport.call("GET", self._rate_path(group)))["rate"]
-        return Rate(rate["count"], rate["per"]) if rate else None
+        return Rate(rate["count"], rate["per"], rate.get("burst") or None) if rate else None
 
     async def set_rate(self, group: str, rate: Rate | None) -> None:
         """Limits all workers of a consumer group together. `None` removes the limit."""
-        method = "DELETE" if rate is None else "PUT"
-        await self._transport.call(method, self._rate_path(group), _jobs.encode_rate(rate))
+        method, path = "DELETE" if rate is None else "PUT", self._rate_path(group)
+        await _jobs.set_limits(
+            self.name,
+            Limits(rate),
+            lambda with_burst: self._transport.call(method, path, _jobs.encode_rate(rate, with_burst)),
+        )
 
     def _rate_path(self, group: str) -> str:
         return f"/api/v1/consumer-groups/{escape(group)}/queues/{escape(self.name)}/rate"
@@ -313,8 +323,8 @@ class AsyncLaneQueue:
         return f"/api/v1/resources/queues/{escape(self.name)}"
 
 
-class AsyncMessageQueue:
-    """Jobs that one pool of workers shares. The queue must be created first."""
+class AsyncMessageQueue(BaseMessageQueue):
+    """Jobs that one pool of workers shares. Only `job` and its workers create it by themselves."""
 
     def __init__(self, client: AsyncClient, name: str) -> None:
         self.name, self._client, self._transport = name, client, client._transport
@@ -326,28 +336,10 @@ class AsyncMessageQueue:
 
     async def submit(self, data: object, **options: Unpack[MessageSendOptions]) -> asyncio.Future[Sent]:
         """Starts a send, and returns its future. It waits only while the client's buffer is full."""
-        _check_names(options, MessageSendOptions)
-        due = _jobs.due(options.get("delay"), options.get("deliver_at"))
-        item: wire.SendMessage = {"body": _json.dumps(data)}
-        if (group := _text("group", options.get("group"))) is not None:
-            item["groupId"] = group
-        if (dedup_id := options.get("dedup_id")) is not None:
-            item["dedupId"] = dedup_id
-        if (priority := options.get("priority")) is not None:
-            item["priority"] = priority
-        if (unique_key := _text("unique_key", options.get("unique_key"))) is not None:
-            item["uniqueKey"] = unique_key
-        if (on_duplicate := options.get("on_duplicate")) is not None:
-            item["onDuplicate"] = on_duplicate
-        if (ttl := options.get("ttl")) is not None:
-            item["ttl"] = math.ceil(_durations.seconds(ttl))
-        if attributes := _tracing.add_to(options.get("attributes")):
-            item["attributes"] = attributes
+        item = message_item(data, options)
         # Sends with one unique key stay in order, so that the last one replaces the others.
-        lane = unique_key or group
-        return await self._client._producer(MessageProducer, self.name).submit(
-            _json.encode({**item, **due}), lane, None
-        )
+        lane = item.get("uniqueKey") or item.get("groupId")
+        return await self._client._producer(MessageProducer, self.name).submit(_json.encode(item), lane, None)
 
     async def cancel(self, id: str) -> bool:
         """Deletes a waiting message. False if it is gone. One that a worker holds fails with `in_flight`."""
@@ -377,9 +369,41 @@ class AsyncMessageQueue:
             MessageSource(self._transport, self.name), start_as_task(handler), options
         )
 
+    @overload
+    def job(
+        self, function: Callable[Concatenate[AsyncJob, P], Awaitable[T]], /
+    ) -> AsyncJobFunction[P, T]: ...
+
+    @overload
+    def job(
+        self, /, **options: Unpack[JobOptions]
+    ) -> Callable[[Callable[Concatenate[AsyncJob, P], Awaitable[T]]], AsyncJobFunction[P, T]]: ...
+
+    def job(self, function: Callable[..., Any] | None = None, /, **options: Unpack[JobOptions]) -> Any:
+        """Declares a function as a job of this queue. It makes no request.
+
+        The first parameter gets the `AsyncJob`. The others travel as JSON, checked by their annotations.
+        """
+
+        def declare(function: Callable[..., Any]) -> AsyncJobFunction[..., Any]:
+            return AsyncJobFunction(self._client, self.name, function, options)._register(self._client._jobs)
+
+        return declare if function is None else declare(function)
+
+    async def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
+        """Runs this queue's jobs until SIGTERM or SIGINT."""
+        await _work(self.job_worker(**options))
+
+    def job_worker(self, **options: Unpack[WorkerOptions]) -> AsyncWorker:
+        """A worker for this queue's jobs that the caller runs and stops. It creates a missing queue."""
+        return JobRunner(self._client, self.name, self._jobs()).worker(options)
+
+    def _jobs(self) -> Mapping[str, Declared[...]]:
+        return self._client._jobs.get(self.name, {})
+
     async def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
-        _check_names(settings, MessageQueueSettings)
+        check_names(settings, MessageQueueSettings)
         body: wire.QueueRequest = {}
         if "retention" in settings:
             body["retention"] = _durations.whole_seconds(settings["retention"])
@@ -390,8 +414,9 @@ class AsyncMessageQueue:
                 "delay": _durations.whole_seconds(settings["retry_delay"]),
                 "backoff": "exponential",
             }
+        limits = settings.get("limits")
         if "limits" in settings:
-            body["limits"] = None if (limits := settings["limits"]) is None else _jobs.encode_limits(limits)
+            body["limits"] = None if limits is None else _jobs.encode_limits(limits, with_burst=True)
         if "on_exhausted" in settings:
             body["onExhausted"] = settings["on_exhausted"]
         if "dead_letter_on_expiry" in settings:
@@ -416,8 +441,34 @@ class AsyncMessageQueue:
             receives = redrive["maxReceiveCount"] if (redrive := existing.get("redrive")) else 5
             receives = settings.get("max_receives", receives)
             body["redrive"] = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": receives}
-        if not await self._create_or_match(fifo, body) and body:
-            await self._transport.call("PATCH", self._path, body)
+
+        async def write(with_burst: bool) -> None:
+            if limits and not with_burst:
+                body["limits"] = _jobs.encode_limits(limits, with_burst)
+            if not await self._create_or_match(fifo, body) and body:
+                await self._transport.call("PATCH", self._path, body)
+
+        await _jobs.set_limits(self.name, limits, write)
+
+    async def _create_for_jobs(self, retries: bool = True) -> bool:
+        """Creates the queue with a backoff, an attempt limit and a dead-letter queue, unless it exists.
+
+        Returns false if it is known to have no dead-letter queue.
+        """
+        try:
+            info = await (self._transport.call if retries else self._transport.request)("GET", self._path)
+            return bool(info["redrive"])
+        except LanewayError as error:
+            # A key may be allowed to use a queue, and not to read its settings.
+            if error.status == 403:
+                return True
+            if error.status != 404:
+                raise
+        dead = f"{self.name}-dead"
+        await self._client.message_queue(dead)._create_or_match(False, {"retention": _RETENTION_MAX})
+        redrive: wire.RedrivePolicy = {"deadLetterQueue": f"name:{dead}", "maxReceiveCount": _JOB_ATTEMPTS}
+        await self._create_or_match(False, {"retry": _JOB_RETRY, "redrive": redrive})
+        return True
 
     async def _create_or_match(self, fifo: bool, settings: wire.QueueRequest) -> bool:
         """Returns false if a queue of this type exists with other settings."""
@@ -442,6 +493,10 @@ class AsyncMessageQueue:
         dead = await self._client.message_queue(redrive["deadLetterQueue"]).info()
         return await _dead_letters.find(self._transport, "message", dead["name"], self.name, limit)
 
+    async def find_message(self, id: str) -> dict[str, Any] | None:
+        """Like the client's `find_message`, in this queue and its dead letters."""
+        return await _lookup.find_message(self._transport, id, "message", self.name)
+
     async def replay(self, id: str | None = None) -> int:
         """Returns one dead letter, or all, to the queue that it failed in. Returns how many."""
         return await _dead_letters.replay(self._transport, "message", self.name, id, False)
@@ -457,16 +512,3 @@ def _check_fifo(info: Mapping[str, Any], fifo: bool) -> None:
     if (info["type"] == "fifo") != fifo:
         text = f"the queue {info['name']!r} exists with fifo={not fifo}, which cannot change"
         raise LanewayError(text, "queue_exists")
-
-
-def _check_names(given: Mapping[str, object], known: type) -> None:
-    for name in given:
-        if name not in known.__annotations__:
-            raise TypeError(f"unexpected keyword argument {name!r}")
-
-
-def _text(name: str, value: str | None) -> str | None:
-    # The broker takes 42 and "42" for one lane, whose order the producer would then not keep.
-    if value is not None and not isinstance(value, str):
-        raise TypeError(f"{name} must be a string")
-    return value

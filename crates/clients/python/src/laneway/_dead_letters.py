@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from ._errors import LanewayError
+from ._failures import from_wire
 from ._message import FailedMessage
 from ._transport import Transport, escape
 
@@ -61,4 +62,5 @@ def _failed(letter: wire.Letter) -> FailedMessage:
         failed_at=letter["failedAt"],
         body=letter["preview"],
         is_truncated=len(letter["preview"].encode()) < letter["payloadBytes"],
+        failures=tuple(map(from_wire, letter.get("failures", ()))),
     )

@@ -13,9 +13,10 @@ from functools import partial
 from time import monotonic
 
 from ._errors import DeadLetter, Postpone, RetryAfter
+from ._failures import ErrorDetails, details_of
 from ._leases import Batch
 from ._message import Message
-from ._sources import Settlement, Source
+from ._sources import Settlement, Source, Verb
 
 _log = logging.getLogger("laneway")
 
@@ -39,6 +40,15 @@ _RETRY_SECONDS_MAX = 60.0
 _ERROR_CHARS_MAX = 1024
 
 _NO_GENERATOR = "a handler must not be a generator, which would never run"
+
+
+class Failed(Exception):
+    """A handler's failure that is already described, as by the process that it ran in."""
+
+    def __init__(
+        self, verb: Verb, text: str | None, delay: float | None = None, details: ErrorDetails | None = None
+    ) -> None:
+        self.verb, self.text, self.delay, self.details = verb, text, delay, details
 
 
 def check_handler(handler: object) -> None:
@@ -146,11 +156,13 @@ class Dispatcher:
         future = self.running[batch] = self._start(batch.messages[0])
         finished = partial(self._finished, batch, monotonic())
         future.add_done_callback(finished)
-        if self._timeout is not None:
-            timer = future.get_loop().call_later(self._timeout, self._time_out, batch, finished)
+        if timeout := batch.messages[0]._timeout or self._timeout:
+            timer = future.get_loop().call_later(timeout, self._time_out, batch, finished, timeout)
             future.add_done_callback(lambda _: timer.cancel())
 
-    def _time_out(self, batch: Batch, finished: Callable[[asyncio.Future[None]], None]) -> None:
+    def _time_out(
+        self, batch: Batch, finished: Callable[[asyncio.Future[None]], None], timeout: float
+    ) -> None:
         """Fails the message without waiting for its handler, which may never end."""
         future = self.running[batch]
         if future.done() or batch.messages[0]._is_in_transaction:
@@ -165,7 +177,7 @@ class Dispatcher:
         if isinstance(future, asyncio.Task):
             future.cancel()
         outcome: asyncio.Future[None] = future.get_loop().create_future()
-        outcome.set_exception(TimeoutError(f"the handler timed out after {self._timeout:g} s"))
+        outcome.set_exception(TimeoutError(f"the handler timed out after {timeout:g} s"))
         finished(outcome)
 
     def _release_stale(self, handled_before: int) -> None:
@@ -246,14 +258,29 @@ class Dispatcher:
 
 
 def _failure(message: Message, error: BaseException, backoff: float | None) -> Settlement:
+    if not isinstance(error, (Postpone, RetryAfter, DeadLetter, Failed)):
+        _log.error("the handler of %r failed", message, exc_info=error)
+    failure = settlement_of(message, error, backoff)
+    if failure.verb == "nack" and message._attempts_max and message.attempt >= message._attempts_max:
+        failure.verb, failure.delay = "dead-letter", None
+    # The broker would deliver it again at once.
+    if failure.verb == "dead-letter" and not message._can_dead_letter:
+        failure.verb, failure.delay = "nack", backoff
+    return failure
+
+
+def settlement_of(message: Message, error: BaseException, backoff: float | None) -> Settlement:
+    if isinstance(error, Failed):
+        delay = backoff if error.verb == "nack" and error.delay is None else error.delay
+        return Settlement(message, error.verb, error.text, delay, error.details)
     if isinstance(error, Postpone):
         return Settlement(message, "release", delay=error.delay)
     if isinstance(error, RetryAfter):
         return Settlement(message, "nack", _describe(error), error.delay)
     if isinstance(error, DeadLetter):
-        return Settlement(message, "dead-letter", _describe(error))
-    _log.error("the handler of %r failed", message, exc_info=error)
-    return Settlement(message, "nack", _describe(error, f"{type(error).__name__}: "), backoff)
+        return Settlement(message, "dead-letter", _describe(error), details=details_of(error))
+    text = _describe(error, f"{type(error).__name__}: ")
+    return Settlement(message, "nack", text, backoff, details_of(error))
 
 
 def _describe(error: BaseException, prefix: str = "") -> str:

@@ -67,6 +67,21 @@ class LockLostError(LanewayError):
     """The permit has expired or was taken away. A transaction that it guarded was rolled back."""
 
 
+class JobError(LanewayError):
+    """The job has no result. `state` is `failed`, `cancelled` or `skipped`."""
+
+    job_id: str
+    state: str
+    reason: str | None
+    """Why it failed: `deadLettered`, `expired`, `purged` or `queueDeleted`."""
+    error: str | None
+    """The error of its last failed attempt."""
+
+
+class JobCancelled(BaseException):
+    """Ends a job that was cancelled, timed out or lost its lease. `except Exception` does not catch it."""
+
+
 class SignatureError(LanewayError):
     """A webhook request's signature is malformed, wrong or too old."""
 

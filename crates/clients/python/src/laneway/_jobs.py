@@ -2,27 +2,38 @@
 
 from __future__ import annotations
 
+import logging
 import math
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING
 
 from . import _durations
+from ._errors import LanewayError
 
 if TYPE_CHECKING:
     from . import _wire as wire
 
+_log = logging.getLogger("laneway")
+_NO_BURSTS = ("unknown field `burst`", "burst needs feature level")
+
 
 @dataclass(frozen=True, slots=True, init=False)
 class Rate:
-    """On average `count` deliveries in `per` seconds. After a lull, `count` more can come at once."""
+    """At most `count` deliveries in any `per` seconds, evenly paced.
+
+    With a `burst` of 1 to `count`, that many can come at once after a lull, on top of the rate.
+    """
 
     count: int
     per: int = 1
+    burst: int | None = None
 
-    def __init__(self, count: int, per: int | timedelta = 1) -> None:
+    def __init__(self, count: int, per: int | timedelta = 1, burst: int | None = None) -> None:
         object.__setattr__(self, "count", count)
         object.__setattr__(self, "per", _durations.whole_seconds(per))
+        object.__setattr__(self, "burst", burst)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,15 +53,39 @@ class Limits:
     per_key: KeyLimits | None = None
 
 
-def encode_rate(rate: Rate | None) -> wire.Rate | None:
-    return None if rate is None else {"count": rate.count, "per": rate.per}
-
-
-def encode_limits(limits: Limits) -> wire.QueueLimits:
-    body: wire.QueueLimits = {"rate": encode_rate(limits.rate), "maxInFlight": limits.max_in_flight}
-    if key := limits.per_key:
-        body["perKey"] = {"rate": encode_rate(key.rate), "maxInFlight": key.max_in_flight}
+def encode_rate(rate: Rate | None, with_burst: bool) -> wire.Rate | None:
+    if rate is None:
+        return None
+    body: wire.Rate = {"count": rate.count, "per": rate.per}
+    if with_burst:
+        body["burst"] = 0 if rate.burst is None else rate.burst
     return body
+
+
+def encode_limits(limits: Limits, with_burst: bool) -> wire.QueueLimits:
+    body: wire.QueueLimits = {
+        "rate": encode_rate(limits.rate, with_burst),
+        "maxInFlight": limits.max_in_flight,
+    }
+    if key := limits.per_key:
+        body["perKey"] = {"rate": encode_rate(key.rate, with_burst), "maxInFlight": key.max_in_flight}
+    return body
+
+
+async def set_limits(queue: str, limits: Limits | None, write: Callable[[bool], Awaitable[object]]) -> None:
+    """Calls `write` with bursts, and again without them if the cluster has none and no rate needs one."""
+    rates = [each.rate for each in (limits, limits and limits.per_key) if each and each.rate]
+    try:
+        await write(True)
+    except LanewayError as error:
+        has_no_bursts = any(text in str(error) for text in _NO_BURSTS)
+        if not has_no_bursts or any(rate.burst not in (None, rate.count) for rate in rates):
+            raise
+        await write(False)
+        if any(rate.burst is None for rate in rates):
+            _log.warning(
+                "the rate of %r allows a burst of its count until it is set again at feature level 4", queue
+            )
 
 
 def due(delay: float | timedelta | None, deliver_at: datetime | None) -> wire.RescheduleRequest:

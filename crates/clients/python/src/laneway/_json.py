@@ -19,9 +19,9 @@ def plain(value: Any) -> object:
         return value.value
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    # A pydantic model.
+    # A pydantic model, with the aliases that `model_validate` expects.
     if hasattr(type(value), "model_dump"):
-        return value.model_dump(mode="json")
+        return value.model_dump(mode="json", by_alias=True)
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 

@@ -19,6 +19,8 @@ _log = logging.getLogger("laneway")
 
 # A timer that fires this late shows that the event loop was blocked.
 _BLOCKED_SECONDS = 0.1
+# A renewal also tells the broker that a busy worker is alive.
+_INTERVAL_MAX = 10.0
 
 
 @dataclass(slots=True, eq=False)
@@ -86,9 +88,9 @@ class Lease:
             self._lose(message)
 
     async def _renew(self) -> None:
-        failures = 0
+        failures, interval = 0, min(self._seconds / 3, _INTERVAL_MAX)
         while self._messages:
-            await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else self._seconds / 3)
+            await asyncio.sleep(min(backoff(failures), self._seconds / 6) if failures else interval)
             messages, started = list(self._messages), self._loop.time()
             try:
                 rejections = await self._source.renew(messages, self._seconds, self._request_timeout)

@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from . import _durations, _json
+from ._failures import Failure
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -24,10 +25,21 @@ class Sent:
 
     id: str
     duplicate: bool
+    job_id: str | None = None
+    """For `client.job`, if the message was sent with `keep`."""
 
 
 class Message:
     """One delivery of a message. To test a handler, make one with `Message(data)`."""
+
+    # Only a worker of named jobs sets these: the broker's record, the result as JSON, when the attempt
+    # began, and the job's own limits.
+    _job: Mapping[str, Any] | None = None
+    _result = b""
+    _started = 0.0
+    _timeout: float | None = None
+    _attempts_max: int | None = None
+    _can_dead_letter = True
 
     def __init__(
         self,
@@ -105,6 +117,8 @@ class FailedMessage:
     body: str
     """The first 64 KiB of the payload."""
     is_truncated: bool
+    failures: tuple[Failure, ...] = ()
+    """The last five, oldest first. A broker before 0.4 keeps none."""
 
     @property
     def data(self) -> Any:

@@ -301,7 +301,7 @@ class MessageProducer(Producer):
         return [
             _errors.of_detail(error)
             if (error := result.get("error"))
-            else Sent(result["messageId"] or "", bool(result["duplicate"]))
+            else Sent(result["messageId"] or "", bool(result["duplicate"]), result.get("jobId"))
             for result in response["messages"]
         ]
 

@@ -48,11 +48,17 @@ class AsyncSchedule:
             ttl=_durations.whole_seconds(ttl),
             uniqueKey=unique_key,
         )
-        if paused is None:
-            paused = await self._is_paused()
         every = _durations.whole_seconds(every)
         times = _json.given(cron=cron, every=every, timeZone=time_zone, missed=missed, paused=paused)
         body = times | _json.given(queue=queue, lane=lane, message=message)
+        if paused is None:
+            try:
+                return dict(await self._transport.call("PUT", f"{self._path}?keepPaused=true", body))
+            except LanewayError as error:
+                # A broker of release 0.3 lacks the parameter.
+                if error.status != 400 or "keepPaused" not in str(error):
+                    raise
+            body["paused"] = await self._is_paused()
         return dict(await self._transport.call("PUT", self._path, body))
 
     async def _is_paused(self) -> bool:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import math
+import os
+import secrets
+import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Protocol, cast
+from urllib.parse import urlencode
 
 from . import _errors, _json
 from ._errors import LanewayError
+from ._failures import ErrorDetails
 from ._message import UNPARSED, Message
 from ._transport import Transport, escape, new_id
 
@@ -44,6 +49,11 @@ class Settlement:
     verb: Verb
     error: str | None = None
     delay: float | None = None
+    details: ErrorDetails | None = None
+
+    @property
+    def has_result(self) -> bool:
+        return self.verb == "ack" and bool(self.message._result)
 
 
 class Source(Protocol):
@@ -57,6 +67,9 @@ class Source(Protocol):
     # From the last response with messages.
     hints: wire.WorkerHints
 
+    def identify(self, concurrency: int) -> None:
+        """Makes receives and renewals name the worker, so that the console and `ctl` can list it."""
+
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
     ) -> tuple[Rejections, list[Message]]:
@@ -64,6 +77,12 @@ class Source(Protocol):
 
     async def renew(self, messages: Sequence[Message], lease: int, seconds: float) -> Rejections:
         """Extends the lease of messages of one receive, in a request of at most `seconds`."""
+
+
+def _identity(concurrency: int, **lanes: str) -> dict[str, str]:
+    fields = {"id": secrets.token_hex(8), "host": socket.gethostname(), "pid": os.getpid()}
+    value = urlencode({**fields, "concurrency": concurrency, **lanes}, errors="replace")
+    return {"x-laneway-worker": value}
 
 
 class LaneSource:
@@ -80,6 +99,11 @@ class LaneSource:
         self.queue, self._transport, self._group = queue, transport, group
         mode = "all" if start == "oldest" else "new"
         self._pop = f"/api/v1/pop/queue/{escape(queue)}?consumerGroup={escape(group)}&subscriptionMode={mode}"
+        self._headers = _WANT_HINTS
+
+    def identify(self, concurrency: int) -> None:
+        # A renewal names only a lease.
+        self._headers = _WANT_HINTS | _identity(concurrency, queue=self.queue, group=self._group)
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
@@ -92,12 +116,12 @@ class LaneSource:
                 "consumerGroup": self._group,
             }
             path = path if count else "/api/v1/ack/batch"
-            response = await self._transport.request("POST", path, _json.encode(acks), headers=_WANT_HINTS)
+            response = await self._transport.request("POST", path, _json.encode(acks), headers=self._headers)
             results, popped = (response["acks"], response["messages"]) if count else (response, [])
         else:
             seconds = wait + self._transport.settings.timeout
             path += f"&wait=true&timeout={wait * 1000}"
-            response = await self._transport.request("GET", path, headers=_WANT_HINTS, seconds=seconds)
+            response = await self._transport.request("GET", path, headers=self._headers, seconds=seconds)
             popped = response["messages"] if response else []
         if popped:
             self.hints = response.get("hints") or _NO_HINTS
@@ -107,7 +131,7 @@ class LaneSource:
         body: wire.ExtendRequest = {"seconds": lease}
         path = f"/api/v1/lease/{escape(popped(messages[0])['leaseId'])}/extend"
         response: wire.ExtendResponse = await self._transport.request(
-            "POST", path, _json.encode(body), seconds=seconds
+            "POST", path, _json.encode(body), headers=self._headers, seconds=seconds
         )
         if not response["renewed"]:
             return [LanewayError("the lease has ended", "lease_lost")] * len(messages)
@@ -165,6 +189,8 @@ def _ack(settlement: Settlement) -> wire.AckRequest:
     }
     if settlement.error is not None:
         ack["error"] = settlement.error
+    if details := settlement.details:
+        ack["errorClass"], ack["stack"] = details.error_class, details.stack
     return ack
 
 
@@ -186,6 +212,10 @@ class MessageSource:
     def __init__(self, transport: Transport, queue: str) -> None:
         self.queue, self._transport = queue, transport
         self._path = f"/v1/queues/{escape(queue)}"
+        self._headers = _WANT_HINTS
+
+    def identify(self, concurrency: int) -> None:
+        self._headers = _WANT_HINTS | _identity(concurrency)
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
@@ -199,7 +229,7 @@ class MessageSource:
             body["waitTime"] = wait
         seconds = wait + self._transport.settings.timeout
         response: wire.ReceiveResponse = await self._transport.request(
-            "POST", f"{self._path}/receive", _json.encode(body), headers=_WANT_HINTS, seconds=seconds
+            "POST", f"{self._path}/receive", _json.encode(body), headers=self._headers, seconds=seconds
         )
         if response["messages"]:
             self.hints = response.get("hints") or _NO_HINTS
@@ -212,8 +242,11 @@ class MessageSource:
         return await self._settle("visibility", changes, seconds)
 
     async def _settle(self, verb: str, entries: Sequence[object], seconds: float | None = None) -> Rejections:
+        return await self._post(verb, _json.encode({"receipts": entries}), seconds)
+
+    async def _post(self, verb: str, body: bytes, seconds: float | None = None) -> Rejections:
         response: wire.SettleResponse = await self._transport.request(
-            "POST", f"{self._path}/{verb}", _json.encode({"receipts": entries}), seconds=seconds
+            "POST", f"{self._path}/{verb}", body, headers=self._headers, seconds=seconds
         )
         return _rejections(response["results"])
 
@@ -226,7 +259,7 @@ class MessageSource:
             attempt=item["receiveCount"],
             attributes=item["attributes"],
         )
-        message._receipt = item["receipt"]
+        message._receipt, message._job = item["receipt"], item.get("job")
         return message
 
 
@@ -236,6 +269,8 @@ def _entry(settlement: Settlement) -> str | wire.Nack:
     nack: wire.Nack = {"receipt": settlement.message._receipt, "error": settlement.error}
     if settlement.delay is not None:
         nack["delay"] = math.ceil(settlement.delay)
+    if details := settlement.details:
+        nack["errorClass"], nack["stack"] = details.error_class, details.stack
     return nack
 
 

@@ -13,32 +13,36 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
 
 from ._async import (
     AsyncClient,
     LaneQueueSettings,
-    LaneSendOptions,
     MessageQueueSettings,
-    MessageSendOptions,
     Start,
 )
 from ._errors import LanewayError
+from ._job_functions import Declared, JobOptions
+from ._job_worker import JobRunner
 from ._jobs import Rate
 from ._message import FailedMessage, Sent
 from ._request import Request
+from ._send import BaseLaneQueue, BaseMessageQueue, LaneSendOptions, MessageSendOptions
 from ._signals import stop_on_signals
 from ._sources import LaneSource, MessageSource, Source
+from ._sync_jobs import Job, JobFunction, JobHandle, Workflow, WorkflowHandle
 from ._sync_state import Kv, Lock, Schedule, Timers, Topic
 from ._threads import Handler, HandlerPool, LoopThread
 from ._transaction import Operations
 from ._transport import Settings, Transport, closed
 from ._worker import WorkerOptions
+from ._workflows import WorkflowOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 _log = logging.getLogger("laneway")
 
@@ -67,12 +71,33 @@ class Client:
         self._backends: dict[int, tuple[LoopThread, AsyncClient]] = {}
         self._locks: dict[int, threading.Lock] = {}
         self._is_closed = False
+        # By queue and name.
+        self._jobs: dict[str, dict[str, Declared[...]]] = {}
 
     def lane_queue(self, name: str) -> LaneQueue:
         return LaneQueue(self, name)
 
     def message_queue(self, name: str) -> MessageQueue:
         return MessageQueue(self, name)
+
+    def find_message(self, id: str) -> dict[str, Any] | None:
+        """The body, state, attempts and errors of the message whose send returned `id`, in any queue.
+
+        None if nothing is known of it, as after its ack in a message queue.
+        """
+        return self._run(lambda client: client.find_message(id))
+
+    def job(self, id: str) -> JobHandle[Any]:
+        """The job with this id. It makes no request."""
+        return JobHandle(self, id)
+
+    def workflow(self, **options: Unpack[WorkflowOptions]) -> Workflow:
+        """A new workflow: add its steps, and then start it."""
+        return Workflow(self, options)
+
+    def workflow_handle(self, id: str) -> WorkflowHandle:
+        """The workflow with this id. It makes no request."""
+        return WorkflowHandle(self, id)
 
     def topic(self, name: str) -> Topic:
         return Topic(self, lambda client: client.topic(name))
@@ -199,15 +224,16 @@ class Worker:
         self, client: Client, source: Callable[[Transport], Source], handler: Handler, options: WorkerOptions
     ) -> None:
         self._thread, backend = client._backend()
-        self._pool = HandlerPool(handler)
-        self._worker = backend._worker(source(backend._transport), self._pool.start, options)
+        pool = HandlerPool(handler)
+        self._worker = backend._worker(source(backend._transport), pool.start, options)
+        self._end_threads = pool.close
 
     def run(self) -> None:
         """Works until `stop`. Raises the error that no retry can fix, such as `AuthError`, if one ends it."""
         try:
             self._thread.run(self._worker.run())
         finally:
-            self._pool.close()
+            self._end_threads()
 
     def stop(self) -> None:
         """Makes `run` finish the running handlers, return all other messages, and end. For any thread."""
@@ -218,6 +244,13 @@ class Worker:
     def _work(self) -> None:
         with stop_on_signals(self.stop):
             self.run()
+
+
+class _JobWorker(Worker):
+    def __init__(self, queue: MessageQueue, options: WorkerOptions) -> None:
+        self._thread, backend = queue._client._backend()
+        runner = JobRunner(backend, queue.name, queue._jobs())
+        self._worker, self._end_threads = runner.worker(options), runner.close
 
 
 class Transaction(Operations):
@@ -243,7 +276,7 @@ class Transaction(Operations):
             self.commit()
 
 
-class LaneQueue:
+class LaneQueue(BaseLaneQueue):
     """Ordered lanes that several consumer groups can read. The first send creates the queue."""
 
     def __init__(self, client: Client, name: str) -> None:
@@ -283,6 +316,10 @@ class LaneQueue:
         """The newest dead letters of all groups."""
         return self._client._run(lambda client: client.lane_queue(self.name).dead_letters(limit))
 
+    def find_message(self, id: str) -> dict[str, Any] | None:
+        """Like the client's `find_message`, in this queue and its dead letters."""
+        return self._client._run(lambda client: client.lane_queue(self.name).find_message(id))
+
     def replay(self, id: str | None = None, *, only_failed_group: bool = False) -> int:
         """Appends one dead letter, or all, to its lane again. Returns how many."""
         return self._client._run(
@@ -298,8 +335,8 @@ class LaneQueue:
         self._client._run(lambda client: client.lane_queue(self.name).set_rate(group, rate))
 
 
-class MessageQueue:
-    """Jobs that one pool of workers shares. The queue must be created first."""
+class MessageQueue(BaseMessageQueue):
+    """Jobs that one pool of workers shares. Only `job` and its workers create it by themselves."""
 
     def __init__(self, client: Client, name: str) -> None:
         self.name, self._client = name, client
@@ -334,6 +371,36 @@ class MessageQueue:
         """A worker that the caller runs and stops."""
         return Worker(self._client, lambda via: MessageSource(via, self.name), handler, options)
 
+    @overload
+    def job(self, function: Callable[Concatenate[Job, P], T], /) -> JobFunction[P, T]: ...
+
+    @overload
+    def job(
+        self, /, **options: Unpack[JobOptions]
+    ) -> Callable[[Callable[Concatenate[Job, P], T]], JobFunction[P, T]]: ...
+
+    def job(self, function: Callable[..., Any] | None = None, /, **options: Unpack[JobOptions]) -> Any:
+        """Declares a function as a job of this queue. It makes no request.
+
+        The first parameter gets the `Job`. The others travel as JSON, checked by their annotations.
+        """
+
+        def declare(function: Callable[..., Any]) -> JobFunction[..., Any]:
+            return JobFunction(self._client, self.name, function, options)._register(self._client._jobs)
+
+        return declare if function is None else declare(function)
+
+    def work_jobs(self, **options: Unpack[WorkerOptions]) -> None:
+        """Runs this queue's jobs until SIGTERM or SIGINT."""
+        self.job_worker(**options)._work()
+
+    def job_worker(self, **options: Unpack[WorkerOptions]) -> Worker:
+        """A worker for this queue's jobs that the caller runs and stops. It creates a missing queue."""
+        return _JobWorker(self, options)
+
+    def _jobs(self) -> Mapping[str, Declared[...]]:
+        return self._client._jobs.get(self.name, {})
+
     def create(self, **settings: Unpack[MessageQueueSettings]) -> None:
         """Creates the queue, or changes the given settings of an existing one."""
         self._client._run(lambda client: client.message_queue(self.name).create(**settings))
@@ -345,6 +412,10 @@ class MessageQueue:
     def dead_letters(self, limit: int = 100) -> list[FailedMessage]:
         """This queue's newest messages in its dead-letter queue, or if it has none, those in itself."""
         return self._client._run(lambda client: client.message_queue(self.name).dead_letters(limit))
+
+    def find_message(self, id: str) -> dict[str, Any] | None:
+        """Like the client's `find_message`, in this queue and its dead letters."""
+        return self._client._run(lambda client: client.message_queue(self.name).find_message(id))
 
     def replay(self, id: str | None = None) -> int:
         """Returns one dead letter, or all, to the queue that it failed in. Returns how many."""

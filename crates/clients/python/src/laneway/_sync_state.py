@@ -77,6 +77,7 @@ class Topic(_Handle[AsyncTopic]):
     delete = _blocking(AsyncTopic.delete)
     publish = _blocking(AsyncTopic.publish)
     subscribe = _blocking(AsyncTopic.subscribe)
+    set_filter = _blocking(AsyncTopic.set_filter)
     subscriptions = _blocking(AsyncTopic.subscriptions)
     unsubscribe = _blocking(AsyncTopic.unsubscribe)
 

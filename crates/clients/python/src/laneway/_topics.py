@@ -12,7 +12,8 @@ from ._producer import TopicProducer
 from ._transport import escape
 
 if TYPE_CHECKING:
-    from ._async import AsyncClient
+    from ._async import AsyncClient, AsyncLaneQueue, AsyncMessageQueue
+    from ._sync import LaneQueue, MessageQueue
 
 
 class AsyncTopic:
@@ -48,7 +49,10 @@ class AsyncTopic:
         group: str | None = None,
         dedup_id: str | None = None,
     ) -> Sent:
-        """Publishes a JSON value, and returns when it is durable. Concurrent calls share requests."""
+        """Publishes a JSON value, and returns when it is durable. Concurrent calls share requests.
+
+        `group` is the lane in a lane queue. A `dedup_id` that the topic saw within 5 minutes stores nothing.
+        """
         item = _json.given(
             body=_json.dumps(data),
             attributes=_tracing.add_to(attributes),
@@ -62,16 +66,26 @@ class AsyncTopic:
     async def subscribe(
         self,
         *,
-        queue: str | None = None,
+        queue: str | LaneQueue | MessageQueue | AsyncLaneQueue | AsyncMessageQueue | None = None,
         url: str | None = None,
         raw: bool | None = None,
         filter: Mapping[str, Any] | None = None,
         filter_scope: Literal["attributes", "body"] | None = None,
         dead_letter_queue: str | None = None,
     ) -> str:
-        """Returns the subscription's id. Unless `raw`, messages arrive in a JSON envelope."""
+        """Returns the subscription's id. Unless `raw`, messages arrive in a JSON envelope.
+
+        `queue` is a queue object of either kind, or the name of a message queue. The queue must exist.
+        """
+        # Both modules import this one.
+        from ._async import AsyncLaneQueue
+        from ._sync import LaneQueue
+
+        name = getattr(queue, "name", queue)
+        is_lane = isinstance(queue, LaneQueue | AsyncLaneQueue)
         body = _json.given(
-            queue=queue,
+            queue=None if is_lane else name,
+            laneQueue=name if is_lane else None,
             url=url,
             raw=raw,
             filter=None if filter is None else dict(filter),
@@ -79,6 +93,17 @@ class AsyncTopic:
             deadLetterQueue=dead_letter_queue,
         )
         return str((await self._transport.call("POST", f"{self._path}/subscriptions", body))["id"])
+
+    async def set_filter(
+        self,
+        id: str,
+        filter: Mapping[str, Any] | None,
+        *,
+        filter_scope: Literal["attributes", "body"] | None = None,
+    ) -> None:
+        """Changes the filter for later publishes. `None` removes it. The scope stays unless it is given."""
+        body = {"filter": None if filter is None else dict(filter), **_json.given(filterScope=filter_scope)}
+        await self._transport.call("PATCH", f"{self._path}/subscriptions/{escape(id)}", body)
 
     async def subscriptions(self) -> list[dict[str, Any]]:
         """The broker's description of each, with its `id`, `backlog` and `lastError`."""

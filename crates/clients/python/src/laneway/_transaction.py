@@ -1,4 +1,4 @@
-"""Acks, pushes, KV writes and timers that apply together or not at all."""
+"""Acks, sends, KV writes and timers that apply together or not at all."""
 
 from __future__ import annotations
 
@@ -6,14 +6,21 @@ import asyncio
 from datetime import timedelta
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast, overload
 
 from . import _errors, _json, _kv, _timers, _tracing
 from ._errors import ConditionError, LanewayError, TransactionError
 from ._kv import Expiry, IncrOptions, PutOptions
 from ._locks import BasePermit
 from ._message import Message
-from ._sources import popped
+from ._send import (
+    BaseLaneQueue,
+    BaseMessageQueue,
+    LaneSendOptions,
+    MessageSendOptions,
+    message_item,
+    push_item,
+)
 from ._transport import Transport, backoff, new_id
 
 if TYPE_CHECKING:
@@ -21,7 +28,7 @@ if TYPE_CHECKING:
 
     from . import _wire as wire
 
-LANE_DEFAULT = "Default"
+_ONLY_FOR_MESSAGE_QUEUES = MessageSendOptions.__annotations__.keys() - LaneSendOptions.__annotations__
 # How often a commit is sent again because a renewal has overtaken its guard.
 _GUARD_RETRIES_MAX = 3
 
@@ -35,36 +42,53 @@ class Operations:
         self._writes: list[bytes] = []
         self._timers: list[bytes] = []
         self._acked: list[Message] = []
-        self._has_own_dedup_ids = False
+        self._has_own_dedup_ids = self._has_unique_keys = False
         self._is_over = False
 
     def ack(self, message: Message) -> None:
         """Acknowledges the message of a running handler. Its worker then does not settle it again."""
-        item = popped(message)
-        self._add(
-            {
-                "type": "ack",
-                "transactionId": item["transactionId"],
-                "partitionId": item["partitionId"],
-                "leaseId": item["leaseId"],
-                "consumerGroup": item["consumerGroup"],
-            }
-        )
+        if message._receipt:
+            self._add({"type": "ackMessage", "queue": message.queue, "receipt": message._receipt})
+        elif item := message._popped:
+            self._add(
+                {
+                    "type": "ack",
+                    "transactionId": item["transactionId"],
+                    "partitionId": item["partitionId"],
+                    "leaseId": item["leaseId"],
+                    "consumerGroup": item["consumerGroup"],
+                }
+            )
+        else:
+            raise ValueError("a transaction can acknowledge only a message that a worker has delivered")
         self._acked.append(message)
         message._awaits_commit = True
 
-    def send(self, queue: str, data: object, *, lane: str | None = None, dedup_id: str | None = None) -> None:
-        """Pushes to the lane queue of this name."""
-        self._add(
-            {
-                "type": "push",
-                "queue": queue,
-                "partition": lane or LANE_DEFAULT,
-                "transactionId": dedup_id or new_id(),
-                "payload": data,
-            }
-        )
-        self._has_own_dedup_ids |= bool(dedup_id)
+    @overload
+    def send(self, queue: str | BaseLaneQueue, data: object, **options: Unpack[LaneSendOptions]) -> None: ...
+
+    @overload
+    def send(self, queue: BaseMessageQueue, data: object, **options: Unpack[MessageSendOptions]) -> None: ...
+
+    def send(self, queue: str | BaseLaneQueue | BaseMessageQueue, data: object, **options: Any) -> None:
+        """Sends to a queue, with the options of its own `send`.
+
+        A name takes `lane` and `dedup_id`. If only a message queue has it, `lane` is the message's group.
+        """
+        if isinstance(queue, BaseMessageQueue):
+            message = message_item(data, cast(MessageSendOptions, options))
+            if "uniqueKey" not in message:
+                message.setdefault("dedupId", new_id())
+            self._add({"type": "sendMessage", "queue": queue.name, "message": message})
+            self._has_unique_keys |= "uniqueKey" in message
+        elif isinstance(name := queue.name if isinstance(queue, BaseLaneQueue) else queue, str):
+            if extra := sorted(options.keys() & _ONLY_FOR_MESSAGE_QUEUES):
+                raise TypeError(f"{extra[0]!r} needs a message queue: pass client.message_queue({name!r})")
+            item = push_item(name, data, cast(LaneSendOptions, options))
+            self._add_to(self._operations, {"type": "push", **item})
+        else:
+            raise TypeError("a transaction can send only to a lane queue, a message queue or a name")
+        self._has_own_dedup_ids |= bool(options.get("dedup_id"))
 
     def kv_put(self, namespace: str, key: str, value: object, **options: Unpack[PutOptions]) -> None:
         """If the condition of this or another write fails, the commit raises `ConditionError`."""
@@ -152,8 +176,8 @@ class Operations:
                 raise TransactionError(response.get("error") or "rolled back", code)
             except LanewayError as error:
                 may_have_committed |= _errors.may_have_applied(error)
-                # The broker does not deduplicate KV writes and timers, so it could apply them twice.
-                is_unsafe = may_have_committed and (self._writes or self._timers)
+                # The broker could apply KV writes, timers and sends without a dedup id twice.
+                is_unsafe = may_have_committed and (self._writes or self._timers or self._has_unique_keys)
                 if not _errors.is_worth_retrying(error) or is_unsafe or monotonic() >= deadline:
                     if may_have_committed:
                         raise _errors.outcome_unknown("the transaction may have committed", error) from None

@@ -82,7 +82,8 @@ class Settings:
         token = (os.environ.get("LANEWAY_TOKEN", "") if token is None else token).strip()
         if not re.fullmatch("[!-~]*", token):
             raise ValueError("the token must be ASCII, without spaces or control characters")
-        self.headers = {"Content-Type": "application/json"}
+        # With the second, the broker creates no lane queue that has the name of a message queue.
+        self.headers = {"Content-Type": "application/json", "Laneway-Check-Kind": "1"}
         if token:
             self.headers["Authorization"] = f"Bearer {token}"
 

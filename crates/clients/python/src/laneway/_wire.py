@@ -9,8 +9,10 @@ from ._request import NotRequired
 class AckRequest(TypedDict):
     consumerGroup: NotRequired[str | None]
     error: NotRequired[str | None]
+    errorClass: NotRequired[str | None]
     leaseId: NotRequired[str | None]
     partitionId: str
+    stack: NotRequired[str | None]
     status: NotRequired[str | None]
     transactionId: str
 
@@ -24,6 +26,11 @@ class AckResult(TypedDict):
     noop: bool
     success: bool
     transactionId: str
+
+
+class AddedJob(TypedDict):
+    duplicate: bool
+    id: str
 
 
 class ApiKey(TypedDict):
@@ -332,6 +339,15 @@ class ExtendResponse(TypedDict):
     success: bool
 
 
+class Failure(TypedDict):
+    at: str
+    attempt: int
+    error: str
+    errorClass: NotRequired[str | None]
+    expired: bool
+    stack: NotRequired[str | None]
+
+
 class FetchEntry(TypedDict):
     maxBytes: NotRequired[int | None]
     offset: int
@@ -431,6 +447,21 @@ class IssuedKey(TypedDict):
     queues: NotRequired[list[str] | None]
     roles: list[str]
     token: str
+
+
+class JobAck(TypedDict):
+    receipt: str
+    result: NotRequired[Any]
+
+
+class JobAckRequest(TypedDict):
+    receipts: list[str | JobAck]
+
+
+JobFailure: TypeAlias = Literal["deadLettered", "expired", "purged", "queueDeleted"]
+
+
+JobState: TypeAlias = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
 
 
 class KeyDetails(TypedDict):
@@ -552,6 +583,7 @@ class Letter(TypedDict):
     attempts: int
     error: str
     failedAt: str
+    failures: NotRequired[list[Failure]]
     id: str
     messageId: str
     orderingKey: NotRequired[str | None]
@@ -569,6 +601,15 @@ class Letters(TypedDict):
     messages: list[Letter]
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
+
+
+class LiveWorker(TypedDict):
+    concurrency: NotRequired[int | None]
+    consumerGroup: NotRequired[str | None]
+    host: NotRequired[str | None]
+    id: NotRequired[str | None]
+    lastContactAt: str
+    pid: NotRequired[int | None]
 
 
 class LockGuard(TypedDict):
@@ -676,6 +717,26 @@ class MessageMetrics(TypedDict):
     settled: int
 
 
+class MessageOperationResult1(TypedDict):
+    duplicate: bool
+    index: int
+    jobId: NotRequired[str | None]
+    messageId: NotRequired[str | None]
+    queueName: str
+    success: bool
+    type: Literal["sendMessage"]
+
+
+class MessageOperationResult2(TypedDict):
+    index: int
+    queueName: str
+    success: bool
+    type: Literal["ackMessage"]
+
+
+MessageOperationResult: TypeAlias = MessageOperationResult1 | MessageOperationResult2
+
+
 MessageState: TypeAlias = Literal["visible", "inFlight", "delayed"]
 
 
@@ -685,7 +746,9 @@ Missed: TypeAlias = Literal["latest", "all", "none"]
 class Nack(TypedDict):
     delay: NotRequired[int | None]
     error: NotRequired[str | None]
+    errorClass: NotRequired[str | None]
     receipt: str
+    stack: NotRequired[str | None]
 
 
 class NackRequest(TypedDict):
@@ -733,6 +796,9 @@ OnExhausted: TypeAlias = Literal["deadLetter", "park"]
 
 
 OnExpired: TypeAlias = Literal["drop", "skip", "renew"]
+
+
+OnFailure: TypeAlias = Literal["continue", "park"]
 
 
 class Pagination(TypedDict):
@@ -1002,6 +1068,7 @@ class QuotaUsage(TypedDict):
 
 
 class Rate(TypedDict):
+    burst: NotRequired[int | None]
     count: int
     per: int
 
@@ -1042,11 +1109,19 @@ class ReceiveRequest(TypedDict):
     waitTime: NotRequired[int | None]
 
 
+class ReceivedJob(TypedDict):
+    id: str
+    progress: NotRequired[Any]
+    step: NotRequired[str | None]
+    workflow: NotRequired[str | None]
+
+
 class ReceivedMessage(TypedDict):
     attributes: dict[str, str]
     body: str
     firstReceivedAt: str
     groupId: NotRequired[str | None]
+    job: NotRequired[ReceivedJob | None]
     messageId: str
     receipt: str
     receiveCount: int
@@ -1087,7 +1162,9 @@ class RefreshResponse(TypedDict):
 
 class Rejection(TypedDict):
     error: NotRequired[str | None]
+    errorClass: NotRequired[str | None]
     receipt: str
+    stack: NotRequired[str | None]
 
 
 class ReplayDestination(TypedDict):
@@ -1222,6 +1299,7 @@ class SendMessage(TypedDict):
     delay: NotRequired[int | None]
     deliverAt: NotRequired[str | None]
     groupId: NotRequired[str | None]
+    keep: NotRequired[int | None]
     onDuplicate: NotRequired[OnDuplicate | None]
     priority: NotRequired[int | None]
     ttl: NotRequired[int | None]
@@ -1235,6 +1313,7 @@ class SendRequest(TypedDict):
 class SendResult(TypedDict):
     duplicate: NotRequired[bool | None]
     error: NotRequired[ErrorDetail | None]
+    jobId: NotRequired[str | None]
     messageId: NotRequired[str | None]
     seq: NotRequired[int | None]
 
@@ -1316,6 +1395,19 @@ class StateTotals(TypedDict):
     streamRows: int
     timerLagMs: int
     timers: int
+
+
+class StepCounts(TypedDict):
+    cancelled: int
+    failed: int
+    ready: int
+    running: int
+    skipped: int
+    succeeded: int
+    waiting: int
+
+
+StepState: TypeAlias = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped"]
 
 
 class StorageStatus(TypedDict):
@@ -1658,6 +1750,7 @@ class TopicSubscription(TypedDict):
     filter: NotRequired[dict[str, Any] | None]
     filterScope: FilterScope
     id: str
+    laneQueue: NotRequired[str | None]
     lastError: NotRequired[str | None]
     lastErrorAt: NotRequired[str | None]
     pending: bool
@@ -1678,6 +1771,7 @@ class TopicSubscriptionRequest(TypedDict):
     deadLetterQueue: NotRequired[str | None]
     filter: NotRequired[dict[str, Any] | None]
     filterScope: NotRequired[FilterScope | None]
+    laneQueue: NotRequired[str | None]
     pending: NotRequired[bool | None]
     queue: NotRequired[str | None]
     raw: NotRequired[bool | None]
@@ -1756,7 +1850,13 @@ class TransactionResult2(TypedDict):
 TransactionResult: TypeAlias = TransactionResult1 | TransactionResult2
 
 
+class UnattendedBacklog(TypedDict):
+    backlog: int
+    consumerGroup: NotRequired[str | None]
+
+
 class VisibilityChange(TypedDict):
+    progress: NotRequired[Any]
     receipt: str
     visibilityTimeout: int
 
@@ -1777,6 +1877,9 @@ WaitingFor: TypeAlias = Literal[
     "keyRate",
     "keyMaxInFlight",
 ]
+
+
+When: TypeAlias = Literal["succeeded", "failed", "ended"]
 
 
 class WorkerFigures(TypedDict):
@@ -1810,9 +1913,38 @@ class WorkerSummary(TypedDict):
     totalPushMessages: int
 
 
+class WorkflowJob(TypedDict):
+    attributes: NotRequired[dict[str, str]]
+    body: str
+    delay: NotRequired[int | None]
+    key: NotRequired[str | None]
+    priority: NotRequired[int | None]
+    queue: str
+
+
+WorkflowState: TypeAlias = Literal["running", "parked", "succeeded", "failed", "cancelled"]
+
+
+class WorkflowStep(TypedDict):
+    after: list[str]
+    counts: NotRequired[StepCounts | None]
+    name: str
+    state: StepState
+    when: When
+
+
 class AckBatchRequest(TypedDict):
     acknowledgments: list[AckRequest]
     consumerGroup: NotRequired[str | None]
+
+
+class AddJobsRequest(TypedDict):
+    jobs: list[WorkflowJob]
+    receipt: str
+
+
+class AddJobsResponse(TypedDict):
+    jobs: list[AddedJob]
 
 
 Analytics = TypedDict(
@@ -2039,11 +2171,32 @@ class HeadResult(TypedDict):
     head: StuckLane
 
 
+class Job(TypedDict):
+    attempts: int
+    endedAt: NotRequired[str | None]
+    error: NotRequired[str | None]
+    id: str
+    messageId: str
+    progress: NotRequired[Any]
+    queue: str
+    reason: NotRequired[JobFailure | None]
+    result: NotRequired[Any]
+    sentAt: str
+    state: JobState
+    step: NotRequired[str | None]
+    workflow: NotRequired[str | None]
+
+
 class JobCounts(TypedDict):
     expired: int
     priorities: list[PriorityCounts]
     scheduled: int
     throttledBy: list[WaitingFor]
+
+
+class JobPage(TypedDict):
+    jobs: list[Job]
+    nextCursor: NotRequired[str | None]
 
 
 class KeyLimits(TypedDict):
@@ -2136,6 +2289,20 @@ class MessageDetail(TypedDict):
     task: str
     traceId: NotRequired[str | None]
     transactionId: str
+
+
+class MessageProgress(TypedDict):
+    attempts: int
+    availableAt: NotRequired[str | None]
+    consumerGroup: NotRequired[str | None]
+    deadLetterId: NotRequired[str | None]
+    error: NotRequired[str | None]
+    failedAt: NotRequired[str | None]
+    failures: list[Failure]
+    isHead: bool
+    leaseExpiresAt: NotRequired[str | None]
+    state: str
+    waitingFor: NotRequired[WaitingFor | None]
 
 
 class MessageRow(TypedDict):
@@ -2328,6 +2495,16 @@ class QueueSummaries(TypedDict):
     total: int
 
 
+class QueueWorkers(TypedDict):
+    missingNodes: list[int]
+    missingPartitions: NotRequired[list[str]]
+    total: int
+    truncated: bool
+    unattended: list[UnattendedBacklog]
+    webhooks: int
+    workers: list[LiveWorker]
+
+
 class QuotaList(TypedDict):
     missingPartitions: NotRequired[list[str]]
     nextCursor: NotRequired[str | None]
@@ -2392,6 +2569,7 @@ class Schedule(TypedDict):
     every: NotRequired[int | None]
     lane: NotRequired[str | None]
     lastError: NotRequired[str | None]
+    lastManualRunAt: NotRequired[str | None]
     lastRunAt: NotRequired[str | None]
     message: ScheduleMessage
     messageHidden: NotRequired[bool]
@@ -2453,6 +2631,13 @@ class StatusResponse(TypedDict):
     storage: StorageStatus
     uptime_seconds: float
     version: str
+
+
+class StepRequest(TypedDict):
+    after: NotRequired[list[str]]
+    jobs: NotRequired[list[WorkflowJob]]
+    name: str
+    when: NotRequired[When | None]
 
 
 class StreamClaimed(TypedDict):
@@ -2568,10 +2753,12 @@ class TransactionOperation(TypedDict):
     headers: NotRequired[dict[str, str]]
     items: NotRequired[list[TransactionPush] | None]
     leaseId: NotRequired[str | None]
+    message: NotRequired[SendMessage]
     partition: NotRequired[str | None]
     partitionId: NotRequired[str | None]
     payload: NotRequired[Any]
     queue: NotRequired[str | None]
+    receipt: NotRequired[str]
     status: NotRequired[str | None]
     traceId: NotRequired[str | None]
     transactionId: NotRequired[str | None]
@@ -2594,7 +2781,7 @@ class TransactionResponse(TypedDict):
     kvReason: NotRequired[str]
     pushed: NotRequired[int]
     reason: NotRequired[str | None]
-    results: list[TransactionResult | StateOperationResult]
+    results: list[TransactionResult | StateOperationResult | MessageOperationResult]
     success: bool
     transactionId: str
     value: NotRequired[Any]
@@ -2612,6 +2799,34 @@ class WorkerMetrics(TypedDict):
     workers: list[WorkerFigures]
 
 
+class Workflow(TypedDict):
+    createdAt: str
+    duplicate: NotRequired[bool | None]
+    endedAt: NotRequired[str | None]
+    id: str
+    keep: int
+    key: NotRequired[str | None]
+    onFailure: OnFailure
+    queues: list[str]
+    state: WorkflowState
+    steps: list[WorkflowStep]
+    timeout: int
+
+
+class WorkflowPage(TypedDict):
+    missingPartitions: NotRequired[list[str]]
+    nextCursor: NotRequired[str | None]
+    workflows: list[Workflow]
+
+
+class WorkflowRequest(TypedDict):
+    keep: NotRequired[int | None]
+    key: NotRequired[str | None]
+    onFailure: NotRequired[OnFailure | None]
+    steps: list[StepRequest]
+    timeout: NotRequired[int | None]
+
+
 class ClusterOverview(TypedDict):
     attention: QueueSummaries
     backlog: int
@@ -2624,10 +2839,33 @@ class ClusterOverview(TypedDict):
     queues: int
     stuckLanes: NotRequired[int | None]
     timeline: list[TimelinePoint]
+    twins: NotRequired[list[str]]
 
 
 class FetchResponse(TypedDict):
     entries: list[FetchedEntry]
+
+
+class FoundMessage(TypedDict):
+    attempts: int
+    attributes: dict[str, str]
+    body: NotRequired[str | None]
+    dedupId: NotRequired[str | None]
+    error: NotRequired[str | None]
+    expiresAt: NotRequired[str | None]
+    kind: str
+    lane: NotRequired[str | None]
+    messageId: str
+    missingPartitions: NotRequired[list[str]]
+    offset: int
+    priority: int
+    progress: list[MessageProgress]
+    queue: str
+    sentAt: str
+    sourceQueue: NotRequired[str | None]
+    state: str
+    uniqueKey: NotRequired[str | None]
+    waitingFor: NotRequired[WaitingFor | None]
 
 
 GrowthResponse = TypedDict(

@@ -7,6 +7,7 @@ import inspect
 import logging
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from time import monotonic
 from typing import TypedDict
@@ -106,6 +107,7 @@ class AsyncWorker:
             raise ValueError("timeout must be positive")
         if not shutdown_timeout >= 0:
             raise ValueError("shutdown_timeout must not be negative")
+        source.identify(concurrency)
         self._source, self._request_timeout, self._running = source, request_timeout, running
         self._lease_seconds, self._shutdown_timeout = lease_seconds, shutdown_timeout
         # Every message from its receive until the broker has confirmed its settlement.
@@ -189,7 +191,11 @@ class AsyncWorker:
             self._wake.clear()
             count = 0 if self._poll or self._stopping.is_set() else self._dispatcher.wanted()
             if self._outbox:
-                await self._exchange(self._take_settlements(), count, 0)
+                settlements = self._take_settlements()
+                if count and any(each.has_result for each in settlements):
+                    # A receive cannot carry results, and need not wait for them.
+                    self._poll, count = asyncio.create_task(self._long_poll(count)), 0
+                await self._exchange(settlements, count, 0)
             elif count:
                 self._poll = asyncio.create_task(self._long_poll(count))
             else:
@@ -230,6 +236,9 @@ class AsyncWorker:
             rejections, messages = await self._source.exchange(settlements, count, self._lease_seconds, wait)
             error = self._confirm(settlements, rejections)
         except LanewayError as failure:
+            if failure.status in (400, 413) and any(each.details for each in settlements):
+                # A broker before 0.4 does not know the details, and they may be too large.
+                return await self._exchange([replace(each, details=None) for each in settlements], 0, 0)
             error = failure
             if _is_transient(error):
                 self._put_back(settlements)

@@ -949,7 +949,7 @@ def get_v1_dead_letters_messages(
 def post_v1_dead_letters_messages_letter_replay(
     letter: str, *, body: LetterReplay, kind: str | None = None, queue: str | None = None
 ) -> Request[ReplayedLetter]:
-    """Replay one dead letter, perhaps with a new payload"""
+    """Replay one dead letter, by its id or its message's, perhaps with a new payload"""
     return Request(
         "POST", "/v1/dead-letters/messages/{letter}/replay", [letter], {"kind": kind, "queue": queue}, body
     )
@@ -993,6 +993,16 @@ def post_v1_dead_letters_tasks_task_cancel(
 ) -> Request[BulkTask]:
     """Cancel a bulk task of any kind"""
     return Request("POST", "/v1/dead-letters/tasks/{task}/cancel", [task], {"kind": kind, "queue": queue})
+
+
+def get_v1_jobs_id(id: str, *, wait_time: int | None = None) -> Request[Job]:
+    """Get a job, or wait for its end"""
+    return Request("GET", "/v1/jobs/{id}", [id], {"waitTime": wait_time})
+
+
+def post_v1_jobs_id_cancel(id: str) -> Request[Job]:
+    """Cancel a job, also while it runs"""
+    return Request("POST", "/v1/jobs/{id}/cancel", [id], {})
 
 
 def get_v1_keys(*, limit: int | None = None, cursor: str | None = None) -> Request[KeyPage]:
@@ -1294,6 +1304,13 @@ def post_v1_messages_delete(
     )
 
 
+def get_v1_messages_message(
+    message: str, *, kind: str | None = None, queue: str | None = None
+) -> Request[FoundMessage]:
+    """Find a message of either kind of queue by the id that its send returned"""
+    return Request("GET", "/v1/messages/{message}", [message], {"kind": kind, "queue": queue})
+
+
 def get_v1_overview() -> Request[ClusterOverview]:
     """Get totals, recent rates and the queues that need attention"""
     return Request("GET", "/v1/overview", [], {})
@@ -1352,6 +1369,15 @@ def get_v1_overview_subscriptions(
     )
 
 
+def get_v1_overview_workers(
+    *, kind: str | None = None, queue: str | None = None, limit: int | None = None, offset: int | None = None
+) -> Request[QueueWorkers]:
+    """List the live workers of one queue or realm"""
+    return Request(
+        "GET", "/v1/overview/workers", [], {"kind": kind, "queue": queue, "limit": limit, "offset": offset}
+    )
+
+
 def get_v1_queues(*, limit: int | None = None, cursor: str | None = None) -> Request[QueuePage]:
     """List message queues"""
     return Request("GET", "/v1/queues", [], {"limit": limit, "cursor": cursor})
@@ -1377,8 +1403,8 @@ def patch_v1_queues_id(id: str, *, body: QueueRequest) -> Request[Queue]:
     return Request("PATCH", "/v1/queues/{id}", [id], {}, body)
 
 
-def post_v1_queues_id_ack(id: str, *, body: ReceiptsRequest) -> Request[SettleResponse]:
-    """Acknowledge and delete messages"""
+def post_v1_queues_id_ack(id: str, *, body: JobAckRequest) -> Request[SettleResponse]:
+    """Acknowledge and delete messages, with the results of jobs"""
     return Request("POST", "/v1/queues/{id}/ack", [id], {}, body)
 
 
@@ -1404,6 +1430,11 @@ def post_v1_queues_id_messages(id: str, *, body: SendRequest) -> Request[SendRes
 def delete_v1_queues_id_messages_message(id: str, message: str) -> Request[None]:
     """Delete a message that is not in flight"""
     return Request("DELETE", "/v1/queues/{id}/messages/{message}", [id, message], {})
+
+
+def get_v1_queues_id_messages_message(id: str, message: str) -> Request[FoundMessage]:
+    """Find a message by its id, also in the dead-letter queue"""
+    return Request("GET", "/v1/queues/{id}/messages/{message}", [id, message], {})
 
 
 def patch_v1_queues_id_messages_message(
@@ -1492,7 +1523,7 @@ def post_v1_queues_id_subscriptions_subscription_retry(
 
 
 def post_v1_queues_id_visibility(id: str, *, body: VisibilityRequest) -> Request[SettleResponse]:
-    """Change visibility timeouts"""
+    """Change visibility timeouts, and report the progress of jobs"""
     return Request("POST", "/v1/queues/{id}/visibility", [id], {}, body)
 
 
@@ -1528,9 +1559,11 @@ def get_v1_schedules_name(name: str) -> Request[Schedule]:
     return Request("GET", "/v1/schedules/{name}", [name], {})
 
 
-def put_v1_schedules_name(name: str, *, body: ScheduleSpec) -> Request[Schedule]:
+def put_v1_schedules_name(
+    name: str, *, body: ScheduleSpec, keep_paused: bool | None = None
+) -> Request[Schedule]:
     """Create a schedule, or replace it with 200; also needs the send permission"""
-    return Request("PUT", "/v1/schedules/{name}", [name], {}, body)
+    return Request("PUT", "/v1/schedules/{name}", [name], {"keepPaused": keep_paused}, body)
 
 
 def post_v1_schedules_name_run(name: str) -> Request[ScheduleRun]:
@@ -1606,3 +1639,44 @@ def patch_v1_topics_topic_subscriptions_subscription(
     return Request(
         "PATCH", "/v1/topics/{topic}/subscriptions/{subscription}", [topic, subscription], {}, body
     )
+
+
+def get_v1_workflows(
+    *, limit: int | None = None, cursor: str | None = None, state: str | None = None
+) -> Request[WorkflowPage]:
+    """List workflows, newest first"""
+    return Request("GET", "/v1/workflows", [], {"limit": limit, "cursor": cursor, "state": state})
+
+
+def post_v1_workflows(*, body: WorkflowRequest) -> Request[Workflow]:
+    """Create a workflow; 200 if its key exists"""
+    return Request("POST", "/v1/workflows", [], {}, body)
+
+
+def get_v1_workflows_id(id: str, *, wait_time: int | None = None) -> Request[Workflow]:
+    """Get a workflow, or wait until it ends or parks"""
+    return Request("GET", "/v1/workflows/{id}", [id], {"waitTime": wait_time})
+
+
+def post_v1_workflows_id_cancel(id: str) -> Request[Workflow]:
+    """Cancel every job of a workflow that has not ended"""
+    return Request("POST", "/v1/workflows/{id}/cancel", [id], {})
+
+
+def get_v1_workflows_id_steps_step_jobs(
+    id: str, step: str, *, limit: int | None = None, cursor: str | None = None, state: str | None = None
+) -> Request[JobPage]:
+    """List a step's jobs with their results"""
+    return Request(
+        "GET",
+        "/v1/workflows/{id}/steps/{step}/jobs",
+        [id, step],
+        {"limit": limit, "cursor": cursor, "state": state},
+    )
+
+
+def post_v1_workflows_id_steps_step_jobs(
+    id: str, step: str, *, body: AddJobsRequest
+) -> Request[AddJobsResponse]:
+    """Add jobs to a step"""
+    return Request("POST", "/v1/workflows/{id}/steps/{step}/jobs", [id, step], {}, body)

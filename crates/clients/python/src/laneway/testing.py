@@ -36,11 +36,13 @@ class Commit:
 
     acked: list[Message]
     sent: list[Message]
-    """Each has its `queue`, `lane` and `data`."""
+    """Each has its `queue`, `lane` and `data`. In a message queue, `lane` is the group."""
     writes: list[dict[str, Any]]
     """The KV operations of the HTTP API, with `op`, `ns`, `key` and `value` or `delta`."""
     timers: list[dict[str, Any]]
     """The timer operations of the HTTP API, with `op`, `queue`, `timerKey` and the decoded `payload`."""
+    send_options: list[dict[str, Any]]
+    """For each of `sent`, the options that it was sent with, such as `delay`."""
 
 
 @contextmanager
@@ -54,6 +56,12 @@ def record_transactions(
     commits: list[Commit] = []
 
     class Recording(Operations):
+        _send_options: tuple[dict[str, Any], ...] = ()
+
+        def send(self, queue: Any, data: object, **options: Any) -> None:
+            super().send(queue, data, **options)
+            self._send_options += (options,)
+
         def ack(self, message: Message) -> None:
             self._add({"type": "ack"})
             self._acked.append(message)
@@ -61,7 +69,7 @@ def record_transactions(
         async def _post(self, transport: Transport) -> None:
             if error:
                 raise error
-            commits.append(_commit_of(self))
+            commits.append(_commit_of(self, list(self._send_options)))
 
     class Blocking(Recording, Transaction):
         pass
@@ -76,14 +84,22 @@ def record_transactions(
         yield commits
 
 
-def _commit_of(transaction: Operations) -> Commit:
-    pushes = [each for each in map(json.loads, transaction._operations) if each["type"] == "push"]
-    sent = [Message(each["payload"], queue=each["queue"], lane=each["partition"]) for each in pushes]
+def _commit_of(transaction: Operations, send_options: list[dict[str, Any]]) -> Commit:
+    sent = [_sent(each) for each in map(json.loads, transaction._operations) if each["type"] != "ack"]
     timers = [json.loads(each) for each in transaction._timers]
     for timer in timers:
         if "payload" in timer:
             timer["payload"] = json.loads(b64decode(timer["payload"]))
-    return Commit(transaction._acked, sent, [json.loads(each) for each in transaction._writes], timers)
+    writes = [json.loads(each) for each in transaction._writes]
+    return Commit(transaction._acked, sent, writes, timers, send_options)
+
+
+def _sent(operation: dict[str, Any]) -> Message:
+    queue = operation["queue"]
+    if not (item := operation.get("message")):
+        return Message(operation["payload"], queue=queue, lane=operation["partition"])
+    lane, attributes = item.get("groupId"), item.get("attributes")
+    return Message(body=item["body"], queue=queue, lane=lane, attributes=attributes)
 
 
 @contextmanager

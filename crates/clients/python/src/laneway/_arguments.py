@@ -1,0 +1,146 @@
+"""A job's arguments and result as JSON, checked against its function's annotations."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from inspect import Parameter
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+import msgspec
+
+from . import _json
+from ._errors import DeadLetter
+
+# The broker's limits.
+RESULT_BYTES_MAX = 64 << 10
+PROGRESS_BYTES_MAX = 4 << 10
+
+
+def _plain(value: object) -> object:
+    try:
+        return _json.plain(value)
+    except TypeError:
+        # Such as a set, a `Decimal` or a `timedelta`.
+        return msgspec.to_builtins(value, enc_hook=_json.plain)
+
+
+_dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain).encode
+
+
+def _custom(kind: Any, value: object) -> object:
+    """Builds the types that msgspec does not know."""
+    if kind is object:
+        return value
+    if hasattr(kind, "model_validate_json"):
+        return kind.model_validate_json(_dumps(value))
+    raise TypeError(f"{kind!r} cannot be read from JSON")
+
+
+def _convert(value: object, kind: Any) -> Any:
+    return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
+
+
+def encode_value(what: str, value: object, bytes_max: int) -> bytes:
+    """Raises `DeadLetter` for a result or progress that the broker cannot store: a retry would not help."""
+    try:
+        text = _dumps(value).encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise DeadLetter(f"the {what} is not JSON: {error}") from None
+    if len(text) > bytes_max:
+        raise DeadLetter(f"payload_too_large: the {what} has {len(text)} bytes, and the limit is {bytes_max}")
+    return text
+
+
+class Signature:
+    """The parameters of a job's function after the first, which gets the `Job`."""
+
+    def __init__(self, name: str, function: Callable[..., object]) -> None:
+        self._name, self._function = name, function
+        signature = inspect.signature(function)
+        parameters = list(signature.parameters.values())
+        if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
+            raise TypeError(f"the job {name!r} needs a first parameter for its Job")
+        self._parameters = {each.name: each for each in parameters[1:]}
+        for each in self._parameters.values():
+            if each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
+                raise TypeError(f"the job {name!r} gets its arguments by name, which {each.name!r} forbids")
+        self._signature = signature.replace(parameters=list(self._parameters.values()))
+        others = (each.name for each in self._parameters.values() if each.kind is Parameter.VAR_KEYWORD)
+        self._others = next(others, "")
+        self.required = [
+            each.name
+            for each in self._parameters.values()
+            if each.default is Parameter.empty and each.name != self._others
+        ]
+
+    @cached_property
+    def types(self) -> dict[str, Any]:
+        """Resolved at first use, because an annotation may name a class that its module defines later."""
+        types = {}
+        for name, parameter in self._parameters.items():
+            try:
+                types[name] = self._resolve(parameter.annotation)
+            except (NameError, TypeError) as error:
+                raise TypeError(f"cannot check {name!r} of the job {self._name!r}: {error}") from None
+        return types
+
+    @cached_property
+    def _result_type(self) -> Any:
+        try:
+            return self._resolve(self._signature.return_annotation)
+        except (NameError, TypeError):
+            # The job has already run, so its JSON value is of more use than an error.
+            return Any
+
+    def _resolve(self, annotation: object) -> Any:
+        if annotation is Parameter.empty:
+            return Any
+        holder = SimpleNamespace(__annotations__={"value": annotation})
+        names = getattr(inspect.unwrap(self._function), "__globals__", {})
+        kind = get_type_hints(holder, names, include_extras=True)["value"]
+        # Raises `TypeError` for a type that JSON cannot tell apart, such as a union of two dataclasses.
+        msgspec.json.Decoder(kind)
+        return kind
+
+    def encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
+        """The arguments as JSON values. Raises `TypeError` for those that a worker would reject."""
+        try:
+            given = dict(self._signature.bind(*args, **kwargs).arguments)
+            given.update(given.pop(self._others, {}))
+            values: dict[str, Any] = json.loads(_dumps(given).encode())
+            self._check(values)
+        except (TypeError, ValueError) as error:
+            raise TypeError(f"invalid arguments for the job {self._name!r}: {error}") from None
+        return values
+
+    def decode(self, body: str) -> dict[str, Any]:
+        try:
+            return self._check(json.loads(body))
+        except (ValueError, RecursionError) as error:
+            raise DeadLetter(f"invalid arguments: {error}") from None
+
+    def _check(self, values: object) -> dict[str, Any]:
+        if not isinstance(values, dict):
+            raise ValueError("the body must be a JSON object")
+        if missing := [name for name in self.required if name not in values]:
+            raise ValueError(f"{missing[0]!r} is missing")
+        checked = {}
+        for name, value in values.items():
+            parameter = name if name in self.types else self._others
+            if not parameter:
+                raise ValueError(f"{name!r} is unknown")
+            try:
+                checked[name] = _convert(value, self.types[parameter])
+            except msgspec.ValidationError as error:
+                raise ValueError(f"{name!r}: {error}") from None
+        return checked
+
+    def result(self, value: object) -> Any:
+        try:
+            return _convert(value, self._result_type)
+        except msgspec.ValidationError as error:
+            raise TypeError(f"the result of the job {self._name!r} has the wrong type: {error}") from None

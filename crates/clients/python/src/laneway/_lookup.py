@@ -1,0 +1,22 @@
+"""Finds a message by the id that its send returned."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ._errors import NotFoundError
+from ._transport import Transport, escape
+
+
+async def find_message(
+    transport: Transport, id: str, kind: str | None = None, queue: str = ""
+) -> dict[str, Any] | None:
+    if not isinstance(id, str) or not id:
+        raise ValueError("a message's id must be text that is not empty")
+    query = f"?kind={kind}&queue={escape(queue)}" if kind else ""
+    try:
+        return dict(await transport.call("GET", f"/v1/messages/{escape(id)}{query}"))
+    except NotFoundError as error:
+        if error.code != "message_not_found":
+            raise
+        return None

@@ -1,0 +1,251 @@
+"""Runs jobs in child processes, one at a time in each, while the parent keeps their leases.
+
+They exchange lines of JSON over a socket. The parent sends what to import, and then jobs. For each job the
+child sends `started`, any number of `progress`, and its `result` or `failure`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import dataclasses
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from . import _tracing
+from ._discovery import find_jobs
+from ._dispatcher import Failed, settlement_of
+from ._errors import Postpone
+from ._failures import ErrorDetails
+from ._job_functions import AsyncJobFunction, Declared, Report
+from ._job_worker import JobRunner
+from ._message import Message
+
+if TYPE_CHECKING:
+    from ._async import AsyncClient
+
+_log = logging.getLogger("laneway")
+
+_START_SECONDS_MAX = 120.0
+_EXIT_SECONDS_MAX = 5.0
+# How long a job is held back if no child can take it.
+_PAUSE_SECONDS = 1.0
+# A result of 64 KiB fits, however it is escaped.
+_LINE_BYTES_MAX = 1 << 20
+_PR_SET_PDEATHSIG = 1
+
+
+def _line(**fields: object) -> bytes:
+    return json.dumps(fields).encode() + b"\n"
+
+
+class _Child:
+    def __init__(
+        self, process: asyncio.subprocess.Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        self.process, self.writer, self._reader = process, writer, reader
+        self.ended = asyncio.create_task(self._watch())
+
+    async def _watch(self) -> None:
+        await self.process.wait()
+        # What it has started may still run, and hold the socket open.
+        self._kill_group()
+        self.writer.transport.abort()
+
+    def kill(self) -> None:
+        if self.process.returncode is None:
+            self._kill_group()
+
+    def _kill_group(self) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+
+    async def read(self) -> dict[str, Any]:
+        """Raises `ChildProcessError` if the child has ended."""
+        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+            return dict(json.loads(await self._reader.readuntil()))
+        await asyncio.wait([self.ended], timeout=_EXIT_SECONDS_MAX)
+        code = self.process.returncode
+        how = f"was killed by signal {-code}" if code and code < 0 else f"exited with status {code}"
+        raise ChildProcessError(f"the job's process {how}")
+
+
+class ProcessRunner(JobRunner):
+    """The worker's concurrency bounds the number of children. Each is started when it is needed."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        queue: str,
+        jobs: Mapping[str, Declared[...]],
+        modules: Sequence[str],
+        timeout: float | None,
+    ) -> None:
+        super().__init__(client, queue, jobs)
+        self._setup = _line(path=sys.path, modules=modules, queue=queue)
+        self._timeout = timeout
+        self._children: set[_Child] = set()
+        self._idle: list[_Child] = []
+
+    async def end_children(self) -> None:
+        """Gives them time to run their exit handlers, which may still have messages to send."""
+        for child in self._children:
+            child.writer.close()
+        try:
+            if self._children:
+                await asyncio.wait([child.ended for child in self._children], timeout=_EXIT_SECONDS_MAX)
+        finally:
+            for child in self._children:
+                child.kill()
+            await asyncio.gather(*(child.ended for child in self._children))
+
+    def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
+        return asyncio.create_task(self._run(message, job._timeout or self._timeout))
+
+    async def _run(self, message: Message, timeout: float | None) -> None:
+        child = await self._hand_over(message)
+        message._started = time.monotonic()
+        try:
+            outcome = await asyncio.wait_for(self._outcome(child, message), timeout)
+        except BaseException as error:
+            child.kill()
+            if isinstance(error, asyncio.TimeoutError):
+                raise Failed("nack", f"TimeoutError: the handler timed out after {timeout:g} s") from None
+            if isinstance(error, ChildProcessError):
+                raise Failed("nack", f"ChildProcessError: {error}") from None
+            raise
+        self._idle.append(child)
+        if failure := outcome.get("failure"):
+            verb, text, delay, details = failure
+            raise Failed(verb, text, delay, details and ErrorDetails(*details))
+        message._result = outcome["result"].encode()
+
+    async def _hand_over(self, message: Message) -> _Child:
+        """Returns once a child has begun the job. Until then, no fault costs the job an attempt."""
+        fields = {name: getattr(message, name) for name in ("body", "id", "queue", "attempt", "attributes")}
+        line = _line(message=fields, receipt=message._receipt, job=message._job)
+        while True:
+            child = self._idle.pop() if self._idle else None
+            was_idle = child is not None
+            try:
+                child = child or await self._spawn()
+                child.writer.write(line)
+                # A thread of an earlier job may have sent progress since.
+                while "started" not in await asyncio.wait_for(child.read(), _START_SECONDS_MAX):
+                    pass
+                return child
+            except BaseException as error:
+                if child:
+                    child.kill()
+                if not isinstance(error, (OSError, asyncio.TimeoutError)):
+                    raise
+                if not was_idle:
+                    _log.error("cannot start a process for the jobs of %r: %r", message.queue, error)
+                    raise Postpone(_PAUSE_SECONDS) from None
+
+    async def _outcome(self, child: _Child, message: Message) -> dict[str, Any]:
+        while "progress" in (line := await child.read()):
+            if line["receipt"] == message._receipt:
+                self.source.report(message, line["progress"].encode())
+        return line
+
+    async def _spawn(self) -> _Child:
+        ours, theirs = socket.socketpair()
+        with theirs:
+            reader, writer = await asyncio.open_connection(sock=ours, limit=_LINE_BYTES_MAX)
+            code = f"from {__name__} import serve; serve({theirs.fileno()}, {os.getpid()})"
+            try:
+                # Its own session keeps Ctrl-C away from it, and lets one signal end all that it has started.
+                process = await asyncio.create_subprocess_exec(
+                    *(sys.executable, "-c", code),
+                    stdin=asyncio.subprocess.DEVNULL,
+                    pass_fds=[theirs.fileno()],
+                    start_new_session=True,
+                )
+            except BaseException:
+                writer.close()
+                raise
+        child = _Child(process, reader, writer)
+        self._children.add(child)
+        child.ended.add_done_callback(lambda _: self._children.discard(child))
+        writer.write(self._setup)
+        return child
+
+
+def serve(descriptor: int, parent: int) -> None:
+    """A child's main function."""
+    _follow(parent)
+    os.set_inheritable(descriptor, False)
+    channel, turn = socket.socket(fileno=descriptor), threading.Lock()
+
+    def send(**fields: object) -> None:
+        with turn:
+            channel.sendall(_line(**fields))
+
+    def report(message: Message, progress: bytes) -> None:
+        send(progress=progress.decode(), receipt=message._receipt)
+
+    with channel, channel.makefile("rb") as lines, contextlib.closing(asyncio.new_event_loop()) as loop:
+        setup = json.loads(lines.readline())
+        sys.path[:] = setup["path"]
+        jobs = find_jobs(setup["modules"])[setup["queue"]]
+        for line in lines:
+            request = json.loads(line)
+            message = Message(**request["message"])
+            message._receipt, message._job = request["receipt"], request["job"]
+            job = jobs[message.attributes["job"]]
+            send(started=True)
+            send(**_attempt(job, message, report, loop))
+        for client in {job._client for job in jobs.values() if isinstance(job, AsyncJobFunction)}:
+            loop.run_until_complete(client.close())
+
+
+def _attempt(
+    job: Declared[...], message: Message, report: Report, loop: asyncio.AbstractEventLoop
+) -> dict[str, object]:
+    pid = os.getpid()
+    try:
+        with _tracing.processing(message):
+            running: Awaitable[None] | None = job._handle(message, report)
+            if running is not None:
+                loop.run_until_complete(running)
+        return {"result": message._result.decode()}
+    except BaseException as error:
+        if os.getpid() != pid:
+            # The job has forked, and this copy must not answer for it.
+            raise
+        failure = settlement_of(message, error, None)
+        details = failure.details and dataclasses.astuple(failure.details)
+        return {"failure": [failure.verb, failure.error, failure.delay, details]}
+    finally:
+        # A later job may get this process killed.
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()
+
+
+def _follow(parent: int) -> None:
+    """Makes this process end with its parent, and no sooner."""
+    # A service manager may signal all processes at once, and the parent decides how long jobs may still run.
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: None)
+    # A `Pool` that a job makes ends its processes with SIGTERM.
+    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+    if sys.platform == "linux":
+        # Unlike the thread, this works while a job holds the GIL.
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+
+    def watch() -> None:
+        while os.getppid() == parent:
+            time.sleep(1)
+        os.killpg(0, signal.SIGKILL)
+
+    threading.Thread(target=watch, name="laneway-parent", daemon=True).start()

@@ -1,0 +1,137 @@
+"""The blocking forms of jobs and workflows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+
+from . import _workflows
+from ._job_functions import BaseJob, Declared, JobOptions, Report
+from ._message import Message
+from ._workflows import JobCall, JobState, Plan, WorkflowOptions
+
+if TYPE_CHECKING:
+    from ._sync import Client
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+
+
+class JobHandle(Generic[R]):
+    """A job that was sent. `client.job(id)` makes one in any process."""
+
+    def __init__(
+        self, client: Client, id: str, duplicate: bool = False, convert: Callable[[Any], R] | None = None
+    ) -> None:
+        self.id = id
+        self.duplicate = duplicate
+        """It existed before the call that returned this handle."""
+        self._client, self._convert = client, convert
+
+    def status(self) -> dict[str, Any]:
+        """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
+        return self._client._run(lambda client: client.job(self.id).status())
+
+    def result(self, timeout: float | timedelta | None = None) -> R:
+        """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
+        result = self._client._run(lambda client: client.job(self.id).result(timeout))
+        return self._convert(result) if self._convert else cast(R, result)
+
+    def cancel(self) -> bool:
+        """Also stops it if it is running. False if it has already succeeded."""
+        return self._client._run(lambda client: client.job(self.id).cancel())
+
+    def __repr__(self) -> str:
+        return f"JobHandle(id={self.id!r})"
+
+
+class WorkflowHandle:
+    """A workflow that was started. `client.workflow_handle(id)` makes one in any process."""
+
+    def __init__(self, client: Client, id: str, duplicate: bool = False) -> None:
+        self.id = id
+        self.duplicate = duplicate
+        """It existed before the call that returned this handle."""
+        self._client = client
+
+    def status(self) -> dict[str, Any]:
+        """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
+        return self._client._run(lambda client: client.workflow_handle(self.id).status())
+
+    def wait(self, timeout: float | timedelta | None = None) -> dict[str, Any]:
+        """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
+        return self._client._run(lambda client: client.workflow_handle(self.id).wait(timeout))
+
+    def cancel(self) -> bool:
+        """Also stops its running jobs. False if it has already succeeded."""
+        return self._client._run(lambda client: client.workflow_handle(self.id).cancel())
+
+    def jobs(self, step: str, state: JobState | None = None) -> Iterator[dict[str, Any]]:
+        """The `status` of each job of a step, in the order added."""
+
+        def page(cursor: str) -> tuple[list[dict[str, Any]], str | None]:
+            return self._client._run(lambda via: via.workflow_handle(self.id)._page(step, state, cursor))
+
+        cursor: str | None = ""
+        while cursor is not None:
+            jobs, cursor = page(cursor)
+            yield from jobs
+
+    def results(self, step: str) -> Iterator[Any]:
+        """The JSON results of the step's jobs that have succeeded, in the order added."""
+        return (job["result"] for job in self.jobs(step, "succeeded"))
+
+    def __repr__(self) -> str:
+        return f"WorkflowHandle(id={self.id!r})"
+
+
+class Workflow(Plan):
+    """Steps that are still to be started."""
+
+    def __init__(self, client: Client, options: WorkflowOptions) -> None:
+        super().__init__(options)
+        self._client = client
+
+    def start(self) -> WorkflowHandle:
+        """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
+        return WorkflowHandle(self._client, *self._client._run(self._start))
+
+
+class Job(BaseJob["Client"]):
+    """One attempt of a job. To test a job without a broker, pass its function a `Job()`."""
+
+    def results(self, step: str) -> Iterator[Any]:
+        """The JSON results of the step's jobs that have succeeded, in the order added."""
+        if not self._client:
+            return iter(self._results[step])
+        return self._client.workflow_handle(self._workflow()).results(step)
+
+    def add(self, step: str, calls: Mapping[str, JobCall]) -> int:
+        """Adds jobs to this job's step or a later one, but none whose key the step has. Returns how many."""
+        if not self._client:
+            return self._add_in_test(step, calls)
+        return self._client._run(lambda client: self._add(client, step, calls))
+
+
+class JobFunction(Declared[P], Generic[P, R]):
+    """A function under `@queue.job`. Calling it runs it here, without a broker."""
+
+    _is_async = False
+
+    def __init__(self, client: Client, queue: str, function: Callable[..., R], options: JobOptions) -> None:
+        super().__init__(client._settings, queue, function, options)
+        self._client = client
+
+    def __call__(self, job: Job, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast(R, self._function(job, *args, **kwargs))
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
+        """Returns when the job is durable. Creates the queue if it is missing."""
+        call = self.call(*args, **kwargs)
+        id, duplicate = self._client._run(lambda client: _workflows.send(client, call))
+        return JobHandle(self._client, id, duplicate, self._signature.result)
+
+    def _handle(self, message: Message, report: Report) -> None:
+        job = Job._of(self._client, message, report)
+        self._keep(message, self._function(job, **self._signature.decode(message.body)))

@@ -1,0 +1,283 @@
+"""Handles of jobs and workflows, and the requests behind them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, cast
+
+from . import _durations, _json
+from ._errors import JobError, LanewayError, NotFoundError
+from ._send import MessageSendOptions, check_names, message_item
+from ._transport import Transport, escape, new_id
+
+if TYPE_CHECKING:
+    from ._async import AsyncClient
+
+T = TypeVar("T")
+R = TypeVar("R", covariant=True)
+
+JobState = Literal["waiting", "ready", "running", "succeeded", "failed", "cancelled", "skipped"]
+When = Literal["succeeded", "failed", "ended"]
+
+_KEEP_DEFAULT = 24 * 3600
+# Below the minute after which many proxies close a quiet connection.
+_WAIT_SECONDS_MAX = 20
+_PAGE_JOBS_MAX = 1000
+# The broker takes 16 MiB, and one message can have 4.
+_PAGE_BYTES_MAX = 8 << 20
+
+
+class WorkflowOptions(TypedDict, total=False):
+    key: str | None
+    """While a workflow with this key is kept, `start` returns that one."""
+    keep: int | timedelta
+    """Seconds for which states and results can be read after the end. Default a day."""
+    timeout: int | timedelta
+    """Seconds after which it is cancelled. Default 7 days."""
+    on_failure: Literal["continue", "park"]
+    """With `park`, a dead-lettered job holds its step open until it is replayed."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobCall:
+    """A job with its arguments, for a step of a workflow. A job's `call` makes one."""
+
+    queue: str
+    name: str
+    arguments: Mapping[str, Any]
+    options: MessageSendOptions = field(default_factory=MessageSendOptions)
+
+    def _options(self) -> MessageSendOptions:
+        return {**self.options, "attributes": {**(self.options.get("attributes") or {}), "job": self.name}}
+
+
+def _workflow_job(call: JobCall) -> dict[str, Any]:
+    if not isinstance(call, JobCall):
+        raise TypeError("a step takes what a job's call(...) returns")
+    for name, value in call.options.items():
+        if value is not None and name not in ("delay", "priority", "attributes"):
+            raise TypeError(f"a job in a workflow cannot have {name!r}")
+    return {"queue": call.queue, **message_item(call.arguments, call._options())}
+
+
+async def _with_queues(client: AsyncClient, queues: Iterable[str], request: Callable[[], Awaitable[T]]) -> T:
+    """Creates queues only after a request has missed one, so that the permission to send is enough."""
+    try:
+        return await request()
+    except NotFoundError as error:
+        if error.code != "queue_not_found":
+            raise
+    for queue in dict.fromkeys(queues):
+        await client.message_queue(queue)._create_for_jobs()
+    return await request()
+
+
+async def send(client: AsyncClient, call: JobCall) -> tuple[str, bool]:
+    """Returns the job's id, and whether it is a duplicate."""
+    options = call._options()
+    if options.get("keep") is None:
+        options["keep"] = _KEEP_DEFAULT
+    queue = client.message_queue(call.queue)
+    sent = await _with_queues(client, [call.queue], lambda: queue.send(call.arguments, **options))
+    if not sent.job_id:
+        raise LanewayError(f"the job duplicates the message {sent.id}, which keeps no result", "duplicate")
+    return sent.job_id, sent.duplicate
+
+
+async def add(
+    client: AsyncClient, workflow: str, step: str, receipt: str, calls: Mapping[str, JobCall]
+) -> int:
+    path, added = f"{_path('workflows', workflow)}/steps/{escape(step)}/jobs", 0
+    for page in _pages([{**_workflow_job(call), "key": key} for key, call in calls.items()]):
+        body = {"receipt": receipt, "jobs": page}
+        response = await _post_jobs(client, path, body, (job["queue"] for job in page))
+        added += sum(not job["duplicate"] for job in response["jobs"])
+    return added
+
+
+async def _post_jobs(client: AsyncClient, path: str, body: object, queues: Iterable[str]) -> Any:
+    headers = {"Idempotency-Key": new_id()}
+    return await _with_queues(
+        client, queues, lambda: client._transport.call("POST", path, body, headers=headers)
+    )
+
+
+def _pages(jobs: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    page: list[dict[str, Any]] = []
+    total = 0
+    for job in jobs:
+        size = len(_json.encode(job))
+        if page and (len(page) == _PAGE_JOBS_MAX or total + size > _PAGE_BYTES_MAX):
+            yield page
+            page, total = [], 0
+        page.append(job)
+        total += size
+    if page:
+        yield page
+
+
+def _path(collection: str, id: str) -> str:
+    if not isinstance(id, str) or not id:
+        raise ValueError("an id must be text that is not empty")
+    return f"/v1/{collection}/{escape(id)}"
+
+
+class _Record:
+    _collection: str
+    _unfinished: tuple[str, ...]
+
+    def __init__(self, transport: Transport, id: str, duplicate: bool = False) -> None:
+        self.id = id
+        self.duplicate = duplicate
+        """It existed before the call that returned this handle."""
+        self._transport, self._path = transport, _path(self._collection, id)
+
+    async def status(self) -> dict[str, Any]:
+        """The broker's description of it, with its `state`. Raises `NotFoundError` once it is not kept."""
+        return dict(await self._transport.call("GET", self._path))
+
+    async def cancel(self) -> bool:
+        """Also stops what is running. False if it has already succeeded."""
+        try:
+            await self._transport.call("POST", f"{self._path}/cancel", {})
+        except LanewayError as error:
+            if error.code != "job_ended":
+                raise
+            return False
+        return True
+
+    async def _wait(self, timeout: float | timedelta | None) -> dict[str, Any]:
+        seconds = math.inf if timeout is None else _durations.seconds(timeout)
+        if not seconds >= 0:
+            raise ValueError("timeout must not be negative")
+        deadline = monotonic() + seconds
+        # A timeout that is shorter than a request must still find what has already ended.
+        if seconds < 1 and (status := await self.status())["state"] not in self._unfinished:
+            return status
+        while (left := deadline - monotonic()) > 0:
+            poll = self._poll(math.ceil(min(left, _WAIT_SECONDS_MAX)))
+            try:
+                status = await asyncio.wait_for(poll, None if left == math.inf else left)
+            except asyncio.TimeoutError:
+                break
+            if status["state"] not in self._unfinished:
+                return status
+            # A node that is shutting down responds at once.
+            await asyncio.sleep(0.05)
+        raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
+
+    async def _poll(self, wait: int) -> dict[str, Any]:
+        seconds = wait + self._transport.settings.attempt_timeout
+        return dict(await self._transport.call("GET", f"{self._path}?waitTime={wait}", seconds=seconds))
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(id={self.id!r})"
+
+
+class AsyncJobHandle(_Record, Generic[R]):
+    """A job that was sent. `client.job(id)` makes one in any process."""
+
+    _collection, _unfinished = "jobs", ("waiting", "ready", "running")
+
+    def __init__(
+        self,
+        transport: Transport,
+        id: str,
+        duplicate: bool = False,
+        convert: Callable[[Any], R] | None = None,
+    ) -> None:
+        super().__init__(transport, id, duplicate)
+        self._convert = convert
+
+    async def result(self, timeout: float | timedelta | None = None) -> R:
+        """Waits for the end. Raises `JobError` unless it succeeded. A `TimeoutError` cancels nothing."""
+        job = await self._wait(timeout)
+        if job["state"] != "succeeded":
+            why = "".join(f": {job[name]}" for name in ("reason", "error") if job[name])
+            ended = "failed" if job["state"] == "failed" else f"was {job['state']}"
+            error = JobError(f"the job {self.id} {ended}{why}", f"job_{job['state']}")
+            error.job_id, error.state = self.id, job["state"]
+            error.reason, error.error = job["reason"], job["error"]
+            raise error
+        return self._convert(job["result"]) if self._convert else cast(R, job["result"])
+
+
+class AsyncWorkflowHandle(_Record):
+    """A workflow that was started. `client.workflow_handle(id)` makes one in any process."""
+
+    _collection, _unfinished = "workflows", ("running",)
+
+    async def wait(self, timeout: float | timedelta | None = None) -> dict[str, Any]:
+        """Returns the `status` once it has ended or is parked. A `TimeoutError` cancels nothing."""
+        return await self._wait(timeout)
+
+    async def jobs(self, step: str, state: JobState | None = None) -> AsyncIterator[dict[str, Any]]:
+        """The `status` of each job of a step, in the order added."""
+        cursor: str | None = ""
+        while cursor is not None:
+            jobs, cursor = await self._page(step, state, cursor)
+            for job in jobs:
+                yield job
+
+    async def results(self, step: str) -> AsyncIterator[Any]:
+        """The JSON results of the step's jobs that have succeeded, in the order added."""
+        async for job in self.jobs(step, "succeeded"):
+            yield job["result"]
+
+    async def _page(
+        self, step: str, state: JobState | None, cursor: str
+    ) -> tuple[list[dict[str, Any]], str | None]:
+        query = "".join(
+            f"&{name}={escape(text)}" for name, text in [("state", state), ("cursor", cursor)] if text
+        )
+        page = await self._transport.call("GET", f"{self._path}/steps/{escape(step)}/jobs?limit=100{query}")
+        return page["jobs"], page["nextCursor"]
+
+
+class Plan:
+    """What the blocking and the asyncio workflow share."""
+
+    def __init__(self, options: WorkflowOptions) -> None:
+        check_names(options, WorkflowOptions)
+        self._settings = _json.given(
+            key=options.get("key"),
+            keep=_durations.whole_seconds(options.get("keep")),
+            timeout=_durations.whole_seconds(options.get("timeout")),
+            onFailure=options.get("on_failure"),
+        )
+        self._steps: list[dict[str, Any]] = []
+
+    def step(
+        self, name: str, calls: Iterable[JobCall] = (), *, after: Sequence[str] = (), when: When = "succeeded"
+    ) -> str:
+        """Adds jobs that run in parallel once the steps in `after` have ended. Returns `name`.
+
+        They are skipped unless `when` holds for those steps: all `succeeded`, one `failed`, or all `ended`.
+        """
+        after = [after] if isinstance(after, str) else list(after)
+        jobs = [_workflow_job(call) for call in calls]
+        self._steps.append({"name": name, "after": after, "when": when, "jobs": jobs})
+        return name
+
+    async def _start(self, client: AsyncClient) -> tuple[str, bool]:
+        queues = (job["queue"] for step in self._steps for job in step["jobs"])
+        workflow = await _post_jobs(client, "/v1/workflows", {**self._settings, "steps": self._steps}, queues)
+        # Without a key, a duplicate is this call's own earlier attempt.
+        return workflow["id"], workflow["duplicate"] and "key" in self._settings
+
+
+class AsyncWorkflow(Plan):
+    """Steps that are still to be started."""
+
+    def __init__(self, client: AsyncClient, options: WorkflowOptions) -> None:
+        super().__init__(options)
+        self._client = client
+
+    async def start(self) -> AsyncWorkflowHandle:
+        """Creates the workflow, wholly or not at all. It can start with 1,000 jobs, which can add more."""
+        return AsyncWorkflowHandle(self._client._transport, *await self._start(self._client))

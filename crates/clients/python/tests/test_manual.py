@@ -1,0 +1,118 @@
+"""Follows pages of the manual as a reader would.
+
+A Python block that starts with `# name.py` is appended to that file. Shell blocks share one shell, except
+those that end in `# keeps running`; starting such a command again first stops it. The lines of a text block
+must appear in order in what is printed after the shell block before it.
+"""
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from conftest import WAIT, wait_until
+
+import laneway
+
+ROOT = Path(__file__).parents[4]
+BLOCK = re.compile(r"^(<!-- walkthrough: skip -->\n)?```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+DONE = "--- end of block"
+
+
+class Reader:
+    def __init__(self, folder, url, stack):
+        self.folder, self.stack, self.running, self.seen = folder, stack, {}, 0
+        self.log = folder / "output.log"
+        programs = folder / "bin"
+        programs.mkdir()
+        binary = shutil.which(os.environ.get("LANEWAY_BINARY") or "laneway")
+        (programs / "laneway").symlink_to(Path(binary).resolve())
+        path = os.pathsep.join([str(programs), str(Path(sys.executable).parent), os.environ["PATH"]])
+        settings = {"PATH": path, "LANEWAY_URL": url, "PYTHONUNBUFFERED": "1", "no_proxy": "*"}
+        self.environment = {**os.environ, **settings}
+        self.shell = self.start("exec bash -e")
+
+    def start(self, command):
+        with self.log.open("ab") as log:
+            process = subprocess.Popen(
+                ["bash", "-c", command],
+                cwd=self.folder,
+                env=self.environment,
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                bufsize=0,
+                start_new_session=True,
+            )
+        self.stack.enter_context(process)
+        self.stack.callback(kill, process)
+        return process
+
+    def printed(self):
+        return self.log.read_bytes()[self.seen :].decode(errors="replace")
+
+    def python(self, code):
+        if name := re.match(r"# (\w+\.py)", code):
+            with (self.folder / name[1]).open("a") as file:
+                file.write(code)
+
+    def sh(self, commands):
+        self.seen = self.log.stat().st_size
+        if commands.endswith("# keeps running\n"):
+            if earlier := self.running.get(commands):
+                earlier.terminate()
+                assert earlier.wait(WAIT) == 0
+            self.running[commands] = self.start(f"exec {commands}")
+        else:
+            self.shell.stdin.write(f"{commands}echo '{DONE}'\n".encode())
+            wait_until(lambda: DONE in self.printed() or self.shell.poll() is not None)
+            assert self.shell.poll() is None, commands
+
+    def text(self, expected):
+        pattern = ".*".join(map(re.escape, expected.splitlines()))
+        wait_until(lambda: re.search(pattern, self.printed(), re.DOTALL))
+
+
+def kill(process):
+    if process.poll() is None:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def reader(tmp_path, laneway_url):
+    with ExitStack() as stack:
+        reader = Reader(tmp_path, laneway_url, stack)
+        yield reader
+        print(reader.log.read_text())
+
+
+@pytest.mark.parametrize("page", ["tutorial.md", "workflows.md"])
+def test_the_page_does_what_it_shows(page, reader):
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    blocks = BLOCK.findall((ROOT / "docs" / page).read_text().replace("8000", str(port)))
+    assert {language for _, language, _ in blocks} == {"python", "sh", "text"}
+    for skipped, language, body in blocks:
+        if not skipped:
+            getattr(reader, language)(body)
+
+
+def test_the_readme_bills_each_order(reader, laneway_url):
+    blocks = BLOCK.findall((ROOT / "README.md").read_text())
+    [program] = [body for _, language, body in blocks if language == "python"]
+    reader.python(f"# bill.py\n{program}")
+    reader.sh("python bill.py  # keeps running\n")
+    with laneway.Client(laneway_url) as client:
+        orders = client.lane_queue("orders")
+        for total in [20, 3]:
+            orders.send({"total": total}, lane="customer-42")
+        wait_until(lambda: orders.info()["totals"]["completed"] == 2)
+        assert client.kv("revenue").get("customer-42").value == 23
+        assert client.lane_queue("receipts").info()["totals"]["total"] == 2

@@ -1,0 +1,100 @@
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import psycopg
+import pytest
+from conftest import WAIT, Queue, wait_until
+from opentelemetry import trace
+
+from laneway import outbox_insert
+
+MANUAL = Path(__file__).parents[4] / "docs/outbox.md"
+LANEWAY = os.environ.get("LANEWAY_BINARY", "laneway")
+
+
+@contextmanager
+def running(command, stop, **options):
+    with subprocess.Popen(command, **options) as process:
+        try:
+            yield
+        finally:
+            process.send_signal(stop)
+
+
+@pytest.fixture(scope="module")
+def port(url):
+    """The port of a new PostgreSQL with an outbox and its relay."""
+    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+    if not initdb:
+        assert "REQUIRE_POSTGRES" not in os.environ, "PostgreSQL is not installed"
+        pytest.skip("PostgreSQL is not installed")
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    database = f"postgres://postgres@127.0.0.1:{port}/postgres"
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        options = {"cwd": folder, "env": {}}
+        # It refuses to run as root.
+        if os.geteuid() == 0:
+            os.chown(folder, 65534, 65534)
+            options.update(user=65534, group=65534)
+        subprocess.run([initdb, "-D.", "-Upostgres", "-Atrust", "-EUTF8", "-N"], check=True, **options)
+        server = [initdb.with_name("postgres"), "-D", ".", "-h", "127.0.0.1", "-k", "", "-F", "-p", str(port)]
+        with running(server, signal.SIGQUIT, **options):
+            wait_until(lambda: subprocess.call([initdb.with_name("pg_isready"), "-qd", database]) == 0)
+            with psycopg.connect(database) as connection:
+                connection.execute(subprocess.check_output([LANEWAY, "outbox", "schema"]))
+                connection.execute("CREATE TABLE orders (id int, state text)")
+            variables = {"LANEWAY_URL": url, "LANEWAY_OUTBOX_DATABASE": database, "PATH": os.environ["PATH"]}
+            with running([LANEWAY, "outbox", "relay"], signal.SIGTERM, env=variables):
+                yield port
+
+
+def test_the_manuals_django_example_sends_its_message(port, client):
+    emails = Queue(client, "standard", "emails")
+    database = {"ENGINE": "django.db.backends.postgresql", "HOST": "127.0.0.1", "PORT": port}
+    databases = {"default": {**database, "NAME": "postgres", "USER": "postgres"}}
+    setup = f"from django.conf import settings\nsettings.configure(DATABASES={databases})\n"
+    example = re.search(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+    subprocess.run([sys.executable, "-c", setup + example], check=True, timeout=WAIT)
+    assert [message.data for message in emails.take(1)] == [{"receipt": 7}]
+
+
+@pytest.mark.parametrize(("kind", "key"), [("lane", "lane"), ("fifo", "group")])
+def test_committed_rows_arrive_in_order_with_their_options(port, client, name, kind, key):
+    queue = Queue(client, kind, name)
+    options = {key: "k", **({"ttl": timedelta(hours=1), "attributes": {"a": "b"}} if kind == "fifo" else {})}
+    values = ["100% 'é'\0", {"n": 2}]
+    with psycopg.connect(f"postgres://postgres@127.0.0.1:{port}/postgres") as connection:
+        connection.execute(*outbox_insert(name, "rolled back", **options))
+        connection.rollback()
+        for value in values:
+            connection.execute(*outbox_insert(name, value, table="public.laneway_outbox", **options))
+    messages = queue.take(2)
+    assert [(message.lane, message.data) for message in messages] == [("k", value) for value in values]
+    assert dict(messages[0].attributes) == options.get("attributes", {})
+
+
+def test_the_row_has_the_trace_context_and_the_dedup_id():
+    context = trace.SpanContext(1, 2, is_remote=False, trace_flags=trace.TraceFlags(1))
+    parent = f'"traceparent":"00-{1:032x}-{2:016x}-01"'
+    with trace.use_span(trace.NonRecordingSpan(context)):
+        assert outbox_insert("q", 1, dedup_id="d")[1][4] == f'{{"dedupId":"d","attributes":{{{parent}}}}}'
+        row = outbox_insert("q", 1, lane=None, dedup_id="d")[1]
+    assert row == ("lane", "q", "Default", "1", f'{{"transactionId":"d",{parent}}}')
+
+
+def test_bad_arguments_fail_before_any_sql_runs():
+    with pytest.raises(ValueError, match="table must be"):
+        outbox_insert("q", 1, table='a"b')
+    with pytest.raises(TypeError, match="priority"):
+        outbox_insert("q", 1, lane="a", priority=1)
+    with pytest.raises(TypeError, match="JSON"):
+        outbox_insert("q", object())

@@ -1,0 +1,209 @@
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from conftest import WAIT, wait_until
+
+import laneway
+
+BLOCKING = """
+import os, pathlib, re, time
+import laneway
+
+queue = laneway.Client().message_queue(os.environ["QUEUE"])
+
+@queue.job
+def pid(job):
+    return os.getpid()
+
+@queue.job(max_attempts=1)
+def fail(job, text: str):
+    job.progress("last")
+    raise ValueError(text)
+
+@queue.job
+def wait(job, path: str):
+    job.progress(os.getpid())
+    while not pathlib.Path(path).exists():
+        time.sleep(0.02)
+    return job.attempt
+
+@queue.job
+def spin(job):
+    job.progress(os.getpid())
+    # This holds the GIL.
+    re.match("(a+)+$", "a" * 100 + "b")
+
+@queue.job(max_attempts=1, timeout=0.2)
+def slow(job):
+    spin(job)
+
+@queue.job(max_attempts=1)
+def die(job):
+    os._exit(3)
+"""
+
+ASYNC = """
+import os
+import laneway
+
+client = laneway.AsyncClient()
+
+@client.message_queue(os.environ["QUEUE"] + "-async").job
+async def status(job):
+    return (await client.job(job.id).status())["state"]
+"""
+
+each_mode = pytest.mark.parametrize("mode", ["--concurrency", "--processes"])
+
+
+class Shop:
+    def __init__(self, folder, url, client, name):
+        self.folder, self.client, self.name, self.log = folder, client, name, folder / "log"
+        self.environment = {**os.environ, "LANEWAY_URL": url, "QUEUE": name}
+        (folder / "blocking.py").write_text(BLOCKING)
+        (folder / "coroutines.py").write_text(ASYNC)
+
+    @contextmanager
+    def working(self, *args, status=0):
+        command = [sys.executable, "-m", "laneway", "work", *args]
+        with (
+            self.log.open("w") as log,
+            subprocess.Popen(command, cwd=self.folder, env=self.environment, stderr=log) as process,
+        ):
+            try:
+                yield process
+                if status == 0:
+                    process.terminate()
+                assert process.wait(WAIT) == status, self.log.read_text()
+            finally:
+                process.kill()
+
+    def send(self, job, suffix="", **arguments):
+        with laneway.Client(self.environment["LANEWAY_URL"]) as client:
+            function = client.message_queue(self.name + suffix).job(name=job)(lambda job, **arguments: None)
+            return self.client.job(function.send(**arguments).id)
+
+    def lines(self, handle):
+        return [line for line in self.log.read_text().splitlines() if handle.id in line]
+
+
+@pytest.fixture
+def shop(tmp_path, url, client, name):
+    return Shop(tmp_path, url, client, name)
+
+
+def pid_of(handle):
+    return wait_until(lambda: handle.status()["progress"])
+
+
+def has_ended(pid):
+    try:
+        os.kill(pid, 0)
+        # In a container, nothing may reap an orphan.
+        return sys.platform == "linux" and ") Z " in Path(f"/proc/{pid}/stat").read_text()
+    except (ProcessLookupError, FileNotFoundError):
+        return True
+
+
+def error_of(handle):
+    with pytest.raises(laneway.JobError) as raised:
+        handle.result(WAIT)
+    return raised.value.error
+
+
+@each_mode
+def test_it_serves_several_queues_and_logs_one_line_for_each_job(shop, mode):
+    with shop.working("blocking", "coroutines", mode, "2") as process:
+        good, bad = shop.send("pid"), shop.send("fail", text="a\nforged \x1b[31m")
+        unknown, other = shop.send("x\ny"), shop.send("status", "-async")
+        assert (good.result(WAIT) == process.pid) == (mode == "--concurrency")
+        assert other.result(WAIT) == "running"
+        assert error_of(bad).startswith("ValueError: a")
+        assert bad.status()["progress"] == "last"
+        wait_until(lambda: shop.lines(unknown))
+    ((succeeded,), (failed,)) = shop.lines(good), shop.lines(bad)
+    assert f"INFO succeeded queue={shop.name} job=pid id={good.id} attempt=1 seconds=" in succeeded
+    assert "dead-lettered" in failed and r'error="ValueError: a\nforged \u001b[31m"' in failed
+    assert r'job="x\ny"' in shop.lines(unknown)[0]
+    assert all(line[:4].isdigit() for line in shop.log.read_text().splitlines())
+
+
+@each_mode
+def test_a_stop_lets_jobs_finish_and_returns_those_that_take_too_long(shop, mode):
+    quick, slow = (shop.send("wait", path=each) for each in ("quick", "slow"))
+    with shop.working("blocking", mode, "2", "--shutdown-timeout", "3") as process:
+        pids = {pid_of(quick), pid_of(slow), process.pid}
+        # As a service manager does.
+        for pid in pids:
+            os.kill(pid, signal.SIGTERM)
+        (shop.folder / "quick").touch()
+        process.wait(WAIT)
+    assert quick.result(0) == 1
+    assert all(map(has_ended, pids))
+    if mode == "--processes":
+        assert slow.status()["state"] == "ready"
+
+
+def test_a_child_that_hangs_dies_or_is_cancelled_costs_only_its_own_job(shop):
+    bystander = shop.send("wait", path="done")
+    with shop.working("blocking", "--processes", "2", "--lease", "3"):
+        pid_of(bystander)
+        slow = shop.send("slow")
+        assert "timed out after 0.2 s" in error_of(slow)
+        wait_until(lambda: has_ended(pid_of(slow)))
+        assert "exited with status 3" in error_of(shop.send("die"))
+        spin = shop.send("spin")
+        spinner = pid_of(spin)
+        assert spin.cancel()
+        wait_until(lambda: has_ended(spinner))
+        assert " cancelled " in wait_until(lambda: shop.lines(spin))[0]
+        # An idle child's death costs nothing.
+        os.kill(shop.send("pid").result(WAIT), signal.SIGKILL)
+        after = shop.send("pid")
+        assert after.result(WAIT) and after.status()["attempts"] == 1
+        (shop.folder / "done").touch()
+        assert bystander.result(WAIT) == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a child needs the GIL to end")
+def test_children_end_when_the_parent_is_killed(shop):
+    with shop.working("blocking", "--processes", "1", status=-signal.SIGKILL) as process:
+        child = pid_of(shop.send("spin"))
+        process.kill()
+    wait_until(lambda: has_ended(child))
+
+
+@pytest.mark.parametrize(
+    ("args", "text"),
+    [
+        (["shop.missing"], "there is no module 'shop.missing'"),
+        (["blocking.py"], "write shop.jobs"),
+        (["json"], "the module 'json' has no jobs"),
+        (["broken"], "No module named 'absent'"),
+        (["unchecked"], "cannot check 'a' of the job 'f'"),
+        (["blocking", "--queue", "other"], "no jobs for the queue 'other'"),
+        (["blocking", "--processes", "0"], "must be an integer from 1"),
+    ],
+)
+def test_bad_input_gets_a_clear_error(shop, args, text):
+    Path(shop.folder, "broken.py").write_text("import absent")
+    Path(shop.folder, "unchecked.py").write_text(
+        "from blocking import *\n@queue.job\ndef f(job, a: 'B'): ..."
+    )
+    with shop.working(*args, status=2):
+        pass
+    assert text in shop.log.read_text()
+
+
+def test_an_error_that_ends_one_worker_ends_the_command(shop):
+    Path(shop.folder, "cron.py").write_text(
+        "from blocking import *\n@queue.job(cron='never')\ndef f(job): ..."
+    )
+    with shop.working("cron", "coroutines", status=1):
+        pass
+    assert "cannot go on" in shop.log.read_text()
