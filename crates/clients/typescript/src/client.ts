@@ -1,9 +1,12 @@
-import { checkInteger, checkName, checkOptions } from './errors.js';
+import { checkInteger, checkName, checkOptions, printable } from './errors.js';
 import type { ScheduleInfo, TopicInfo } from './info.js';
+import { JobHandle, WorkflowHandle } from './job/handles.js';
+import { Workflow, type WorkflowOptions } from './job/workflow.js';
 import { toJson } from './json.js';
 import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
 import { Lock } from './lock.js';
+import { findMessage } from './lookup.js';
 import { MessageQueue } from './message-queue.js';
 import { type Context, listAll } from './queue.js';
 import { Schedule } from './schedule.js';
@@ -12,7 +15,7 @@ import { Timers } from './timers.js';
 import { Topic } from './topic.js';
 import { Transaction } from './transaction.js';
 import { type Request, Transport } from './transport.js';
-import type { Routes } from './wire.js';
+import type { FoundMessage, Routes } from './wire.js';
 
 export interface ClientOptions {
   /** The nodes, as a list or separated by commas. The default is `LANEWAY_URL`, or else `http://127.0.0.1:6632`. */
@@ -100,6 +103,29 @@ export class Client {
     return this.#topics.get(name) as Topic<T>;
   }
 
+  /**
+   * The body, state, attempts and errors of the message whose send returned `id`, in any queue. Undefined if nothing is
+   * known of it, as after its ack in a message queue.
+   */
+  findMessage(id: string): Promise<FoundMessage | undefined> {
+    return findMessage(this.#context.transport, id);
+  }
+
+  /** The job with this id. `R` is the type of its result, and is not checked. It makes no request. */
+  job<R = unknown>(id: string): JobHandle<R> {
+    return new JobHandle(this.#context.transport, id);
+  }
+
+  /** Begins the plan of a workflow. Add its steps, and then call `start`. */
+  workflow(options: WorkflowOptions = {}): Workflow {
+    return new Workflow(this.#context.transport, options);
+  }
+
+  /** The workflow with this id. It makes no request. */
+  workflowHandle(id: string): WorkflowHandle {
+    return new WorkflowHandle(this.#context.transport, id);
+  }
+
   topics(): Promise<TopicInfo[]> {
     return listAll('topics', (query) => this.#context.transport.call('GET /v1/topics', { query }));
   }
@@ -162,9 +188,4 @@ export class Client {
     await buffer.close();
     await transport.close();
   }
-}
-
-/** An error's text can come from a payload. It must not control a terminal, or pass for a log line of its own. */
-function printable(text: string): string {
-  return text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (char) => (char === '\n' ? '\n  ' : '\uFFFD'));
 }

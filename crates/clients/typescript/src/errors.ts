@@ -33,7 +33,7 @@ export class InvalidRequestError extends LanewayError {}
 /** The token is missing, wrong or revoked, or lacks a permission. */
 export class AuthError extends LanewayError {}
 
-/** The queue, message, dead letter, schedule, topic or subscription does not exist. */
+/** The queue, message, dead letter, schedule, topic, subscription, job or workflow does not exist. */
 export class NotFoundError extends LanewayError {}
 
 /** The transaction was rolled back. The code is `ack_rejected`, `duplicate` or `bad_request`. */
@@ -50,6 +50,16 @@ export class ConditionError extends TransactionError {
 
 /** The permit has expired or was taken away. A transaction that it guarded was rolled back. */
 export class LockLostError extends LanewayError {}
+
+/** The job has ended without success. The code is `job_failed`, `job_cancelled` or `job_skipped`. */
+export class JobError extends LanewayError {
+  declare readonly jobId: string;
+  declare readonly state: 'failed' | 'cancelled' | 'skipped';
+  /** Why it failed: `deadLettered`, `expired`, `purged` or `queueDeleted`. */
+  declare readonly reason: string | undefined;
+  /** The error of its last failed attempt. */
+  declare readonly error: string | undefined;
+}
 
 /** The signature of a webhook request is malformed, wrong or too old. */
 export class SignatureError extends LanewayError {}
@@ -182,4 +192,9 @@ export function typeOf(value: unknown): string {
 export function textOf(thrown: unknown): string {
   if (thrown instanceof Error) return String(thrown.message || thrown.name);
   return typeof thrown === 'string' ? thrown : inspect(thrown);
+}
+
+/** An error's text can come from a payload. It must not control a terminal, or pass for a log line of its own. */
+export function printable(text: string): string {
+  return text.replace(/[\p{Cc}\p{Bidi_Control}]/gu, (char) => (char === '\n' ? '\n  ' : '\uFFFD'));
 }

@@ -8,6 +8,7 @@ export {
   ConditionError,
   DeadLetter,
   InvalidRequestError,
+  JobError,
   LanewayError,
   LockLostError,
   NotFoundError,
@@ -19,6 +20,11 @@ export {
   UnavailableError,
 } from './errors.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
+export type { JobCall, JobCallOptions } from './job/call.js';
+export type { Job, KeyedCalls } from './job/context.js';
+export type { JobDefinition, JobOptions, StandardSchema } from './job/definition.js';
+export type { JobHandle, JobStatus, WaitOptions, WorkflowHandle, WorkflowStatus } from './job/handles.js';
+export type { StepOptions, Workflow, WorkflowOptions } from './job/workflow.js';
 export type { Due, KeyLimits, Limits, Rate } from './jobs.js';
 export { RawJson } from './json.js';
 export type { Bounds, Entry, Expect, Expiry, Kv, ListOptions, Written } from './kv.js';
@@ -26,8 +32,9 @@ export type { LaneQueue, LaneQueueSettings, LaneSendOptions, LaneWorkOptions } f
 export type { HoldOptions, Lock, Permit } from './lock.js';
 export type { Handler, Message } from './message.js';
 export type { MessageQueue, MessageQueueSettings, MessageSendOptions } from './message-queue.js';
+export { type OutboxOptions, type OutboxStatement, outboxInsert } from './outbox.js';
 export type { Sent } from './producer.js';
-export type { FailedMessage, WorkOptions } from './queue.js';
+export type { FailedMessage, Failure, WorkOptions } from './queue.js';
 export type { Schedule, ScheduleSettings } from './schedule.js';
 export type { ScheduleOptions, Timer, Timers } from './timers.js';
 export type { PublishOptions, SubscribeOptions, Topic } from './topic.js';

@@ -2,9 +2,11 @@
 
 import { types } from 'node:util';
 
-import { checkInteger, checkOptions, invalid } from './errors.js';
+import { LanewayError, checkInteger, checkOptions, invalid } from './errors.js';
 import { toSeconds } from './queue.js';
 import type * as wire from './wire.js';
+
+const NO_BURSTS = /unknown field `burst`|burst needs feature level/;
 
 /** It takes one of the two. */
 export interface Due {
@@ -14,10 +16,12 @@ export interface Due {
   deliverAt?: Date;
 }
 
-/** On average `count` deliveries in `perSeconds`. After a lull, `count` more can come at once. */
+/** At most `count` deliveries in any `perSeconds`, evenly paced. */
 export interface Rate {
   count: number;
   perSeconds: number;
+  /** Lets this many, up to `count`, come at once after a lull, on top of the rate. */
+  burst?: number;
 }
 
 export interface KeyLimits {
@@ -39,21 +43,44 @@ export function encodeDue({ delayMs, deliverAt }: Due): wire.RescheduleRequest {
 }
 
 /** @internal */
-export function encodeRate(rate: Rate): wire.Rate {
-  checkOptions('a rate', rate, ['count', 'perSeconds']);
-  return { count: rate.count, per: rate.perSeconds };
+export function encodeRate(rate: Rate, withBurst: boolean): wire.Rate {
+  checkOptions('a rate', rate, ['count', 'perSeconds', 'burst']);
+  // JSON would turn NaN into null, which is the largest burst.
+  const burst = checkInteger('burst', rate.burst ?? 0, 0, 1_000_000);
+  return { count: rate.count, per: rate.perSeconds, ...(withBurst && { burst }) };
 }
 
 /** @internal */
-export function encodeLimits(limits: Limits): wire.QueueLimits {
+export function encodeLimits(limits: Limits, withBurst: boolean): wire.QueueLimits {
   checkOptions('limits', limits, ['rate', 'maxInFlight', 'perKey']);
   const { perKey, ...whole } = limits;
   if (perKey) checkOptions('perKey', perKey, ['rate', 'maxInFlight']);
-  return { ...encodeLimit(whole), perKey: perKey && encodeLimit(perKey) };
+  return { ...encodeLimit(whole, withBurst), perKey: perKey && encodeLimit(perKey, withBurst) };
 }
 
-function encodeLimit({ rate, maxInFlight }: KeyLimits): wire.KeyLimits {
+/**
+ * Calls `write` with bursts, and again without them if the cluster has none and no rate needs one.
+ * @internal
+ */
+export async function setLimits(
+  limits: Limits | null | undefined,
+  warn: (text: string) => void,
+  write: (withBurst: boolean) => Promise<unknown>,
+): Promise<void> {
+  const rates = [limits?.rate ?? [], limits?.perKey?.rate ?? []].flat();
+  try {
+    await write(true);
+  } catch (error) {
+    const hasNoBursts = error instanceof LanewayError && NO_BURSTS.test(error.message);
+    if (!hasNoBursts || rates.some(({ count, burst }) => (burst ?? count) !== count)) throw error;
+    await write(false);
+    if (rates.some(({ count, burst }) => burst !== count))
+      warn('the rate allows a burst of its count until it is set again at feature level 4');
+  }
+}
+
+function encodeLimit({ rate, maxInFlight }: KeyLimits, withBurst: boolean): wire.KeyLimits {
   // JSON would turn NaN into null, which is no limit.
   if (maxInFlight !== undefined) checkInteger('maxInFlight', maxInFlight, 1, 1_000_000);
-  return { rate: rate && encodeRate(rate), maxInFlight };
+  return { rate: rate && encodeRate(rate, withBurst), maxInFlight };
 }

@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 
 import { checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { LaneQueueInfo } from './info.js';
-import { type Rate, encodeRate } from './jobs.js';
+import { type Rate, encodeRate, setLimits } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
@@ -77,6 +77,10 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       'dedupWindowMs',
       'completedRetentionMs',
     ]);
+    // JSON would turn these into null, which means no setting.
+    for (const [name, value] of Object.entries(settings)) {
+      if (typeof value === 'number' && !Number.isFinite(value)) throw invalid(`${name} must be a finite number`);
+    }
     const completedRetentionSeconds = toSeconds('completedRetentionMs', settings.completedRetentionMs);
     const options = {
       retryLimit: settings.retryLimit,
@@ -100,23 +104,26 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   /** The consumer group's rate, in messages. */
   async rate(group: string): Promise<Rate | null> {
     const { rate } = await this.transport.call(`GET ${RATE}`, { parameter: [checkName('a group', group), this.name] });
-    return rate ? { count: rate.count, perSeconds: rate.per } : null;
+    return rate ? { count: rate.count, perSeconds: rate.per, ...(rate.burst ? { burst: rate.burst } : {}) } : null;
   }
 
   /** Limits all workers of a consumer group together. `null` removes the limit. */
   async setRate(group: string, rate: Rate | null): Promise<void> {
     const parameter = [checkName('a group', group), this.name];
     if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
-    else await this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate) });
+    else
+      await setLimits({ rate }, this.warn, (withBurst) =>
+        this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate, withBurst) }),
+      );
   }
 
   /** @internal */
-  protected source(leaseSeconds: number, options: Partial<LaneWorkOptions> = {}): LaneSource {
+  protected source(leaseSeconds: number, concurrency: number, options: Partial<LaneWorkOptions> = {}): LaneSource {
     checkOptions("a lane queue's worker", options, ['group', 'start', ...WORK_OPTIONS]);
     const { group, start = 'oldest' } = options;
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
-    return new LaneSource(this.transport, this.name, leaseSeconds, group, start);
+    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start });
   }
 
   /** @internal */

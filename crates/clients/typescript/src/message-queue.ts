@@ -2,35 +2,26 @@
 
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { MessageQueueInfo } from './info.js';
-import { type Due, type Limits, encodeDue, encodeLimits } from './jobs.js';
+import type { Job } from './job/context.js';
+import { JobDefinition, type JobOptions, type StandardSchema } from './job/definition.js';
+import { JobQueue, command } from './job/queue.js';
+import { createJobWorker } from './job/worker.js';
+import { type Due, type Limits, encodeDue, encodeLimits, setLimits } from './jobs.js';
 import { type RawJson, toJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
-import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
+import { type Context, Queue, WORK_OPTIONS, type WorkOptions, runUntilSignal, toSeconds } from './queue.js';
 import { Router } from './routing.js';
+import type { MessageSendOptions } from './send-options.js';
 import { activeTraceparent } from './tracing.js';
 import type { Transport } from './transport.js';
-import type { QueueRequest, SendMessage } from './wire.js';
+import type { QueueRequest, SendMessage, SendResult } from './wire.js';
+import type { Worker } from './worker.js';
 import { MessageSource } from './worker/message-source.js';
 
 const ATTRIBUTES_MAX = 10;
 const RETENTION_SECONDS_MAX = 14 * 24 * 3600;
 
-export interface MessageSendOptions extends Due {
-  /** The FIFO group, which a FIFO queue requires. Its messages are handled in the order of the calls to `send`. Also the key of `limits`. */
-  group?: string;
-  /** The queue stores each id once within five minutes. */
-  dedupId?: string;
-  /** Standard queues only: 0, the default, to 9, which is delivered first. */
-  priority?: number;
-  /** Standard queues only: while a message with this key is in the queue, the send is a duplicate. */
-  uniqueKey?: string;
-  /** `replace` gives the waiting message with this `uniqueKey` the new payload and due time. The default is `ignore`. */
-  onDuplicate?: 'ignore' | 'replace';
-  /** The time from when the message is due until it expires. */
-  ttlMs?: number;
-  /** At most 10. */
-  attributes?: Record<string, string>;
-}
+export type { MessageSendOptions };
 
 export interface MessageQueueSettings {
   /** Keeps the order within each group. */
@@ -57,6 +48,7 @@ export interface MessageQueueSettings {
 
 export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]> {
   readonly #producer: Producer;
+  readonly #jobs: JobQueue;
 
   /** @internal */
   constructor(context: Context, name: string) {
@@ -64,37 +56,45 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     const { transport, buffer } = context;
     const sink = sendSink(transport, 'POST /v1/queues/{id}/messages', name);
     this.#producer = new Producer(transport, buffer, new Router(transport, 'message', name), sink);
+    this.#jobs = new JobQueue(context, name);
   }
 
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
-    checkOptions("a message queue's send", options, [
-      'group',
-      'dedupId',
-      'delayMs',
-      'deliverAt',
-      'priority',
-      'uniqueKey',
-      'onDuplicate',
-      'ttlMs',
-      'attributes',
-    ]);
-    const { dedupId, priority, onDuplicate } = options;
-    const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
-    const message: SendMessage = {
-      body: toJson(data),
-      groupId,
-      dedupId,
-      ...encodeDue(options),
-      priority,
-      uniqueKey,
-      onDuplicate,
-      ttl: toSeconds('ttlMs', options.ttlMs),
-      attributes: withTraceparent(options.attributes),
-    };
+    const message = sendMessage(data, options);
     // Sends with one unique key stay in order, so that the last one replaces the others.
-    const lane = uniqueKey ?? groupId;
-    return this.#producer.send({ json: toJson(message), lane, repeatable: dedupId !== undefined });
+    const lane = message.uniqueKey ?? message.groupId ?? undefined;
+    return this.#producer.send({ json: toJson(message), lane, repeatable: options.dedupId !== undefined });
+  }
+
+  /**
+   * Declares a job, and makes no request. If the queue is missing at the first send or when a worker starts, it is created
+   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`.
+   */
+  job<Input, Output, R>(
+    name: string,
+    handler: (args: Output, job: Job) => R,
+    options: JobOptions & { schema: StandardSchema<Input, Output> },
+  ): JobDefinition<Input, Awaited<R>>;
+  job<Args = void, R = unknown>(
+    name: string,
+    handler: (args: Args, job: Job) => R,
+    options?: JobOptions & { schema?: undefined },
+  ): JobDefinition<Args, Awaited<R>>;
+  job(name: string, handler: (args: unknown, job: Job) => unknown, options: JobOptions = {}): JobDefinition {
+    const send = (json: RawJson, sendOptions: MessageSendOptions): Promise<Sent> => this.send(json, sendOptions);
+    return new JobDefinition(this.#jobs, send, name, handler, options);
+  }
+
+  /** Runs the declared jobs until SIGTERM, SIGINT or `client.close()`. */
+  async workJobs(options: WorkOptions = {}): Promise<void> {
+    await runUntilSignal(this.jobWorker(options));
+  }
+
+  /** Like `workJobs`, for an application that handles signals itself. */
+  jobWorker(options: WorkOptions = {}): Worker {
+    if (command.queues) throw invalid('laneway-worker runs the jobs, so a module that it loads must not do that');
+    return createJobWorker(this.#jobs, options);
   }
 
   /** Deletes a waiting message. Returns false if it is gone. One that a worker holds fails with `in_flight`. */
@@ -152,19 +152,19 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
           }
         : undefined,
       retry: delay === undefined ? undefined : { delay, backoff: 'exponential' },
-      limits: limits && encodeLimits(limits),
+      limits: limits && encodeLimits(limits, true),
       onExhausted,
       deadLetterOnExpiry,
       encryptionEnabled,
     };
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
-    if (
-      !(await this.#createOrMatch(this.name, type, body)) &&
-      Object.values(body).some((value) => value !== undefined)
-    ) {
-      await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
-    }
+    await setLimits(limits, this.warn, async (withBurst) => {
+      if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
+      if (await this.#createOrMatch(this.name, type, body)) return;
+      if (Object.values(body).some((value) => value !== undefined))
+        await this.transport.call('PATCH /v1/queues/{id}', { parameter: this.name, body });
+    });
   }
 
   info(): Promise<MessageQueueInfo> {
@@ -172,9 +172,9 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
   }
 
   /** @internal */
-  protected source(leaseSeconds: number, options: WorkOptions = {}): MessageSource {
+  protected source(leaseSeconds: number, concurrency: number, options: WorkOptions = {}): MessageSource {
     checkOptions("a message queue's worker", options, WORK_OPTIONS);
-    return new MessageSource(this.transport, this.name, leaseSeconds);
+    return new MessageSource(this.transport, this.name, leaseSeconds, concurrency);
   }
 
   /** @internal */
@@ -197,6 +197,36 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
       return false;
     }
   }
+}
+
+/** @internal */
+export function sendMessage(data: unknown, options: MessageSendOptions): SendMessage {
+  checkOptions("a message queue's send", options, [
+    'group',
+    'dedupId',
+    'delayMs',
+    'deliverAt',
+    'priority',
+    'uniqueKey',
+    'onDuplicate',
+    'ttlMs',
+    'keepMs',
+    'attributes',
+  ]);
+  const { dedupId, priority, onDuplicate } = options;
+  const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
+  return {
+    body: toJson(data),
+    groupId,
+    dedupId,
+    ...encodeDue(options),
+    priority,
+    uniqueKey,
+    onDuplicate,
+    ttl: toSeconds('ttlMs', options.ttlMs),
+    keep: toSeconds('keepMs', options.keepMs),
+    attributes: withTraceparent(options.attributes),
+  };
 }
 
 function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['type']): void {
@@ -232,8 +262,10 @@ export function sendSink(
         headers: { 'idempotency-key': requestId },
         node,
       });
-      return response.messages.map(({ messageId, duplicate, error }) =>
-        error ? errorOf(error.code, error.message) : { id: messageId ?? '', duplicate: duplicate ?? false },
+      return response.messages.map(({ messageId, duplicate, error, jobId }: SendResult) =>
+        error
+          ? errorOf(error.code, error.message)
+          : { id: messageId ?? '', duplicate: duplicate ?? false, ...(jobId && { jobId }) },
       );
     },
   };

@@ -1,5 +1,7 @@
 /** What a handler receives. */
 
+import type { ReceivedJob } from './wire.js';
+
 /** One delivery of a message. `T` is the type that you expect of its payload, and is not checked. */
 export interface Message<T = unknown> {
   readonly id: string;
@@ -21,7 +23,7 @@ export interface Message<T = unknown> {
 /** Returning acknowledges the message, and throwing fails it. */
 export type Handler<T = unknown> = (message: Message<T>) => unknown;
 
-type Fields = Omit<Message, 'body' | 'signal'> & { body: string | (() => string) };
+type Fields = Omit<Message, 'body' | 'signal'> & { body: string | (() => string); job?: ReceivedJob | undefined };
 
 /** `R` is what the broker needs to settle the delivery. */
 export class Delivery<R> implements Message {
@@ -31,6 +33,12 @@ export class Delivery<R> implements Message {
   readonly data: unknown;
   readonly attempt: number;
   readonly attributes: Readonly<Record<string, string>>;
+  /** Only if the broker keeps a record of the message. */
+  readonly job: ReceivedJob | undefined;
+  /** The JSON text of the job's result, for its ack. */
+  result: string | undefined;
+  /** The JSON text of the job's latest progress, until the broker has it. */
+  progress: string | undefined;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */
@@ -47,6 +55,7 @@ export class Delivery<R> implements Message {
     this.data = fields.data;
     this.attempt = fields.attempt;
     this.attributes = fields.attributes;
+    this.job = fields.job;
     this.#body = fields.body;
     this.#receipt = receipt;
   }
@@ -61,6 +70,10 @@ export class Delivery<R> implements Message {
 
   get signal(): AbortSignal {
     return (this.#controller ??= new AbortController()).signal;
+  }
+
+  throwIfCancelled(): void {
+    this.#controller?.signal.throwIfAborted();
   }
 
   cancel(reason: Error): void {

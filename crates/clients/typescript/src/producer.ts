@@ -20,6 +20,8 @@ export interface Sent {
   readonly id: string;
   /** Whether the broker had stored it already, from an earlier send or an earlier attempt of this one. */
   readonly duplicate: boolean;
+  /** The argument for `client.job`, if it was sent with `keepMs`. A duplicate has one only if the first message is a job. */
+  readonly jobId?: string;
 }
 
 export interface Outgoing {

@@ -4,12 +4,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { types } from 'node:util';
 
 import { LanewayError, checkInteger, checkName, checkOptions, invalid } from './errors.js';
+import { findMessage } from './lookup.js';
 import type { Handler } from './message.js';
 import type { QueueKind } from './routing.js';
 import type { SendBuffer } from './send-buffer.js';
 import type { Transport } from './transport.js';
-import type { Letter } from './wire.js';
-import { QueueWorker, type Worker } from './worker.js';
+import type { FoundMessage, Letter } from './wire.js';
+import { type Observer, QueueWorker, type Worker } from './worker.js';
 import type { Source } from './worker/source.js';
 
 const PAGE_SIZE = 100;
@@ -56,6 +57,21 @@ export interface FailedMessage {
   /** The first 64 KiB of the payload, as text. */
   readonly body: string;
   readonly isTruncated: boolean;
+  /** The last five, oldest first. Absent if the broker kept none. */
+  readonly failures?: readonly Failure[];
+}
+
+/** One failed attempt of a message. */
+export interface Failure {
+  readonly at: Date;
+  readonly attempt: number;
+  /** The first 256 bytes. */
+  readonly error: string;
+  /** The lease expired before the worker reported anything. */
+  readonly expired: boolean;
+  readonly errorClass: string | undefined;
+  /** Only a message's latest stack trace is kept. */
+  readonly stack: string | undefined;
 }
 
 /**
@@ -82,45 +98,25 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
     this.#kind = kind;
   }
 
+  /** @internal */
+  protected readonly warn = (text: string): void => this.#context.warn(`queue ${JSON.stringify(this.name)}: ${text}`);
+
   /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
   async work(handler: Handler<T>, ...options: Options): Promise<void> {
-    const worker = this.worker(handler, ...options);
-    const stop = (): void => {
-      for (const signal of SIGNALS) process.off(signal, stop);
-      worker.stop();
-    };
-    for (const signal of SIGNALS) process.on(signal, stop);
-    try {
-      await worker.run();
-    } finally {
-      stop();
-    }
+    await runUntilSignal(this.worker(handler, ...options));
   }
 
   /** Like `work`, for an application that handles signals itself. */
   worker(handler: Handler<T>, ...[options]: Options): Worker {
-    if (typeof handler !== 'function') throw invalid('the handler must be a function');
-    if (types.isGeneratorFunction(handler)) throw invalid('the handler must not be a generator, which would never run');
-    const { transport, warn, workers } = this.#context;
-    const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
-    const prefetch =
-      options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
-    const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
-    const retryDelayMs = checkInteger('retryDelayMs', options?.retryDelayMs ?? 1_000, 0, 43_200_000);
-    const timeoutMs =
-      options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
-    const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
-    const source = this.source(leaseSeconds, options);
-    const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, warn };
-    const worker = new QueueWorker(transport, source, handler as Handler, settings);
-    let running: Promise<void> | undefined;
-    return {
-      run: () => {
-        if (!running) workers.set(worker, (running = worker.run().finally(() => workers.delete(worker))));
-        return running;
-      },
-      stop: () => worker.stop(),
-    };
+    checkHandler(handler);
+    const source = (leaseSeconds: number, concurrency: number): Source<unknown> =>
+      this.source(leaseSeconds, concurrency, options);
+    return createWorker(this.#context, source, handler as Handler, options);
+  }
+
+  /** Like the client's `findMessage`, in this queue and its dead letters. */
+  findMessage(id: string): Promise<FoundMessage | undefined> {
+    return findMessage(this.transport, id, { kind: this.#kind, queue: this.name });
   }
 
   /** The queue's newest dead letters. */
@@ -177,13 +173,62 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   }
 
   /** @internal */
-  protected abstract source(leaseSeconds: number, options: Options[0]): Source<unknown>;
+  protected abstract source(leaseSeconds: number, concurrency: number, options: Options[0]): Source<unknown>;
 
   /**
    * The queue that holds the dead letters, and the origin that tells them from those of other queues.
    * @internal
    */
   protected abstract deadLetterStore(): Promise<{ queue: string; origin?: string }>;
+}
+
+/** @internal */
+export function checkHandler(handler: unknown): void {
+  if (typeof handler !== 'function') throw invalid('the handler must be a function');
+  if (types.isGeneratorFunction(handler)) throw invalid('the handler must not be a generator, which would never run');
+}
+
+/** @internal */
+export function createWorker(
+  context: Context,
+  createSource: (leaseSeconds: number, concurrency: number) => Source<unknown>,
+  handler: Handler,
+  options: WorkOptions | undefined,
+  observe?: Observer,
+): Worker {
+  const { transport, warn, workers } = context;
+  const concurrency = checkInteger('concurrency', options?.concurrency ?? 1, 1, 10_000);
+  const prefetch = options?.prefetch === undefined ? undefined : checkInteger('prefetch', options.prefetch, 0, 10_000);
+  const leaseSeconds = checkInteger('leaseSeconds', options?.leaseSeconds ?? 30, 1, 3_600);
+  const retryDelayMs = checkInteger('retryDelayMs', options?.retryDelayMs ?? 1_000, 0, 43_200_000);
+  const timeoutMs =
+    options?.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 1, 2 ** 31 - 1);
+  const shutdownTimeoutMs = checkInteger('shutdownTimeoutMs', options?.shutdownTimeoutMs ?? 25_000, 0, 86_400_000);
+  const source = createSource(leaseSeconds, concurrency);
+  const settings = { concurrency, prefetch, retryDelayMs, timeoutMs, shutdownTimeoutMs, warn, observe };
+  const worker = new QueueWorker(transport, source, handler, settings);
+  let running: Promise<void> | undefined;
+  return {
+    run: () => {
+      if (!running) workers.set(worker, (running = worker.run().finally(() => workers.delete(worker))));
+      return running;
+    },
+    stop: () => worker.stop(),
+  };
+}
+
+/** @internal */
+export async function runUntilSignal(worker: Worker): Promise<void> {
+  const stop = (): void => {
+    for (const signal of SIGNALS) process.off(signal, stop);
+    worker.stop();
+  };
+  for (const signal of SIGNALS) process.on(signal, stop);
+  try {
+    await worker.run();
+  } finally {
+    stop();
+  }
 }
 
 function toFailedMessage({
@@ -195,6 +240,7 @@ function toFailedMessage({
   failedAt,
   preview,
   payloadBytes,
+  failures,
 }: Letter): FailedMessage {
   const isTruncated = Buffer.byteLength(preview) < payloadBytes;
   return {
@@ -206,6 +252,12 @@ function toFailedMessage({
     failedAt: new Date(failedAt),
     body: preview,
     isTruncated,
+    failures: failures?.map((failure) => ({
+      ...failure,
+      at: new Date(failure.at),
+      errorClass: failure.errorClass ?? undefined,
+      stack: failure.stack ?? undefined,
+    })),
   };
 }
 

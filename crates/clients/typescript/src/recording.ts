@@ -3,6 +3,8 @@
 import type { Client } from './client.js';
 import { checkOptions } from './errors.js';
 import { toJson } from './json.js';
+import type { LaneQueue } from './lane-queue.js';
+import type { MessageQueue, MessageSendOptions } from './message-queue.js';
 import { Delivery, type Message } from './message.js';
 import { Transaction } from './transaction.js';
 import type { Transport } from './transport.js';
@@ -11,7 +13,8 @@ import type { KvOperation, TimerOperation, TransactionRequest } from './wire.js'
 /** What a transaction would have applied. */
 export interface Commit {
   readonly acked: Message[];
-  readonly sent: { queue: string; lane: string; data: unknown }[];
+  /** A send to a message queue object has its group or `''` as `lane`, and the `options` that it was given. */
+  readonly sent: { queue: string; lane: string; data: unknown; options?: MessageSendOptions }[];
   /** The KV operations of the HTTP API. */
   readonly writes: KvOperation[];
   /** The timer operations of the HTTP API, with the payload decoded. */
@@ -51,18 +54,21 @@ export function recordTransactions(client: Client, options: { error?: Error } = 
 
 class RecordedTransaction extends Transaction {
   readonly #acked: Message[];
+  readonly #sendOptions: MessageSendOptions[];
 
   constructor(record: (commit: Commit) => void) {
     const acked: Message[] = [];
+    const sendOptions: MessageSendOptions[] = [];
     const transport = {
       retry: (_: unknown, attempt: () => unknown) => attempt(),
       attempt(_: unknown, { body }: { body: string }): { success: true } {
-        record(toCommit(acked, JSON.parse(body) as TransactionRequest));
+        record(toCommit(acked, sendOptions, JSON.parse(body) as TransactionRequest));
         return { success: true };
       },
     };
     super(transport as unknown as Transport);
     this.#acked = acked;
+    this.#sendOptions = sendOptions;
   }
 
   override ack(message: Message): this {
@@ -71,16 +77,31 @@ class RecordedTransaction extends Transaction {
     return this;
   }
 
+  override send<T>(queue: LaneQueue<T> | MessageQueue<T> | string, data: T, options: MessageSendOptions = {}): this {
+    super.send(queue as MessageQueue<T>, data, options);
+    this.#sendOptions.push({ ...options });
+    return this;
+  }
+
   override guard(): this {
     return this;
   }
 }
 
-function toCommit(acked: Message[], { operations, kv = [], timers = [] }: TransactionRequest): Commit {
-  const pushes = (operations ?? []).filter(({ type }) => type === 'push');
+function toCommit(
+  acked: Message[],
+  sendOptions: MessageSendOptions[],
+  { operations, kv = [], timers = [] }: TransactionRequest,
+): Commit {
+  const sends = (operations ?? []).filter(({ type }) => type !== 'ack');
   return {
     acked,
-    sent: pushes.map(({ queue, partition, payload }) => ({ queue: queue ?? '', lane: partition ?? '', data: payload })),
+    sent: sends.map(({ queue, partition, payload, message }, index) => ({
+      queue: queue ?? '',
+      ...(message
+        ? { lane: message.groupId ?? '', data: JSON.parse(message.body) as unknown, options: sendOptions[index] }
+        : { lane: partition ?? '', data: payload }),
+    })),
     writes: kv,
     timers: timers.map(({ payload, ...timer }) =>
       payload ? { ...timer, payload: JSON.parse(Buffer.from(payload, 'base64').toString()) as unknown } : timer,

@@ -2,12 +2,12 @@
 
 import { randomUUID } from 'node:crypto';
 
-import { AuthError, NotFoundError, checkName, checkOptions } from './errors.js';
+import { AuthError, InvalidRequestError, NotFoundError, checkName, checkOptions } from './errors.js';
 import type { ScheduleInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
-import type { MessageSendOptions } from './message-queue.js';
 import type { Sent } from './producer.js';
 import { toSeconds } from './queue.js';
+import type { MessageSendOptions } from './send-options.js';
 import type { Transport } from './transport.js';
 import type { ScheduleSpec } from './wire.js';
 
@@ -51,9 +51,19 @@ export class Schedule<T = unknown> {
     const ttl = toSeconds('ttlMs', ttlMs);
     const message = { body: toJson(data), attributes, groupId: group, priority, ttl, uniqueKey };
     const every = toSeconds('everyMs', everyMs);
-    const paused = rest.paused ?? (await this.#isPaused());
-    const body = toJson({ ...rest, every, paused, message } satisfies ScheduleSpec);
-    return this.#transport.call('PUT /v1/schedules/{name}', { parameter: this.name, body });
+    const put = (paused?: boolean): Promise<ScheduleInfo> =>
+      this.#transport.call('PUT /v1/schedules/{name}', {
+        parameter: this.name,
+        query: paused === undefined ? { keepPaused: true } : {},
+        body: toJson({ ...rest, every, paused, message } satisfies ScheduleSpec),
+      });
+    try {
+      return await put(rest.paused ?? undefined);
+    } catch (error) {
+      // A broker of release 0.3 lacks the parameter.
+      if (!(error instanceof InvalidRequestError) || !error.message.includes('keepPaused')) throw error;
+      return put(rest.paused ?? (await this.#isPaused()));
+    }
   }
 
   info(): Promise<ScheduleInfo> {

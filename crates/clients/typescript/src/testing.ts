@@ -1,4 +1,4 @@
-/** For an application's tests: a throwaway broker, and transactions without one. */
+/** For an application's tests: a throwaway broker, and jobs and transactions without one. */
 
 import { spawn } from 'node:child_process';
 import { rmSync } from 'node:fs';
@@ -11,6 +11,7 @@ import { request } from 'undici';
 
 import { checkOptions } from './errors.js';
 
+export { type TestJob, type TestJobFields, testJob } from './job/testing.js';
 export { type Commit, recordTransactions, testMessage } from './recording.js';
 
 const STOP_TIMEOUT_MS = 10_000;

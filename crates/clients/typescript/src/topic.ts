@@ -1,9 +1,10 @@
 /** Topics, which copy each message to their subscribers. */
 
-import { LanewayError, checkName, checkOptions } from './errors.js';
+import { LanewayError, checkName, checkOptions, invalid } from './errors.js';
 import type { SubscriptionInfo, TopicInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
-import { sendSink, withTraceparent } from './message-queue.js';
+import { LaneQueue } from './lane-queue.js';
+import { type MessageQueue, sendSink, withTraceparent } from './message-queue.js';
 import { Producer, type Sent } from './producer.js';
 import { type Context, listAll } from './queue.js';
 import type { Transport } from './transport.js';
@@ -14,16 +15,16 @@ export interface PublishOptions {
   attributes?: Record<string, string>;
   /** It appears in the envelope. */
   subject?: string;
-  /** A FIFO topic requires it. Its messages keep the order of the calls to `publish`. */
+  /** The lane in a lane queue. A FIFO topic requires it, and keeps the order of the calls to `publish`. */
   group?: string;
-  /** FIFO only, and required without `contentBasedDeduplication`. */
+  /** A repeat within 5 minutes stores nothing. A FIFO topic without `contentBasedDeduplication` requires it. */
   dedupId?: string;
 }
 
 /** It needs `queue` or `url`. */
 export interface SubscribeOptions {
-  /** The name of a message queue. */
-  queue?: string;
+  /** A queue of either kind, or the name of a message queue. The queue must exist. */
+  queue?: string | Pick<LaneQueue | MessageQueue, 'name'>;
   url?: string;
   /** Delivers the message itself instead of a JSON envelope. */
   raw?: boolean;
@@ -81,8 +82,23 @@ export class Topic<T = unknown> {
   /** Returns the subscription's id. */
   async subscribe(options: SubscribeOptions): Promise<string> {
     checkOptions('subscribe', options, ['queue', 'url', 'raw', 'filter', 'filterScope', 'deadLetterQueue']);
-    const request = { parameter: this.name, body: toJson(options) };
-    return (await this.#transport.call('POST /v1/topics/{topic}/subscriptions', request)).id;
+    const { queue, ...settings } = options;
+    const name = typeof queue === 'object' ? queue?.name : queue;
+    const body = toJson({ ...settings, [queue instanceof LaneQueue ? 'laneQueue' : 'queue']: name });
+    return (await this.#transport.call('POST /v1/topics/{topic}/subscriptions', { parameter: this.name, body })).id;
+  }
+
+  /** Changes a subscription's filter for later publishes. `null` removes it. The scope stays unless it is given. */
+  async setFilter(
+    id: string,
+    filter: Record<string, unknown> | null,
+    options: Pick<SubscribeOptions, 'filterScope'> = {},
+  ): Promise<void> {
+    checkOptions('setFilter', options, ['filterScope']);
+    if (filter === undefined) throw invalid('setFilter needs a filter, or null to remove it');
+    const parameter = [this.name, checkName("a subscription's id", id)];
+    const body = toJson({ filter, ...options });
+    await this.#transport.call('PATCH /v1/topics/{topic}/subscriptions/{subscription}', { parameter, body });
   }
 
   subscriptions(): Promise<SubscriptionInfo[]> {

@@ -1,10 +1,13 @@
-/** Acknowledges and sends messages of lane queues, writes keys and sets timers, in one commit. */
+/** Acknowledges and sends messages, writes keys and sets timers, in one commit. */
 
-import { ConditionError, TransactionError, invalid } from './errors.js';
-import type { RawJson } from './json.js';
+import { randomUUID } from 'node:crypto';
+
+import { ConditionError, TransactionError, checkOptions, invalid } from './errors.js';
+import { type RawJson, toJson } from './json.js';
 import { type Bounds, type Expect, type Expiry, writeJson } from './kv.js';
 import { LaneQueue, type LaneSendOptions, pushItem, withPayload } from './lane-queue.js';
 import { Permit } from './lock.js';
+import { MessageQueue, type MessageSendOptions, sendMessage } from './message-queue.js';
 import { Delivery, type Message } from './message.js';
 import { type ScheduleOptions, scheduleOperation } from './timers.js';
 import { activeTraceparent } from './tracing.js';
@@ -24,6 +27,7 @@ export class Transaction {
   readonly #timers: TimerOperation[] = [];
   readonly #acked: Delivery<unknown>[] = [];
   #hasOwnIds = false;
+  #hasUniqueKeys = false;
   #commit: Promise<void> | undefined;
 
   /** @internal */
@@ -33,27 +37,46 @@ export class Transaction {
 
   /** Acknowledges the message that a handler is working on. After the commit, its worker does not settle it again. */
   ack(message: Message): this {
-    if (!(message instanceof Delivery) || typeof message.receipt !== 'object') {
-      throw invalid('a transaction can acknowledge only a message of a lane queue');
+    if (!(message instanceof Delivery)) {
+      throw invalid('a transaction can acknowledge only a message that a worker has delivered');
     }
-    this.#add(
-      this.#operations,
-      JSON.stringify({
-        type: 'ack',
-        ...(message.receipt as LaneReceipt),
-        status: 'completed',
-      } satisfies TransactionOperation),
-    );
+    const { queue, receipt } = message as Delivery<LaneReceipt | string>;
+    const operation: TransactionOperation =
+      typeof receipt === 'string'
+        ? { type: 'ackMessage', queue, receipt }
+        : { type: 'ack', ...receipt, status: 'completed' };
+    this.#add(this.#operations, JSON.stringify(operation));
     this.#acked.push(message);
     message.commit = 'missing';
     return this;
   }
 
-  /** Sends to a lane queue. It does not wait for earlier calls of that queue's own `send`. */
-  send<T>(queue: LaneQueue<T> | string, data: T | RawJson, options: LaneSendOptions = {}): this {
-    const name = queue instanceof LaneQueue ? queue.name : queue;
-    if (typeof name !== 'string') throw invalid('a transaction can send only to a lane queue');
-    this.#add(this.#operations, withPayload({ type: 'push', ...pushItem(name, options) }, data));
+  /**
+   * Sends to a queue, with the options of its own `send`, and does not wait for earlier calls of that. If only a message
+   * queue has the name, the message goes there, with `lane` as its group.
+   */
+  send<T>(queue: LaneQueue<T> | string, data: T | RawJson, options?: LaneSendOptions): this;
+  send<T>(queue: MessageQueue<T>, data: T | RawJson, options?: MessageSendOptions): this;
+  send(
+    queue: LaneQueue | MessageQueue | string,
+    data: unknown,
+    options: LaneSendOptions & MessageSendOptions = {},
+  ): this {
+    if (queue instanceof MessageQueue) {
+      const message = sendMessage(data, options);
+      if (message.uniqueKey === undefined) message.dedupId ??= randomUUID();
+      this.#add(
+        this.#operations,
+        toJson({ type: 'sendMessage', queue: queue.name, message } satisfies TransactionOperation),
+      );
+      this.#hasUniqueKeys ||= message.uniqueKey !== undefined;
+    } else {
+      const name = queue instanceof LaneQueue ? queue.name : queue;
+      if (typeof name !== 'string')
+        throw invalid('a transaction can send only to a lane queue, a message queue or a name');
+      checkOptions("a transaction's send without a message queue object", options, ['lane', 'dedupId']);
+      this.#add(this.#operations, withPayload({ type: 'push', ...pushItem(name, options) }, data));
+    }
     this.#hasOwnIds ||= Boolean(options.dedupId);
     return this;
   }
@@ -114,8 +137,9 @@ export class Transaction {
     let committed = false;
     for (const delivery of open) delivery.transaction = 'committing';
     try {
-      // The broker does not deduplicate KV writes and timers, so it could apply them twice.
-      const retry = { repeatable: false, atMostOnce: this.#writes.length + this.#timers.length > 0 };
+      // The broker could apply KV writes, timers and sends without a dedup id twice.
+      const atMostOnce = this.#writes.length + this.#timers.length > 0 || this.#hasUniqueKeys;
+      const retry = { repeatable: false, atMostOnce };
       await this.#transport.retry(retry, (node, unknown) => this.#attempt(node, headers, unknown));
       committed = true;
     } finally {

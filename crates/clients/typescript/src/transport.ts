@@ -15,6 +15,7 @@ import {
   invalid,
   textOf,
 } from './errors.js';
+import { Exchange, type Response } from './exchange.js';
 import type { Routes } from './wire.js';
 
 const AVOID_FAILED_MS = 5_000;
@@ -79,7 +80,8 @@ export class Transport {
   readonly #timeoutMs: number;
   readonly #attemptMs: number;
   readonly #nodes: Node[];
-  readonly #headers: Record<string, string> = { 'content-type': 'application/json' };
+  /** With the second, the broker creates no lane queue that has the name of a message queue. */
+  readonly #headers: Record<string, string> = { 'content-type': 'application/json', 'laneway-check-kind': '1' };
   #current: number;
   #closed = false;
 
@@ -109,6 +111,16 @@ export class Transport {
 
   get nodeCount(): number {
     return this.#nodes.length;
+  }
+
+  /** Whether both reach the same nodes with the same token. */
+  equals(other: Transport): boolean {
+    const urls = (nodes: Node[]): string =>
+      nodes
+        .map(({ origin, basePath }) => origin + basePath)
+        .sort()
+        .join();
+    return urls(this.#nodes) === urls(other.#nodes) && this.#headers.authorization === other.#headers.authorization;
   }
 
   /** Returns `preferred` or the next healthy node. If all have failed lately, it is the one that is due first. */
@@ -202,38 +214,30 @@ export class Transport {
     return this.#nodes[index % this.#nodes.length] as Node;
   }
 
-  async #fetch<R extends keyof Routes>(
-    node: Node,
-    route: R,
-    request: Request<R>,
-  ): Promise<{ status: number; text: string; isText: boolean }> {
+  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>): Promise<Response> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
     const parameters = [request.parameter].flat();
     const path = template.replace(/{\w+}/g, () => encodeURIComponent(parameters.shift() ?? ''));
     const limitMs = (request.timeoutMs ?? this.#timeoutMs) + (request.waitMs ?? 0);
-    const controller = new AbortController();
-    const abort = (): void => controller.abort();
-    const timer = setTimeout(abort, limitMs);
-    request.signal?.addEventListener('abort', abort);
+    const exchange = new Exchange(node.pool, {
+      method,
+      path: node.basePath + path + queryString(request.query ?? {}),
+      headers: { ...this.#headers, ...request.headers },
+      body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
+    });
+    const timer = setTimeout(exchange.abort, limitMs);
+    request.signal?.addEventListener('abort', exchange.abort);
     try {
-      const response = await node.pool.request({
-        method,
-        path: node.basePath + path + queryString(request.query ?? {}),
-        headers: { ...this.#headers, ...request.headers },
-        body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
-        signal: controller.signal,
-      });
-      const isText = String(response.headers['content-type']).startsWith('text/plain');
-      return { status: response.statusCode, text: await response.body.text(), isText };
+      return await exchange.response;
     } catch (cause) {
       const system = (cause as NodeJS.ErrnoException).code ?? '';
-      const [code, what] = classify(cause as SystemError, controller.signal.aborted);
+      const [code, what] = classify(cause as SystemError, exchange.isAborted);
       const detail = code === 'timeout' ? `waited ${limitMs} ms` : textOf(cause).trim() || system;
       const maybeApplied = method !== 'GET' && (code === 'timeout' || code === 'connection');
       throw new UnavailableError(`${what} ${node.origin}: ${detail}`, { code, maybeApplied, cause });
     } finally {
       clearTimeout(timer);
-      request.signal?.removeEventListener('abort', abort);
+      request.signal?.removeEventListener('abort', exchange.abort);
     }
   }
 }

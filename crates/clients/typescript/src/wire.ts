@@ -11,8 +11,10 @@ export interface components {
     AckRequest: {
       consumerGroup?: string | null;
       error?: string | null;
+      errorClass?: string | null;
       leaseId?: string | null;
       partitionId: string;
+      stack?: string | null;
       status?: string | null;
       transactionId: string;
     };
@@ -25,6 +27,17 @@ export interface components {
       noop: boolean;
       success: boolean;
       transactionId: string;
+    };
+    AddJobsRequest: {
+      jobs: components['schemas']['WorkflowJob'][];
+      receipt: string;
+    };
+    AddJobsResponse: {
+      jobs: components['schemas']['AddedJob'][];
+    };
+    AddedJob: {
+      duplicate: boolean;
+      id: string;
     };
     Analytics: {
       dataPoints: components['schemas']['ThroughputPoint'][];
@@ -194,6 +207,7 @@ export interface components {
       queues: number;
       stuckLanes?: number | null;
       timeline: components['schemas']['TimelinePoint'][];
+      twins?: string[];
     };
     ClusterResponse: {
       cluster: string;
@@ -421,6 +435,14 @@ export interface components {
       renewed: number;
       success: boolean;
     };
+    Failure: {
+      at: string;
+      attempt: number;
+      error: string;
+      errorClass?: string | null;
+      expired: boolean;
+      stack?: string | null;
+    };
     FeaturesResponse: {
       level: number;
       nodes: components['schemas']['NodeFeatures'][];
@@ -457,6 +479,29 @@ export interface components {
     FinalizeResponse: {
       level: number;
       notes?: string[];
+    };
+    FoundMessage: {
+      attempts: number;
+      attributes: {
+        [key: string]: string;
+      };
+      body?: string | null;
+      dedupId?: string | null;
+      error?: string | null;
+      expiresAt?: string | null;
+      kind: string;
+      lane?: string | null;
+      messageId: string;
+      missingPartitions?: string[];
+      offset: number;
+      priority: number;
+      progress: components['schemas']['MessageProgress'][];
+      queue: string;
+      sentAt: string;
+      sourceQueue?: string | null;
+      state: string;
+      uniqueKey?: string | null;
+      waitingFor?: components['schemas']['WaitingFor'] | null;
     };
     GroupDigest: {
       applied_index: number;
@@ -588,12 +633,42 @@ export interface components {
       roles: string[];
       token: string;
     };
+    Job: {
+      attempts: number;
+      endedAt?: string | null;
+      error?: string | null;
+      id: string;
+      messageId: string;
+      progress?: unknown;
+      queue: string;
+      reason?: components['schemas']['JobFailure'] | null;
+      result?: unknown;
+      sentAt: string;
+      state: components['schemas']['JobState'];
+      step?: string | null;
+      workflow?: string | null;
+    };
+    JobAck: {
+      receipt: string;
+      result?: unknown;
+    };
+    JobAckRequest: {
+      receipts: (string | components['schemas']['JobAck'])[];
+    };
     JobCounts: {
       expired: number;
       priorities: components['schemas']['PriorityCounts'][];
       scheduled: number;
       throttledBy: components['schemas']['WaitingFor'][];
     };
+    /** @enum {string} */
+    JobFailure: 'deadLettered' | 'expired' | 'purged' | 'queueDeleted';
+    JobPage: {
+      jobs: components['schemas']['Job'][];
+      nextCursor?: string | null;
+    };
+    /** @enum {string} */
+    JobState: 'waiting' | 'ready' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
     KeyDetails: {
       createdAt: string;
       id: string;
@@ -764,6 +839,7 @@ export interface components {
       attempts: number;
       error: string;
       failedAt: string;
+      failures?: components['schemas']['Failure'][];
       id: string;
       messageId: string;
       orderingKey?: string | null;
@@ -779,6 +855,14 @@ export interface components {
       messages: components['schemas']['Letter'][];
       missingPartitions?: string[];
       nextCursor?: string | null;
+    };
+    LiveWorker: {
+      concurrency?: number | null;
+      consumerGroup?: string | null;
+      host?: string | null;
+      id?: string | null;
+      lastContactAt: string;
+      pid?: number | null;
     };
     LockGuard: {
       expect: number;
@@ -905,6 +989,37 @@ export interface components {
       ready: number;
       settled: number;
     };
+    MessageOperationResult:
+      | {
+          duplicate: boolean;
+          index: number;
+          jobId?: string | null;
+          messageId?: string | null;
+          queueName: string;
+          success: boolean;
+          /** @constant */
+          type: 'sendMessage';
+        }
+      | {
+          index: number;
+          queueName: string;
+          success: boolean;
+          /** @constant */
+          type: 'ackMessage';
+        };
+    MessageProgress: {
+      attempts: number;
+      availableAt?: string | null;
+      consumerGroup?: string | null;
+      deadLetterId?: string | null;
+      error?: string | null;
+      failedAt?: string | null;
+      failures: components['schemas']['Failure'][];
+      isHead: boolean;
+      leaseExpiresAt?: string | null;
+      state: string;
+      waitingFor?: components['schemas']['WaitingFor'] | null;
+    };
     MessageRow: {
       busStatus: components['schemas']['BusStatus'];
       createdAt: string;
@@ -952,7 +1067,9 @@ export interface components {
     Nack: {
       delay?: number | null;
       error?: string | null;
+      errorClass?: string | null;
       receipt: string;
+      stack?: string | null;
     };
     NackRequest: {
       receipts: components['schemas']['Nack'][];
@@ -996,6 +1113,8 @@ export interface components {
     OnExhausted: 'deadLetter' | 'park';
     /** @enum {string} */
     OnExpired: 'drop' | 'skip' | 'renew';
+    /** @enum {string} */
+    OnFailure: 'continue' | 'park';
     Overview: {
       lag: components['schemas']['Lag'];
       messages: components['schemas']['MessageCounts'];
@@ -1411,6 +1530,15 @@ export interface components {
     };
     /** @enum {string} */
     QueueType: 'standard' | 'fifo';
+    QueueWorkers: {
+      missingNodes: number[];
+      missingPartitions?: string[];
+      total: number;
+      truncated: boolean;
+      unattended: components['schemas']['UnattendedBacklog'][];
+      webhooks: number;
+      workers: components['schemas']['LiveWorker'][];
+    };
     QuotaList: {
       missingPartitions?: string[];
       nextCursor?: string | null;
@@ -1428,6 +1556,7 @@ export interface components {
       used: number;
     };
     Rate: {
+      burst?: number | null;
       count: number;
       per: number;
     };
@@ -1467,6 +1596,12 @@ export interface components {
       hints?: components['schemas']['WorkerHints'] | null;
       messages: components['schemas']['ReceivedMessage'][];
     };
+    ReceivedJob: {
+      id: string;
+      progress?: unknown;
+      step?: string | null;
+      workflow?: string | null;
+    };
     ReceivedMessage: {
       attributes: {
         [key: string]: string;
@@ -1474,6 +1609,7 @@ export interface components {
       body: string;
       firstReceivedAt: string;
       groupId?: string | null;
+      job?: components['schemas']['ReceivedJob'] | null;
       messageId: string;
       receipt: string;
       receiveCount: number;
@@ -1542,7 +1678,9 @@ export interface components {
     };
     Rejection: {
       error?: string | null;
+      errorClass?: string | null;
       receipt: string;
+      stack?: string | null;
     };
     ReplayDestination: {
       onlyFailedGroup?: boolean | null;
@@ -1621,6 +1759,7 @@ export interface components {
       every?: number | null;
       lane?: string | null;
       lastError?: string | null;
+      lastManualRunAt?: string | null;
       lastRunAt?: string | null;
       message: components['schemas']['ScheduleMessage'];
       messageHidden?: boolean;
@@ -1700,6 +1839,7 @@ export interface components {
       delay?: number | null;
       deliverAt?: string | null;
       groupId?: string | null;
+      keep?: number | null;
       onDuplicate?: components['schemas']['OnDuplicate'] | null;
       priority?: number | null;
       ttl?: number | null;
@@ -1714,6 +1854,7 @@ export interface components {
     SendResult: {
       duplicate?: boolean | null;
       error?: components['schemas']['ErrorDetail'] | null;
+      jobId?: string | null;
       messageId?: string | null;
       seq?: number | null;
     };
@@ -1821,6 +1962,23 @@ export interface components {
       uptime_seconds: number;
       version: string;
     };
+    StepCounts: {
+      cancelled: number;
+      failed: number;
+      ready: number;
+      running: number;
+      skipped: number;
+      succeeded: number;
+      waiting: number;
+    };
+    StepRequest: {
+      after?: string[];
+      jobs?: components['schemas']['WorkflowJob'][];
+      name: string;
+      when?: components['schemas']['When'] | null;
+    };
+    /** @enum {string} */
+    StepState: 'waiting' | 'running' | 'succeeded' | 'failed' | 'cancelled' | 'skipped';
     StorageStatus: {
       backlog_bytes: number;
       backlog_live_bytes: number;
@@ -2208,6 +2366,7 @@ export interface components {
       } | null;
       filterScope: components['schemas']['FilterScope'];
       id: string;
+      laneQueue?: string | null;
       lastError?: string | null;
       lastErrorAt?: string | null;
       pending: boolean;
@@ -2230,6 +2389,7 @@ export interface components {
         [key: string]: unknown;
       } | null;
       filterScope?: components['schemas']['FilterScope'] | null;
+      laneQueue?: string | null;
       pending?: boolean | null;
       queue?: string | null;
       raw?: boolean | null;
@@ -2294,10 +2454,12 @@ export interface components {
       };
       items?: components['schemas']['TransactionPush'][] | null;
       leaseId?: string | null;
+      message?: components['schemas']['SendMessage'];
       partition?: string | null;
       partitionId?: string | null;
       payload?: unknown;
       queue?: string | null;
+      receipt?: string;
       status?: string | null;
       traceId?: string | null;
       transactionId?: string | null;
@@ -2329,7 +2491,11 @@ export interface components {
       kvReason?: string;
       pushed?: number;
       reason?: string | null;
-      results: (components['schemas']['TransactionResult'] | components['schemas']['StateOperationResult'])[];
+      results: (
+        | components['schemas']['TransactionResult']
+        | components['schemas']['StateOperationResult']
+        | components['schemas']['MessageOperationResult']
+      )[];
       success: boolean;
       transactionId: string;
       value?: unknown;
@@ -2355,7 +2521,12 @@ export interface components {
           /** @constant */
           type: 'push';
         };
+    UnattendedBacklog: {
+      backlog: number;
+      consumerGroup?: string | null;
+    };
     VisibilityChange: {
+      progress?: unknown;
       receipt: string;
       visibilityTimeout: number;
     };
@@ -2374,6 +2545,8 @@ export interface components {
       | 'maxInFlight'
       | 'keyRate'
       | 'keyMaxInFlight';
+    /** @enum {string} */
+    When: 'succeeded' | 'failed' | 'ended';
     WorkerFigures: {
       hostname: string;
       parkedPops: number;
@@ -2410,6 +2583,50 @@ export interface components {
       totalDlq: number;
       totalPopMessages: number;
       totalPushMessages: number;
+    };
+    Workflow: {
+      createdAt: string;
+      duplicate?: boolean | null;
+      endedAt?: string | null;
+      id: string;
+      keep: number;
+      key?: string | null;
+      onFailure: components['schemas']['OnFailure'];
+      queues: string[];
+      state: components['schemas']['WorkflowState'];
+      steps: components['schemas']['WorkflowStep'][];
+      timeout: number;
+    };
+    WorkflowJob: {
+      attributes?: {
+        [key: string]: string;
+      };
+      body: string;
+      delay?: number | null;
+      key?: string | null;
+      priority?: number | null;
+      queue: string;
+    };
+    WorkflowPage: {
+      missingPartitions?: string[];
+      nextCursor?: string | null;
+      workflows: components['schemas']['Workflow'][];
+    };
+    WorkflowRequest: {
+      keep?: number | null;
+      key?: string | null;
+      onFailure?: components['schemas']['OnFailure'] | null;
+      steps: components['schemas']['StepRequest'][];
+      timeout?: number | null;
+    };
+    /** @enum {string} */
+    WorkflowState: 'running' | 'parked' | 'succeeded' | 'failed' | 'cancelled';
+    WorkflowStep: {
+      after: string[];
+      counts?: components['schemas']['StepCounts'] | null;
+      name: string;
+      state: components['schemas']['StepState'];
+      when: components['schemas']['When'];
     };
     Routes: {
       /** Get nodes, groups and replicas */
@@ -3283,7 +3500,7 @@ export interface components {
         };
         response: components['schemas']['Letters'];
       };
-      /** Replay one dead letter, perhaps with a new payload */
+      /** Replay one dead letter, by its id or its message's, perhaps with a new payload */
       'POST /v1/dead-letters/messages/{letter}/replay': {
         path: {
           letter: string;
@@ -3351,6 +3568,23 @@ export interface components {
           queue?: string;
         };
         response: components['schemas']['BulkTask'];
+      };
+      /** Get a job, or wait for its end */
+      'GET /v1/jobs/{id}': {
+        path: {
+          id: string;
+        };
+        query: {
+          waitTime?: number;
+        };
+        response: components['schemas']['Job'];
+      };
+      /** Cancel a job, also while it runs */
+      'POST /v1/jobs/{id}/cancel': {
+        path: {
+          id: string;
+        };
+        response: components['schemas']['Job'];
       };
       /** List API keys */
       'GET /v1/keys': {
@@ -3517,6 +3751,17 @@ export interface components {
         };
         response: components['schemas']['DeletedMessages'];
       };
+      /** Find a message of either kind of queue by the id that its send returned */
+      'GET /v1/messages/{message}': {
+        path: {
+          message: string;
+        };
+        query: {
+          kind?: string;
+          queue?: string;
+        };
+        response: components['schemas']['FoundMessage'];
+      };
       /** Get totals, recent rates and the queues that need attention */
       'GET /v1/overview': {
         response: components['schemas']['ClusterOverview'];
@@ -3564,6 +3809,16 @@ export interface components {
         };
         response: components['schemas']['RealmSubscriptions'];
       };
+      /** List the live workers of one queue or realm */
+      'GET /v1/overview/workers': {
+        query: {
+          kind?: string;
+          queue?: string;
+          limit?: number;
+          offset?: number;
+        };
+        response: components['schemas']['QueueWorkers'];
+      };
       /** List message queues */
       'GET /v1/queues': {
         query: {
@@ -3599,12 +3854,12 @@ export interface components {
         body: components['schemas']['QueueRequest'];
         response: components['schemas']['Queue'];
       };
-      /** Acknowledge and delete messages */
+      /** Acknowledge and delete messages, with the results of jobs */
       'POST /v1/queues/{id}/ack': {
         path: {
           id: string;
         };
-        body: components['schemas']['ReceiptsRequest'];
+        body: components['schemas']['JobAckRequest'];
         response: components['schemas']['SettleResponse'];
       };
       /** Move received messages to the dead-letter queue */
@@ -3642,6 +3897,14 @@ export interface components {
           message: string;
         };
         response: undefined;
+      };
+      /** Find a message by its id, also in the dead-letter queue */
+      'GET /v1/queues/{id}/messages/{message}': {
+        path: {
+          id: string;
+          message: string;
+        };
+        response: components['schemas']['FoundMessage'];
       };
       /** Move a message that is not in flight to another time */
       'PATCH /v1/queues/{id}/messages/{message}': {
@@ -3770,7 +4033,7 @@ export interface components {
         };
         response: components['schemas']['SubscriptionRetry'];
       };
-      /** Change visibility timeouts */
+      /** Change visibility timeouts, and report the progress of jobs */
       'POST /v1/queues/{id}/visibility': {
         path: {
           id: string;
@@ -3829,6 +4092,9 @@ export interface components {
       'PUT /v1/schedules/{name}': {
         path: {
           name: string;
+        };
+        query: {
+          keepPaused?: boolean;
         };
         body: components['schemas']['ScheduleSpec'];
         response: components['schemas']['Schedule'];
@@ -3934,6 +4200,59 @@ export interface components {
         body: components['schemas']['TopicSubscriptionRequest'];
         response: components['schemas']['TopicSubscription'];
       };
+      /** List workflows, newest first */
+      'GET /v1/workflows': {
+        query: {
+          limit?: number;
+          cursor?: string;
+          state?: string;
+        };
+        response: components['schemas']['WorkflowPage'];
+      };
+      /** Create a workflow; 200 if its key exists */
+      'POST /v1/workflows': {
+        body: components['schemas']['WorkflowRequest'];
+        response: components['schemas']['Workflow'];
+      };
+      /** Get a workflow, or wait until it ends or parks */
+      'GET /v1/workflows/{id}': {
+        path: {
+          id: string;
+        };
+        query: {
+          waitTime?: number;
+        };
+        response: components['schemas']['Workflow'];
+      };
+      /** Cancel every job of a workflow that has not ended */
+      'POST /v1/workflows/{id}/cancel': {
+        path: {
+          id: string;
+        };
+        response: components['schemas']['Workflow'];
+      };
+      /** List a step's jobs with their results */
+      'GET /v1/workflows/{id}/steps/{step}/jobs': {
+        path: {
+          id: string;
+          step: string;
+        };
+        query: {
+          limit?: number;
+          cursor?: string;
+          state?: string;
+        };
+        response: components['schemas']['JobPage'];
+      };
+      /** Add jobs to a step */
+      'POST /v1/workflows/{id}/steps/{step}/jobs': {
+        path: {
+          id: string;
+          step: string;
+        };
+        body: components['schemas']['AddJobsRequest'];
+        response: components['schemas']['AddJobsResponse'];
+      };
     };
   };
   responses: never;
@@ -3945,6 +4264,9 @@ export interface components {
 export type AckBatchRequest = components['schemas']['AckBatchRequest'];
 export type AckRequest = components['schemas']['AckRequest'];
 export type AckResult = components['schemas']['AckResult'];
+export type AddJobsRequest = components['schemas']['AddJobsRequest'];
+export type AddJobsResponse = components['schemas']['AddJobsResponse'];
+export type AddedJob = components['schemas']['AddedJob'];
 export type Analytics = components['schemas']['Analytics'];
 export type ApiKey = components['schemas']['ApiKey'];
 export type AttentionReason = components['schemas']['AttentionReason'];
@@ -4005,6 +4327,7 @@ export type ErrorResponse = components['schemas']['ErrorResponse'];
 export type EventDetails = components['schemas']['EventDetails'];
 export type ExtendRequest = components['schemas']['ExtendRequest'];
 export type ExtendResponse = components['schemas']['ExtendResponse'];
+export type Failure = components['schemas']['Failure'];
 export type FeaturesResponse = components['schemas']['FeaturesResponse'];
 export type FetchEntry = components['schemas']['FetchEntry'];
 export type FetchRequest = components['schemas']['FetchRequest'];
@@ -4013,6 +4336,7 @@ export type FetchedEntry = components['schemas']['FetchedEntry'];
 export type FetchedRecord = components['schemas']['FetchedRecord'];
 export type FilterScope = components['schemas']['FilterScope'];
 export type FinalizeResponse = components['schemas']['FinalizeResponse'];
+export type FoundMessage = components['schemas']['FoundMessage'];
 export type GroupDigest = components['schemas']['GroupDigest'];
 export type GroupLag = components['schemas']['GroupLag'];
 export type GroupLags = components['schemas']['GroupLags'];
@@ -4030,7 +4354,13 @@ export type HistogramMetrics = components['schemas']['HistogramMetrics'];
 export type HistoryPoint = components['schemas']['HistoryPoint'];
 export type HttpStatus = components['schemas']['HttpStatus'];
 export type IssuedKey = components['schemas']['IssuedKey'];
+export type Job = components['schemas']['Job'];
+export type JobAck = components['schemas']['JobAck'];
+export type JobAckRequest = components['schemas']['JobAckRequest'];
 export type JobCounts = components['schemas']['JobCounts'];
+export type JobFailure = components['schemas']['JobFailure'];
+export type JobPage = components['schemas']['JobPage'];
+export type JobState = components['schemas']['JobState'];
 export type KeyDetails = components['schemas']['KeyDetails'];
 export type KeyLimits = components['schemas']['KeyLimits'];
 export type KeyList = components['schemas']['KeyList'];
@@ -4057,6 +4387,7 @@ export type LeaseFigures = components['schemas']['LeaseFigures'];
 export type Letter = components['schemas']['Letter'];
 export type LetterReplay = components['schemas']['LetterReplay'];
 export type Letters = components['schemas']['Letters'];
+export type LiveWorker = components['schemas']['LiveWorker'];
 export type LockGuard = components['schemas']['LockGuard'];
 export type LockHolder = components['schemas']['LockHolder'];
 export type LockOperation = components['schemas']['LockOperation'];
@@ -4071,6 +4402,8 @@ export type MessageCounts = components['schemas']['MessageCounts'];
 export type MessageDetail = components['schemas']['MessageDetail'];
 export type MessageList = components['schemas']['MessageList'];
 export type MessageMetrics = components['schemas']['MessageMetrics'];
+export type MessageOperationResult = components['schemas']['MessageOperationResult'];
+export type MessageProgress = components['schemas']['MessageProgress'];
 export type MessageRow = components['schemas']['MessageRow'];
 export type MessageState = components['schemas']['MessageState'];
 export type MetricsReport = components['schemas']['MetricsReport'];
@@ -4086,6 +4419,7 @@ export type NodeUsages = components['schemas']['NodeUsages'];
 export type OnDuplicate = components['schemas']['OnDuplicate'];
 export type OnExhausted = components['schemas']['OnExhausted'];
 export type OnExpired = components['schemas']['OnExpired'];
+export type OnFailure = components['schemas']['OnFailure'];
 export type Overview = components['schemas']['Overview'];
 export type Pagination = components['schemas']['Pagination'];
 export type ParkedGroups = components['schemas']['ParkedGroups'];
@@ -4132,6 +4466,7 @@ export type QueueSummaries = components['schemas']['QueueSummaries'];
 export type QueueSummary = components['schemas']['QueueSummary'];
 export type QueueTotals = components['schemas']['QueueTotals'];
 export type QueueType = components['schemas']['QueueType'];
+export type QueueWorkers = components['schemas']['QueueWorkers'];
 export type QuotaList = components['schemas']['QuotaList'];
 export type QuotaPatch = components['schemas']['QuotaPatch'];
 export type QuotaUsage = components['schemas']['QuotaUsage'];
@@ -4142,6 +4477,7 @@ export type RealmSubscriptions = components['schemas']['RealmSubscriptions'];
 export type ReceiptsRequest = components['schemas']['ReceiptsRequest'];
 export type ReceiveRequest = components['schemas']['ReceiveRequest'];
 export type ReceiveResponse = components['schemas']['ReceiveResponse'];
+export type ReceivedJob = components['schemas']['ReceivedJob'];
 export type ReceivedMessage = components['schemas']['ReceivedMessage'];
 export type RecoverRequest = components['schemas']['RecoverRequest'];
 export type RecoverResponse = components['schemas']['RecoverResponse'];
@@ -4191,6 +4527,9 @@ export type StateScopePage = components['schemas']['StateScopePage'];
 export type StateTotals = components['schemas']['StateTotals'];
 export type StatusFigures = components['schemas']['StatusFigures'];
 export type StatusResponse = components['schemas']['StatusResponse'];
+export type StepCounts = components['schemas']['StepCounts'];
+export type StepRequest = components['schemas']['StepRequest'];
+export type StepState = components['schemas']['StepState'];
 export type StorageStatus = components['schemas']['StorageStatus'];
 export type StreamAck = components['schemas']['StreamAck'];
 export type StreamAcked = components['schemas']['StreamAcked'];
@@ -4258,14 +4597,22 @@ export type TransactionPush = components['schemas']['TransactionPush'];
 export type TransactionRequest = components['schemas']['TransactionRequest'];
 export type TransactionResponse = components['schemas']['TransactionResponse'];
 export type TransactionResult = components['schemas']['TransactionResult'];
+export type UnattendedBacklog = components['schemas']['UnattendedBacklog'];
 export type VisibilityChange = components['schemas']['VisibilityChange'];
 export type VisibilityRequest = components['schemas']['VisibilityRequest'];
 export type WaitingFor = components['schemas']['WaitingFor'];
+export type When = components['schemas']['When'];
 export type WorkerFigures = components['schemas']['WorkerFigures'];
 export type WorkerHints = components['schemas']['WorkerHints'];
 export type WorkerMetrics = components['schemas']['WorkerMetrics'];
 export type WorkerPoint = components['schemas']['WorkerPoint'];
 export type WorkerSummary = components['schemas']['WorkerSummary'];
+export type Workflow = components['schemas']['Workflow'];
+export type WorkflowJob = components['schemas']['WorkflowJob'];
+export type WorkflowPage = components['schemas']['WorkflowPage'];
+export type WorkflowRequest = components['schemas']['WorkflowRequest'];
+export type WorkflowState = components['schemas']['WorkflowState'];
+export type WorkflowStep = components['schemas']['WorkflowStep'];
 export type Routes = components['schemas']['Routes'];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

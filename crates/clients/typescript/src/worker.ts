@@ -8,6 +8,7 @@ import { AuthError, DeadLetter, LanewayError, Postpone, RetryAfter, UnavailableE
 import type { Delivery, Handler } from './message.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
+import { detailsOf } from './worker/details.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -38,6 +39,9 @@ export interface Worker {
   stop(): void;
 }
 
+/** Hears how each call of the handler ended, instead of the worker's warnings about that. */
+export type Observer = (delivery: Delivery<unknown>, outcome: Ending | 'succeeded' | 'cancelled', ms: number) => void;
+
 export interface WorkerSettings {
   readonly concurrency: number;
   readonly prefetch: number | undefined;
@@ -45,6 +49,7 @@ export interface WorkerSettings {
   readonly timeoutMs: number | undefined;
   readonly shutdownTimeoutMs: number;
   readonly warn: (text: string) => void;
+  readonly observe: Observer | undefined;
 }
 
 export class QueueWorker<R> implements Worker {
@@ -212,6 +217,7 @@ export class QueueWorker<R> implements Worker {
     const batches = toBatches(deliveries);
     this.#needsBackoff = hints?.needsBackoff ?? false;
     this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
+    this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
     this.#leases.add(batches, requestedAt);
     this.#unfinished += deliveries.length;
     for (const batch of batches) {
@@ -264,12 +270,19 @@ export class QueueWorker<R> implements Worker {
         const mustStop =
           batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
         const ending = mustStop ? RELEASE : await this.#handle(batch, delivery, now);
+        if (!mustStop)
+          this.#settings.observe?.(
+            delivery,
+            batch.cancelled ? 'cancelled' : (ending ?? 'succeeded'),
+            performance.now() - now,
+          );
         if (ending) {
           this.#end(batch, ending);
         } else {
           this.#unfinished--;
           batch.completed++;
-          if (delivery.transaction === 'committed') batch.confirmed = batch.completed;
+          // Only in a lane does an ack cover the messages before it.
+          if (delivery.transaction === 'committed' && !this.#source.delaysRetries) batch.confirmed = batch.completed;
         }
         this.#settler.update(batch);
         this.#schedule();
@@ -297,12 +310,12 @@ export class QueueWorker<R> implements Worker {
         if (batch.cancelled) return RELEASE;
         if (thrown instanceof Postpone) return { action: 'release', delayMs: thrown.delayMs };
         if (thrown instanceof RetryAfter) return { action: 'fail', error, delayMs: thrown.delayMs };
-        if (thrown instanceof DeadLetter) return { action: 'deadLetter', error };
+        if (thrown instanceof DeadLetter) return { action: 'deadLetter', error, details: detailsOf(thrown) };
       }
-      this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
+      if (!this.#settings.observe) this.#warn(`the handler failed on message ${delivery.id}: ${inspect(thrown)}`);
       return delivery.transaction === 'committed'
         ? undefined
-        : { action: 'fail', error, delayMs: this.#retryDelayMs(delivery) };
+        : { action: 'fail', error, details: detailsOf(thrown), delayMs: this.#retryDelayMs(delivery) };
     } finally {
       this.#handled++;
       this.#prefetch.noteHandled(performance.now() - startedAt);
@@ -356,7 +369,7 @@ export class QueueWorker<R> implements Worker {
     batch.cancelled = true;
     this.#giveBack(batch);
     if (!current || !this.#running.has(batch)) return;
-    this.#warn(`cancelled the handler of message ${current.id}: ${reason}`);
+    if (!this.#settings.observe) this.#warn(`cancelled the handler of message ${current.id}: ${reason}`);
     current.cancel(new LanewayError(reason, { code }));
   }
 
@@ -385,7 +398,7 @@ export class QueueWorker<R> implements Worker {
 }
 
 /** It does not wait for a handler that ignores its signal, which may never end. */
-function withTimeout<R>(result: unknown, delivery: Delivery<R>, ms: number): Promise<unknown> {
+export function withTimeout<R>(result: unknown, delivery: Delivery<R>, ms: number): Promise<unknown> {
   let timer: NodeJS.Timeout;
   const timeout = new Promise((_, reject) => {
     timer = setTimeout(() => {

@@ -91,6 +91,7 @@ test('create can be repeated, and changes only the given settings', async (t) =>
   const { redrive, retention } = await client.messageQueue('jobs').info();
   assert.deepEqual([redrive.maxReceiveCount, retention], [3, 60]);
   await assert.rejects(client.messageQueue('jobs').create({ fifo: true }), { code: 'queue_exists' });
+  await assert.rejects(client.laneQueue('a/b c').create({ leaseExpiryLimit: NaN }), InvalidRequestError);
   await client.laneQueue('a/b c').create({ retryLimit: 7, retryDelayMs: 500 });
   await client.laneQueue('a/b c').create({ completedRetentionMs: 60_000, leaseExpiryLimit: 2, onExhausted: 'park' });
   const read = async (path) => (await fetch(`${url}/api/v1/resources/queues/a%2Fb%20c${path}`)).json();
@@ -133,7 +134,7 @@ test('unknown and misplaced options are rejected', async (t) => {
     [() => lanes.replay({ onlyFailedGroup: true }), /must be text/],
     [() => lanes.replay(undefined, { group: 'g' }), /no option 'group'/],
     [() => client.transaction().send(lanes, 1, { group: 'a' }), /no option 'group'/],
-    [() => client.transaction().send(jobs, 1), /only to a lane queue/],
+    [() => client.transaction().send(client.topic('t'), 1), /only to a lane queue/],
     [() => startBroker({ path: 'laneway' }), /no option 'path'/],
   ]) {
     await assert.rejects(async () => call(), { constructor: InvalidRequestError, message });

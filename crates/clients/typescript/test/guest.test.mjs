@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { Client, ConditionError, LockLostError, UnavailableError } from 'laneway';
 import * as testing from 'laneway/testing';
 
-import { NO_LEADER, connect, createQueue, drain, range, startProxy, until } from './support.mjs';
+import { NO_LEADER, connect, createQueue, drain, isSend, range, startProxy, until } from './support.mjs';
 
 const OVERLOADED = { status: 503, body: { error: 'nothing was done', code: 'overloaded' } };
 
@@ -21,6 +21,25 @@ test('each handler starts with the asynchronous context of the caller of run', a
   };
   await storage.run('caller', () => drain(queue, handler));
   assert.deepEqual(seen, Array(10).fill('caller'));
+});
+
+test("the program's own signal handler runs too, and stays", async (t) => {
+  const { queue, send } = await createQueue(connect(t), 'standard');
+  await send(1);
+  const own = t.mock.fn();
+  process.on('SIGTERM', own);
+  t.after(() => process.off('SIGTERM', own));
+  const listeners = process.listeners('SIGTERM');
+  await queue.work(() => process.kill(process.pid, 'SIGTERM'));
+  assert.equal(own.mock.callCount(), 1);
+  assert.deepEqual(process.listeners('SIGTERM'), listeners);
+});
+
+test('a send at a quota is tried once', async (t) => {
+  const atQuota = { status: 429, body: { error: 'at the quota', code: 'limit_reached' } };
+  const proxy = await startProxy(t, (request) => (isSend(request) ? atQuota : undefined));
+  await assert.rejects(connect(t, { urls: proxy.url }).laneQueue('full').send(1), { code: 'limit_reached' });
+  assert.equal(proxy.requests.filter(isSend).length, 1);
 });
 
 test('a write fails over from a node that did nothing', async (t) => {
@@ -91,20 +110,44 @@ test('hold waits, renews and releases', async (t) => {
   );
 });
 
-test('put leaves a schedule paused', async (t) => {
-  const client = connect(t);
-  const { queue } = await createQueue(client, 'standard');
-  const put = async (paused) =>
-    (await client.schedule('paused').put(1, { queue: queue.name, cron: '@daily', paused })).paused;
-  assert.deepEqual([await put(), await put(true), await put(), await put(false)], [false, true, true, false]);
-});
+for (const broker of ['new', 'old']) {
+  test(`put leaves a schedule paused on the ${broker} broker`, async (t) => {
+    let mayRead = true;
+    const proxy = await startProxy(t, ({ path, body }) => {
+      if (broker === 'old' && path.includes('keepPaused'))
+        return { status: 400, body: { error: 'unknown query parameter "keepPaused"' } };
+      return body || mayRead ? undefined : { status: 403 };
+    });
+    const { queue } = await createQueue(connect(t), 'standard');
+    const schedule = connect(t, { urls: proxy.url }).schedule(broker);
+    const put = async (paused) => (await schedule.put(1, { queue: queue.name, cron: '@daily', paused })).paused;
+    assert.deepEqual([await put(), await put(true), await put(), await put(false)], [false, true, true, false]);
+    mayRead = false;
+    assert.deepEqual([await put(true), await put()], [true, broker === 'new']);
+  });
+}
 
-test('put needs no permission to read the schedule', async (t) => {
-  const proxy = await startProxy(t, ({ body }) => (body ? undefined : { status: 403 }));
-  const { queue } = await createQueue(connect(t), 'standard');
-  const schedule = connect(t, { urls: proxy.url }).schedule('unread');
-  assert.equal((await schedule.put(1, { queue: queue.name, cron: '@daily' })).paused, false);
-});
+for (const [status, error] of [
+  [400, 'unknown field `burst`'],
+  [409, 'burst needs feature level 4'],
+]) {
+  test(`a cluster that rejects bursts with ${status} takes only rates that need none`, async (t) => {
+    const proxy = await startProxy(t, ({ body }) => (body.includes('burst') ? { status, body: { error } } : undefined));
+    const warnings = [];
+    const client = connect(t, { urls: proxy.url, logger: { warn: (text) => warnings.push(text) } });
+    const { queue: lanes } = await createQueue(client, 'lane');
+    const jobs = client.messageQueue(`old${status}`);
+    for (const set of [(rate) => lanes.setRate('g', rate), (rate) => jobs.create({ limits: { perKey: { rate } } })]) {
+      await set({ count: 5, perSeconds: 1, burst: 5 });
+      assert.deepEqual(warnings, []);
+      await set({ count: 6, perSeconds: 1 });
+      assert.match(warnings.pop(), /allows a burst/);
+      for (const burst of [0, 2]) await assert.rejects(set({ count: 7, perSeconds: 1, burst }), { status });
+    }
+    assert.deepEqual(await lanes.rate('g'), { count: 6, perSeconds: 1 });
+    assert.deepEqual((await jobs.info()).limits, { perKey: { rate: { count: 6, per: 1 } } });
+  });
+}
 
 test('a handler with a transaction runs without a broker', async (t) => {
   const proxy = await startProxy(t);

@@ -10,6 +10,7 @@ import {
   contents,
   counts,
   createQueue,
+  drain,
   isSend,
   range,
   startProxy,
@@ -93,14 +94,17 @@ test('limits and rates are set and removed', async (t) => {
     deadLetterQueue: 'expired',
     deadLetterOnExpiry: true,
   });
-  assert.deepEqual((await queue.info()).limits, { rate: { count: 100, per: 60 }, perKey: { maxInFlight: 2 } });
+  assert.deepEqual((await queue.info()).limits, {
+    rate: { count: 100, per: 60, burst: 0 },
+    perKey: { maxInFlight: 2 },
+  });
   await assert.rejects(queue.create({ limits: { maxInflight: 2 } }), InvalidRequestError);
   await queue.create({ limits: null, encryptionEnabled: true });
   const { limits, deadLetterOnExpiry, encryptionEnabled } = await queue.info();
   assert.deepEqual([limits, deadLetterOnExpiry, encryptionEnabled], [null, true, true]);
 
   const { queue: lanes } = await createQueue(client, 'lane');
-  for (const wanted of [rate, null]) {
+  for (const wanted of [rate, { ...rate, burst: 2 }, null]) {
     await lanes.setRate('a/b', wanted);
     assert.deepEqual(await lanes.rate('a/b'), wanted);
   }
@@ -143,6 +147,31 @@ test('a topic copies matching messages once', async (t) => {
   assert.equal((await topic.info()).subscriptions, 0);
   await topic.delete();
   await assert.rejects(topic.publish(1), NotFoundError);
+});
+
+test('a topic feeds both kinds of queue through a filter that changes', async (t) => {
+  const client = connect(t);
+  const [{ queue: lanes }, { queue: jobs }] = [
+    await createQueue(client, 'lane'),
+    await createQueue(client, 'standard'),
+  ];
+  const topic = client.topic('kinds');
+  await topic.create();
+  await assert.rejects(topic.subscribe({ queue: lanes.name }), /pass the lane queue object/);
+  const subscription = await topic.subscribe({ queue: lanes, raw: true, filter: { region: ['eu'] } });
+  await topic.subscribe({ queue: jobs, raw: true });
+  await topic.publish('skipped', { attributes: { region: 'us' } });
+  await topic.setFilter(subscription, { order: [1] }, { filterScope: 'body' });
+  const publish = () => topic.publish({ order: 1 }, { group: 'ann', dedupId: '1' });
+  const [first, second] = [await publish(), await publish()];
+  assert.deepEqual([first.duplicate, second.duplicate, second.id], [false, true, first.id]);
+  await assert.rejects(topic.setFilter(subscription), InvalidRequestError);
+  await topic.setFilter(subscription, null);
+  await topic.publish('all');
+  await until(async () => (await counts(lanes)).pending === 2 && (await counts(jobs)).pending === 3);
+  const seen = {};
+  await drain(lanes, (message) => (seen[message.lane] = message.data));
+  assert.deepEqual(seen, { ann: { order: 1 }, Default: 'all' });
 });
 
 test('a FIFO topic keeps order, and listings have every page', async (t) => {

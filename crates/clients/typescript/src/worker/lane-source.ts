@@ -6,6 +6,8 @@ import { payloadTexts } from '../json.js';
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { AckRequest, AckResult, Message, Routes, WorkerHints } from '../wire.js';
+import { type ErrorDetails, sendWithDetails } from './details.js';
+import { identify } from './identity.js';
 import {
   type Batch,
   type Receive,
@@ -40,11 +42,19 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly delaysRetries = false;
   readonly #transport: Transport;
   readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
+  readonly #identity: Record<string, string>;
 
-  constructor(transport: Transport, queue: string, leaseSeconds: number, group: string, start: 'oldest' | 'new') {
+  constructor(
+    transport: Transport,
+    queue: string,
+    leaseSeconds: number,
+    concurrency: number,
+    { group, start }: { group: string; start: 'oldest' | 'new' },
+  ) {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
+    this.#identity = identify(concurrency, { queue, group });
     this.#query = {
       consumerGroup: group,
       subscriptionMode: start === 'new' ? 'new' : 'all',
@@ -58,7 +68,8 @@ export class LaneSource implements Source<LaneReceipt> {
   }
 
   async receive({ limit, acks, waitMs, signal }: Receive<LaneReceipt>): Promise<Received<LaneReceipt>> {
-    const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers: WANT_HINTS };
+    const headers = { ...WANT_HINTS, ...this.#identity };
+    const request = { parameter: this.queue, query: { ...this.#query, batch: limit }, headers };
     if (acks.length > 0) {
       const { acknowledgments, judge } = encode(acks);
       const { body, text } = await this.#transport.exchange('POST /api/v1/pop/queue/{queue}', {
@@ -79,14 +90,18 @@ export class LaneSource implements Source<LaneReceipt> {
 
   async settle(settlements: readonly Settlement<LaneReceipt>[]): Promise<Verdict[]> {
     const { acknowledgments, judge } = encode(settlements);
-    return judge(await this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments } }));
+    const results = await sendWithDetails(acknowledgments, (items) =>
+      this.#transport.request('POST /api/v1/ack/batch', { body: { acknowledgments: items } }),
+    );
+    return judge(results);
   }
 
   async renew(batches: readonly Batch<LaneReceipt>[], node: number): Promise<Verdict[]> {
     // The lanes of one pop share a lease id.
     const parameter = batches[0]?.deliveries[0]?.receipt.leaseId;
     const body = { seconds: this.leaseMs / 1000 };
-    const { renewed } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', { parameter, body, node });
+    const request = { parameter, body, node, headers: this.#identity };
+    const { renewed } = await this.#transport.request('POST /api/v1/lease/{lease}/extend', request);
     if (renewed === 0) return batches.map(() => 'lost');
     const working = batches.filter((batch) => batch.current && !batch.ending).length;
     return renewed >= working ? batches.map(() => 'ok') : this.#findLost(batches, node);
@@ -131,16 +146,16 @@ function encode(settlements: readonly Settlement<LaneReceipt>[]): {
   const acknowledgments: AckRequest[] = [];
   const owners: number[] = [];
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
-    const add = (index: number, status: string, error?: string): void => {
+    const add = (index: number, status: string, failure?: ErrorDetails & { error: string }): void => {
       const delivery = batch.deliveries[index];
       if (!delivery) return;
-      acknowledgments.push({ ...delivery.receipt, status, error });
+      acknowledgments.push({ ...delivery.receipt, status, ...failure });
       owners.push(owner);
     };
     // Completing a message completes those before it.
     if (to > from) add(to - 1, 'completed');
     if (!ending) continue;
-    add(to, STATUS[ending.action], 'error' in ending ? ending.error : undefined);
+    add(to, STATUS[ending.action], 'error' in ending ? { error: ending.error, ...ending.details } : undefined);
     // This matters only if a transaction with an unknown outcome did settle message `to`: it then frees the lane.
     add(to + 1, 'retry');
   }

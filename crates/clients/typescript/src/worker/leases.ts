@@ -6,6 +6,9 @@ import type { Batch, Source } from './source.js';
 /** How often a worker calls `tick`. */
 export const TICK_MS = 100;
 const RETRY_MS_MAX = 2_000;
+/** A renewal also tells the broker that a busy worker is alive. */
+const INTERVAL_MS_MAX = 10_000;
+const PROGRESS_INTERVAL_MS = 1_000;
 
 export interface LeaseEvents<R> {
   lost(batch: Batch<R>): void;
@@ -38,7 +41,7 @@ export class Leases<R> {
     const receive = {};
     for (const batch of batches) {
       batch.expiresAt = batch.receivedAt + this.#source.leaseMs;
-      batch.renewAt = requestedAt + this.#source.leaseMs / 3;
+      batch.renewAt = requestedAt + Math.min(this.#source.leaseMs / 3, INTERVAL_MS_MAX);
       this.#held.set(batch, receive);
     }
   }
@@ -51,7 +54,9 @@ export class Leases<R> {
     const due = new Map<object, Batch<R>[]>();
     for (const [batch, receive] of this.#held) {
       if (now + TICK_MS >= batch.expiresAt) this.#events.lost(batch);
-      if (now < batch.renewAt) continue;
+      const hasProgress = batch.current?.progress !== undefined && !batch.cancelled && !batch.settling;
+      if (now < batch.renewAt && !(hasProgress && now >= batch.progressAt)) continue;
+      if (hasProgress) batch.progressAt = now + PROGRESS_INTERVAL_MS;
       const batches = due.get(receive);
       if (batches) batches.push(batch);
       else due.set(receive, [batch]);
@@ -75,7 +80,7 @@ export class Leases<R> {
           if (this.#held.has(batch)) this.#events.lost(batch);
         } else if (verdicts[index] === 'ok') {
           batch.expiresAt = Math.max(batch.expiresAt, now + leaseMs);
-          batch.renewAt = now + leaseMs / 3;
+          batch.renewAt = now + Math.min(leaseMs / 3, INTERVAL_MS_MAX);
           batch.renewals = 0;
         }
       }

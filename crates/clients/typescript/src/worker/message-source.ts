@@ -2,7 +2,9 @@
 
 import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
-import type { Nack, ReceivedMessage, SettleResponse, SettleResult } from '../wire.js';
+import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
+import { sendWithDetails } from './details.js';
+import { identify } from './identity.js';
 import {
   type Batch,
   type Receive,
@@ -15,6 +17,8 @@ import {
 } from './source.js';
 
 const DELAY_SECONDS_MAX = 12 * 3600;
+/** Keeps the results in one request to a few megabytes. */
+const RESULT_CHARS_PER_WEIGHT = 10_000;
 
 /** The items of one request, and the index of the batch that each belongs to. */
 class Items<T> {
@@ -44,15 +48,20 @@ export class MessageSource implements Source<string> {
   readonly receiveMax = 100;
   readonly delaysRetries = true;
   readonly #transport: Transport;
+  readonly #identity: Record<string, string>;
 
-  constructor(transport: Transport, queue: string, leaseSeconds: number) {
+  constructor(transport: Transport, queue: string, leaseSeconds: number, concurrency: number) {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
+    this.#identity = identify(concurrency);
   }
 
   weight(batch: Batch<string>): number {
-    return (batch.ending ? batch.deliveries.length : batch.completed) - batch.confirmed;
+    let weight = (batch.ending ? batch.deliveries.length : batch.completed) - batch.confirmed;
+    for (let at = batch.confirmed; at < batch.completed; at++)
+      weight += Math.floor((batch.deliveries[at]?.result?.length ?? 0) / RESULT_CHARS_PER_WEIGHT);
+    return weight;
   }
 
   async receive({ limit, acks, waitMs, signal }: Receive<string>): Promise<Received<string>> {
@@ -63,9 +72,9 @@ export class MessageSource implements Source<string> {
         maxMessages: limit,
         visibilityTimeout: this.leaseMs / 1000,
         waitTime: waitMs / 1000,
-        ack: ack.receipts.length > 0 ? ack.receipts : undefined,
+        ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,
       },
-      headers: WANT_HINTS,
+      headers: { ...WANT_HINTS, ...this.#identity },
       waitMs,
       signal,
     });
@@ -83,6 +92,7 @@ export class MessageSource implements Source<string> {
 
   /** The requests may arrive in any order: a FIFO message is not delivered while an earlier one is in flight. */
   async settle(settlements: readonly Settlement<string>[]): Promise<Verdict[]> {
+    await this.#saveProgress(settlements);
     const { ack, release, fail, deadLetter } = encode(settlements);
     const verdicts = settlements.map((): Verdict => 'ok');
     const [transport, parameter] = [this.#transport, this.queue];
@@ -92,24 +102,29 @@ export class MessageSource implements Source<string> {
     ): Promise<void> => {
       if (items.receipts.length > 0) items.judge(verdicts, (await request({ receipts: items.receipts })).results);
     };
+    const sendFailures = (items: Items<Nack>, route: `POST /v1/queues/{id}/${'nack' | 'dead-letter'}`): Promise<void> =>
+      send(items, (body) =>
+        sendWithDetails(body.receipts, (receipts) => transport.request(route, { parameter, body: { receipts } })),
+      );
     await Promise.all([
-      send(ack, (body) => transport.request('POST /v1/queues/{id}/ack', { parameter, body })),
+      send(ack, ({ receipts }) =>
+        transport.request('POST /v1/queues/{id}/ack', { parameter, body: ackBody(receipts) }),
+      ),
       send(release, (body) => transport.request('POST /v1/queues/{id}/release', { parameter, body })),
-      send(fail, (body) => transport.request('POST /v1/queues/{id}/nack', { parameter, body })),
-      send(deadLetter, (body) => transport.request('POST /v1/queues/{id}/dead-letter', { parameter, body })),
+      sendFailures(fail, 'POST /v1/queues/{id}/nack'),
+      sendFailures(deadLetter, 'POST /v1/queues/{id}/dead-letter'),
     ]);
     return verdicts;
   }
 
   async renew(batches: readonly Batch<string>[], node: number): Promise<Verdict[]> {
-    const visibilityTimeout = this.leaseMs / 1000;
-    const items = new Items<{ receipt: string; visibilityTimeout: number }>();
-    const places: { batch: Batch<string>; index: number }[] = [];
+    const items = new Items<VisibilityChange>();
+    const places: { batch: Batch<string>; index: number; progress: string | undefined }[] = [];
     for (const [owner, batch] of batches.entries()) {
-      for (const [index, { receipt }] of batch.deliveries.entries()) {
+      for (const [index, delivery] of batch.deliveries.entries()) {
         if (index < batch.confirmed) continue;
-        items.add(owner, { receipt, visibilityTimeout });
-        places.push({ batch, index });
+        items.add(owner, this.#renewal(delivery));
+        places.push({ batch, index, progress: delivery.progress });
       }
     }
     const body = { receipts: items.receipts };
@@ -117,38 +132,73 @@ export class MessageSource implements Source<string> {
       parameter: this.queue,
       body,
       node,
+      headers: this.#identity,
     });
-    // The ack of a completed message can overtake its renewal, which is no loss of the lease.
-    const relevant = places.map(({ batch, index }, at) => (index < batch.completed ? { ok: true } : results[at]));
+    for (const [at, { batch, index, progress }] of places.entries()) {
+      const delivery = batch.deliveries[index];
+      if (delivery && results[at]?.ok && delivery.progress === progress) delivery.progress = undefined;
+    }
+    // An ack or a transaction can overtake a message's renewal, which is no loss of the lease.
+    const relevant = places.map(({ batch, index }, at) =>
+      index < batch.completed || batch.deliveries[index]?.transaction ? { ok: true } : results[at],
+    );
     return items.judge(
       batches.map(() => 'ok'),
       relevant,
     );
   }
 
-  #delivery({ messageId, body, groupId, receiveCount, attributes, receipt }: ReceivedMessage): Delivery<string> {
+  #renewal({ receipt, progress }: Delivery<string>): VisibilityChange {
+    return { receipt, visibilityTimeout: this.leaseMs / 1000, progress: progress && parseJson(progress) };
+  }
+
+  /** Stores the last progress while its receipt is live, so that the next attempt can resume from it. */
+  async #saveProgress(settlements: readonly Settlement<string>[]): Promise<void> {
+    const receipts = settlements
+      .flatMap(({ batch, from, to, ending }) => batch.deliveries.slice(from, ending ? to + 1 : to))
+      .filter(({ progress }) => progress !== undefined)
+      .map((delivery) => this.#renewal(delivery));
+    if (receipts.length === 0) return;
+    // If this fails, a job resumes from earlier progress, which is better than holding up the settlements.
+    await this.#transport
+      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: { receipts } })
+      .catch(() => undefined);
+  }
+
+  #delivery({ messageId, body, groupId, receiveCount, attributes, receipt, job }: ReceivedMessage): Delivery<string> {
     const lane = groupId ?? undefined;
     return new Delivery(
-      { id: messageId, queue: this.queue, lane, data: parseJson(body), body, attempt: receiveCount, attributes },
+      {
+        id: messageId,
+        queue: this.queue,
+        lane,
+        data: parseJson(body),
+        body,
+        attempt: receiveCount,
+        attributes,
+        job: job ?? undefined,
+      },
       receipt,
     );
   }
 }
 
 function encode(settlements: readonly Settlement<string>[]): {
-  ack: Items<string>;
+  ack: Items<Delivery<string>>;
   release: Items<string>;
   fail: Items<Nack>;
   deadLetter: Items<Nack>;
 } {
   const items = {
-    ack: new Items<string>(),
+    ack: new Items<Delivery<string>>(),
     release: new Items<string>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
   };
   for (const [owner, { batch, from, to, ending }] of settlements.entries()) {
-    for (const { receipt } of batch.deliveries.slice(from, to)) items.ack.add(owner, receipt);
+    for (const delivery of batch.deliveries.slice(from, to)) {
+      if (delivery.transaction !== 'committed') items.ack.add(owner, delivery);
+    }
     if (!ending) continue;
     for (const [at, { receipt }] of batch.deliveries.slice(to).entries()) {
       if (at > 0 || ending.action === 'release') {
@@ -156,11 +206,18 @@ function encode(settlements: readonly Settlement<string>[]): {
       } else {
         const delayMs = ending.action === 'fail' ? ending.delayMs : undefined;
         const delay = delayMs === undefined ? undefined : Math.min(Math.ceil(delayMs / 1000), DELAY_SECONDS_MAX);
-        items[ending.action].add(owner, { receipt, error: ending.error, delay });
+        items[ending.action].add(owner, { receipt, error: ending.error, delay, ...ending.details });
       }
     }
   }
   return items;
+}
+
+function ackBody(deliveries: readonly Delivery<string>[]): string {
+  const items = deliveries.map(({ receipt, result }) =>
+    result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`,
+  );
+  return `{"receipts":[${items.join()}]}`;
 }
 
 function parseJson(text: string): unknown {

@@ -19,6 +19,8 @@ export class Prefetch {
   #mayPrefetch = false;
   #handlerMs = 0;
   #samples = 0;
+  /** The shortest of the recent receives that returned messages. */
+  #receiveMs = Infinity;
   #messageBytes = 1;
   /** Whether a receive can return one lane only, which a single handler must work through. */
   #ordered = true;
@@ -43,6 +45,11 @@ export class Prefetch {
     this.#ordered = ordered;
   }
 
+  /** A long poll or a pause says little about the next receive, so the estimate rises only slowly. */
+  noteReceiveTime(ms: number): void {
+    this.#receiveMs = Math.min(ms, this.#receiveMs * (1 + SMOOTHING));
+  }
+
   /** Forgets the measurements, after they proved too optimistic. */
   reset(): void {
     this.#samples = 0;
@@ -62,9 +69,19 @@ export class Prefetch {
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);
     const idle = this.#concurrency - batches - (this.#ordered ? requested.length : expected);
+    if (this.#staggers()) return idle > 0 && requested.length === 0 ? 1 : 0;
     // An idle handler gets work even if a slow lane has filled the capacity.
     if (idle > 0) return Math.min(most, Math.max(room, this.#ordered ? 1 : idle));
     return room > 0 && room >= Math.min(most, capacity / 2) ? Math.min(most, room) : 0;
+  }
+
+  /**
+   * Handlers that start together also end together, and an urgent message then waits half a job for a free one. Receiving
+   * one message at a time spreads them out, and is worth it if all handlers can still be kept busy.
+   */
+  #staggers(): boolean {
+    if (this.#mayPrefetch || this.#ordered || this.#fixed !== undefined) return false;
+    return this.#concurrency * this.#receiveMs < Math.min(this.#handlerMs, HORIZON_MS);
   }
 
   /** The most messages to hold for one handler, with the one that it runs. */

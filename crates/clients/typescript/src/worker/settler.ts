@@ -45,7 +45,7 @@ export class Settler<R> {
 
   /** Takes the acks for a receive to carry. Its caller must pass them to `apply`. */
   takeAcks(): Settlement<R>[] {
-    return this.#take(this.#fresh, (batch) => !batch.ending);
+    return this.#take(this.#fresh, (batch) => !batch.ending && !batch.hasReport);
   }
 
   /** Sends what no receive has taken. */

@@ -2,14 +2,15 @@
 
 import type { Delivery } from '../message.js';
 import type { WorkerHints } from '../wire.js';
+import type { ErrorDetails } from './details.js';
 
 export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 
 /** What happens to the first message of a batch that was not completed. Those after it are released. */
 export type Ending =
   | { readonly action: 'release'; readonly delayMs?: number }
-  | { readonly action: 'fail'; readonly error: string; readonly delayMs?: number }
-  | { readonly action: 'deadLetter'; readonly error: string };
+  | { readonly action: 'fail'; readonly error: string; readonly details?: ErrorDetails; readonly delayMs?: number }
+  | { readonly action: 'deadLetter'; readonly error: string; readonly details: ErrorDetails };
 
 /** The messages of one lane or FIFO group from one receive, or a single message of a standard queue. */
 export class Batch<R> {
@@ -31,6 +32,8 @@ export class Batch<R> {
   renewAt = 0;
   /** Renewals sent since the last successful one. */
   renewals = 0;
+  /** The earliest time at which a job's progress causes a renewal. */
+  progressAt = 0;
 
   constructor(first: Delivery<R>) {
     this.deliveries = [first];
@@ -40,6 +43,11 @@ export class Batch<R> {
   /** The message that is being handled, or is next. */
   get current(): Delivery<R> | undefined {
     return this.deliveries[this.completed];
+  }
+
+  /** Whether a job has a result or progress to store, which the acks on a receive cannot carry. */
+  get hasReport(): boolean {
+    return this.deliveries.some(({ result, progress }) => (result ?? progress) !== undefined);
   }
 }
 

@@ -1,0 +1,74 @@
+/** The program of a child process. Its arguments are the parent's process id and the modules. It runs one job at a time. */
+
+import { Worker } from 'node:worker_threads';
+
+import { RunningJob } from '../job/context.js';
+import type { JobQueue } from '../job/queue.js';
+import { findJob } from '../job/worker.js';
+import { Delivery } from '../message.js';
+import { callTraced } from '../tracing.js';
+import { flushSends, loadQueues } from './modules.js';
+import { type Assignment, type Report, encodeThrown } from './protocol.js';
+
+/** Keeps a tight loop from filling the channel. */
+const PROGRESS_INTERVAL_MS = 50;
+/** It has its own thread, because a handler may block the main one for ever. Windows keeps the id of a dead parent. */
+const WATCHDOG = `
+  const parent = require('node:worker_threads').workerData;
+  setInterval(() => {
+    try {
+      if (process.ppid === parent && process.kill(parent, 0)) return;
+    } catch {}
+    process.kill(process.platform === 'win32' ? process.pid : -process.pid, 'SIGKILL');
+  }, 200);
+`;
+
+/** The callback takes the error of a channel that the parent has closed. */
+function report(message: Report): void {
+  process.send?.(message, undefined, undefined, () => undefined);
+}
+
+async function run(queue: JobQueue, assignment: Assignment): Promise<void> {
+  const delivery = new Delivery({ ...assignment, body: '' }, assignment.receipt);
+  let unsent: string | undefined;
+  let [sentAt, isRunning] = [-Infinity, true];
+  const flush = (): void => {
+    if (unsent === undefined || !isRunning) return;
+    report({ laneway: 'progress', progress: unsent });
+    [unsent, sentAt] = [undefined, performance.now()];
+  };
+  const timer = setInterval(flush, PROGRESS_INTERVAL_MS);
+  const running = new RunningJob(queue.context.transport, delivery, (progress) => {
+    unsent = progress;
+    if (performance.now() - sentAt >= PROGRESS_INTERVAL_MS) flush();
+  });
+  let outcome!: Report;
+  try {
+    await callTraced(async () => {
+      outcome = { laneway: 'returned', result: await findJob(queue, delivery).execute(delivery.data, running) };
+    }, delivery);
+  } catch (error) {
+    outcome = { laneway: 'threw', thrown: encodeThrown(error) };
+  }
+  clearInterval(timer);
+  flush();
+  isRunning = false;
+  report(outcome);
+}
+
+async function main([parent, ...modules]: string[]): Promise<void> {
+  new Worker(WATCHDOG, { eval: true, workerData: Number(parent), execArgv: [], env: {} }).unref();
+  // A service manager signals every process, and the parent decides when its children stop.
+  for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => undefined);
+  const queues = await loadQueues(modules);
+  process.on('disconnect', () => void flushSends().finally(() => process.exit()));
+  process.on('message', (assignment: Assignment) => {
+    const queue = queues.get(assignment.queue);
+    if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(assignment.queue)}`);
+    report({ laneway: 'started' });
+    void run(queue, assignment);
+  });
+  report({ laneway: 'ready' });
+}
+
+void main(process.argv.slice(2));

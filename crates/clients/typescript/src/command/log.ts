@@ -1,0 +1,44 @@
+/** The worker command's lines on standard error. */
+
+import { dirname } from 'node:path';
+
+import type { Observer } from '../worker.js';
+
+const OUTCOMES = { release: 'released', fail: 'failed', deadLetter: 'dead-lettered' } as const;
+
+export function log(
+  level: 'INFO' | 'WARNING',
+  event: string,
+  fields: Record<string, string | number | undefined>,
+): void {
+  const pairs = Object.entries(fields).flatMap(([name, value]) =>
+    value === undefined ? [] : ` ${name}=${quote(String(value))}`,
+  );
+  process.stderr.write(`${new Date().toISOString()} ${level} ${event}${pairs.join('')}\n`);
+}
+
+export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, outcome, ms) => {
+  const failure = typeof outcome === 'object' && outcome.action !== 'release' ? outcome : undefined;
+  log(failure ? 'WARNING' : 'INFO', typeof outcome === 'object' ? OUTCOMES[outcome.action] : outcome, {
+    queue,
+    job: attributes.job ?? '',
+    id: job?.id ?? id,
+    attempt,
+    seconds: (ms / 1000).toFixed(3),
+    error: failure?.error,
+    at: placeOf(failure?.details?.stack ?? ''),
+  });
+};
+
+/** The file and line of the first frame that is neither in Node.js nor in this package. */
+function placeOf(stack: string): string | undefined {
+  const places = Array.from(stack.matchAll(/^ +at (?:.* \()?(.+:\d+):\d+\)?$/gm), ([, place = '']) => place);
+  return places.find((place) => !place.startsWith('node:') && !place.startsWith(dirname(__dirname)));
+}
+
+/** A name or an error can come from a payload. It must not control a terminal, or pass for a field or a line. */
+function quote(text: string): string {
+  if (/^[\w.:/-]+$/.test(text)) return text;
+  const escape = (char: string): string => `\\u${char.charCodeAt(0).toString(16).padStart(4, '0')}`;
+  return JSON.stringify(text).replace(/[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu, escape);
+}

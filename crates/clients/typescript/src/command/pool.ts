@@ -1,0 +1,128 @@
+/** Runs jobs in child processes, one at a time in each. */
+
+import { type ChildProcess, fork } from 'node:child_process';
+import { join } from 'node:path';
+
+import { LanewayError, Postpone } from '../errors.js';
+import type { Executor } from '../job/worker.js';
+import type { Delivery } from '../message.js';
+import { withTimeout } from '../worker.js';
+import { type Assignment, type Report, decodeThrown } from './protocol.js';
+
+const HAS_GROUPS = process.platform !== 'win32';
+/** The pause after a child has failed to start. */
+const RESTART_DELAY_MS = 1_000;
+const EXIT_TIMEOUT_MS = 5_000;
+
+/** It starts children on demand, so the worker's concurrency bounds their number. */
+export class Pool {
+  readonly #modules: readonly string[];
+  readonly #warn: (text: string) => void;
+  readonly #children = new Set<Child>();
+  readonly #idle: Child[] = [];
+
+  constructor(modules: readonly string[], warn: (text: string) => void) {
+    this.#modules = modules;
+    this.#warn = warn;
+  }
+
+  readonly execute: Executor = async (_job, delivery, timeoutMs) => {
+    const child = this.#take();
+    const kill = (): void => child.kill();
+    delivery.signal.addEventListener('abort', kill);
+    try {
+      // Loading the modules does not count towards the timeout.
+      await child.ready;
+      const result = child.run(delivery);
+      return await (timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result));
+    } catch (error) {
+      if (child.hasStarted || delivery.signal.aborted) throw error;
+      // The job has not run, so it keeps its attempt.
+      this.#warn(`a child process ${await child.ended} before it could run a job`);
+      throw new Postpone(RESTART_DELAY_MS);
+    } finally {
+      delivery.signal.removeEventListener('abort', kill);
+      this.#idle.push(child);
+    }
+  };
+
+  async close(): Promise<void> {
+    await Promise.all([...this.#children].map((child) => child.close()));
+  }
+
+  #take(): Child {
+    for (let child = this.#idle.pop(); child; child = this.#idle.pop()) if (child.isAlive) return child;
+    const child = new Child(this.#modules);
+    this.#children.add(child);
+    void child.ended.then(() => this.#children.delete(child));
+    return child;
+  }
+}
+
+class Child {
+  /** Resolves when it has loaded the modules, and rejects if it ends first. */
+  readonly ready: Promise<unknown>;
+  /** Says how it ended. */
+  readonly ended: Promise<string>;
+  isAlive = true;
+  /** Whether it has begun the latest job. */
+  hasStarted = false;
+  readonly #process: ChildProcess;
+  #delivery: Delivery<string> | undefined;
+  #waiter: { resolve(result: string | undefined): void; reject(error: Error): void } | undefined;
+
+  constructor(modules: readonly string[]) {
+    // In a group of its own it misses a terminal's Ctrl-C, and the programs that it starts can be killed with it.
+    this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), ...modules], {
+      detached: HAS_GROUPS,
+      stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+    });
+    this.ready = new Promise((resolve, reject) => (this.#waiter = { resolve, reject }));
+    this.#process.on('message', (report: Report | null) => report && this.#hear(report));
+    this.ended = new Promise((resolve) => {
+      const end = (how: string): void => {
+        this.kill();
+        this.#waiter?.reject(new LanewayError(`the job's process ${how}`, { code: 'process_died' }));
+        resolve(how);
+      };
+      this.#process.on('error', (error) => end(`failed (${error.message})`));
+      this.#process.on('exit', (code, signal) => end(signal ? `was killed by ${signal}` : `exited with code ${code}`));
+    });
+  }
+
+  run(delivery: Delivery<string>): Promise<string | undefined> {
+    const { id, queue, lane, data, attempt, attributes, job, receipt } = delivery;
+    this.#delivery = delivery;
+    this.hasStarted = false;
+    return new Promise((resolve, reject) => {
+      this.#waiter = { resolve, reject };
+      this.#process.send({ id, queue, lane, data, attempt, attributes, job, receipt } satisfies Assignment);
+    });
+  }
+
+  kill(): void {
+    const { pid } = this.#process;
+    if (!this.isAlive) return;
+    this.isAlive = false;
+    try {
+      if (pid) process.kill(HAS_GROUPS ? -pid : pid, 'SIGKILL');
+    } catch {
+      // It has ended, and left no process behind.
+    }
+  }
+
+  async close(): Promise<void> {
+    const timer = setTimeout(() => this.kill(), EXIT_TIMEOUT_MS);
+    if (this.#process.connected) this.#process.disconnect();
+    await this.ended;
+    clearTimeout(timer);
+  }
+
+  #hear(report: Report): void {
+    if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
+    else if (report.laneway === 'started') this.hasStarted = true;
+    else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
+    else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);
+    else if (report.laneway === 'threw') this.#waiter?.reject(decodeThrown(report.thrown));
+  }
+}

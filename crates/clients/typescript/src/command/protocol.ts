@@ -1,0 +1,37 @@
+/** The messages between the worker command and its child processes. */
+
+import { DeadLetter, Postpone, RetryAfter, textOf } from '../errors.js';
+import type { Delivery } from '../message.js';
+import { type ErrorDetails, detailsOf, withDetails } from '../worker/details.js';
+
+export type Assignment = Pick<
+  Delivery<string>,
+  'id' | 'queue' | 'lane' | 'data' | 'attempt' | 'attributes' | 'job' | 'receipt'
+>;
+
+export interface Thrown {
+  readonly kind: 'DeadLetter' | 'RetryAfter' | 'Postpone' | 'Error';
+  readonly text: string;
+  readonly delayMs: number;
+  readonly details: ErrorDetails;
+}
+
+/** The tag's name keeps these apart from what an application sends for a process manager. */
+export type Report =
+  | { readonly laneway: 'ready' | 'started' }
+  | { readonly laneway: 'progress'; readonly progress: string }
+  | { readonly laneway: 'returned'; readonly result: string | undefined }
+  | { readonly laneway: 'threw'; readonly thrown: Thrown };
+
+export function encodeThrown(error: unknown): Thrown {
+  const fields = { text: textOf(error), delayMs: 0, details: detailsOf(error) };
+  if (error instanceof RetryAfter) return { ...fields, kind: 'RetryAfter', delayMs: error.delayMs };
+  if (error instanceof Postpone) return { ...fields, kind: 'Postpone', delayMs: error.delayMs };
+  return { ...fields, kind: error instanceof DeadLetter ? 'DeadLetter' : 'Error' };
+}
+
+export function decodeThrown({ kind, text, delayMs, details }: Thrown): Error {
+  if (kind === 'Postpone') return new Postpone(delayMs);
+  if (kind === 'RetryAfter') return new RetryAfter(delayMs, text);
+  return withDetails(kind === 'DeadLetter' ? new DeadLetter(text) : new Error(text), details);
+}

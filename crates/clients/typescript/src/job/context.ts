@@ -1,0 +1,132 @@
+/** What a job's handler receives beside its arguments. */
+
+import { DeadLetter, invalid, textOf } from '../errors.js';
+import { toJson } from '../json.js';
+import type { Delivery } from '../message.js';
+import type { Transport } from '../transport.js';
+import { type JobCall, checkCall } from './call.js';
+import { WorkflowHandle } from './handles.js';
+import { withQueues } from './queue.js';
+
+const BYTES_MAX = { result: 64 << 10, progress: 4 << 10 };
+const PAGE_JOBS_MAX = 1_000;
+/** Half of the broker's limit, which leaves room for the job that crosses it. */
+const PAGE_BYTES = 8 << 20;
+
+/** Jobs by their keys, as an object, a `Map` or other pairs. */
+export type KeyedCalls = Readonly<Record<string, JobCall>> | Iterable<readonly [string, JobCall]>;
+
+/** One attempt of a job. */
+export interface Job {
+  /** A run of a schedule has none, because the broker keeps no record of it. */
+  readonly id: string | undefined;
+  /** 1 for the first. */
+  readonly attempt: number;
+  readonly attributes: Readonly<Record<string, string>>;
+  /** The id of its workflow. */
+  readonly workflow: string | undefined;
+  readonly step: string | undefined;
+  /** It starts as the last progress of earlier attempts, so a long job can resume from it. */
+  readonly lastProgress: unknown;
+  /** Aborts at a timeout or a lost lease, and at the next renewal or progress after a cancel. */
+  readonly signal: AbortSignal;
+  /** Sets a JSON value of up to 4 KiB. The latest one is sent at most once a second, and when the attempt ends. */
+  progress(value: unknown): void;
+  /** The results of the succeeded jobs of a step, in the order in which they were added. `R` is not checked. */
+  results<R = unknown>(step: string): Promise<R[]>;
+  /** Adds any number of jobs to its own step or a later one, and returns how many had a key that the step lacked. */
+  add(step: string, calls: KeyedCalls): Promise<number>;
+}
+
+/** @internal */
+export class RunningJob implements Job {
+  readonly id: string | undefined;
+  readonly attempt: number;
+  readonly attributes: Readonly<Record<string, string>>;
+  readonly workflow: string | undefined;
+  readonly step: string | undefined;
+  lastProgress: unknown;
+  readonly #transport: Transport;
+  readonly #delivery: Delivery<string>;
+  readonly #save: (progress: string) => void;
+
+  constructor(transport: Transport, delivery: Delivery<string>, save: (progress: string) => void) {
+    this.id = delivery.job?.id;
+    this.attempt = delivery.attempt;
+    this.attributes = delivery.attributes;
+    this.workflow = delivery.job?.workflow ?? undefined;
+    this.step = delivery.job?.step ?? undefined;
+    this.lastProgress = delivery.job?.progress ?? undefined;
+    this.#transport = transport;
+    this.#delivery = delivery;
+    this.#save = save;
+  }
+
+  get signal(): AbortSignal {
+    return this.#delivery.signal;
+  }
+
+  progress(value: unknown): void {
+    const text = encodeValue('progress', value);
+    if (text === undefined) return;
+    this.lastProgress = value;
+    if (this.id !== undefined) this.#save(text);
+  }
+
+  async results<R>(step: string): Promise<R[]> {
+    return new WorkflowHandle(this.#transport, this.#workflowId()).results(step);
+  }
+
+  async add(step: string, calls: KeyedCalls): Promise<number> {
+    const parameter = [this.#workflowId(), step];
+    let [added, bytes] = [0, 0];
+    let page: { call: JobCall; json: string }[] = [];
+    const flush = async (): Promise<void> => {
+      const body = `{"receipt":${JSON.stringify(this.#delivery.receipt)},"jobs":[${page.map(({ json }) => json).join()}]}`;
+      const { jobs } = await withQueues(
+        page.map(({ call }) => call.queue),
+        () => this.#transport.call('POST /v1/workflows/{id}/steps/{step}/jobs', { parameter, body }),
+      );
+      added += jobs.filter(({ duplicate }) => !duplicate).length;
+      [page, bytes] = [[], 0];
+    };
+    for (const [key, call] of keyedCalls(calls)) {
+      const json = toJson(await call.encode(key));
+      page.push({ call, json });
+      bytes += Buffer.byteLength(json);
+      if (page.length === PAGE_JOBS_MAX || bytes >= PAGE_BYTES) await flush();
+    }
+    if (page.length > 0) await flush();
+    return added;
+  }
+
+  #workflowId(): string {
+    if (this.workflow === undefined) throw invalid('this job is not part of a workflow');
+    return this.workflow;
+  }
+}
+
+/** @internal */
+export function* keyedCalls(calls: KeyedCalls): Generator<[string, JobCall]> {
+  for (const pair of Symbol.iterator in calls ? calls : Object.entries(calls)) {
+    if (!Array.isArray(pair)) throw invalid('each added job needs a key, as in { [key]: job.call(args) }');
+    yield [String(pair[0]), checkCall(pair[1])];
+  }
+}
+
+/**
+ * A retry would produce the same value, so one that the broker cannot take dead-letters the job.
+ * @internal
+ */
+export function encodeValue(what: keyof typeof BYTES_MAX, value: unknown): string | undefined {
+  if (value === undefined || value === null) return undefined;
+  let text: string;
+  try {
+    text = toJson(value);
+  } catch (error) {
+    throw new DeadLetter(`the ${what} is not JSON: ${textOf(error)}`);
+  }
+  const bytes = Buffer.byteLength(text);
+  if (bytes <= BYTES_MAX[what]) return text;
+  throw new DeadLetter(`payload_too_large: the ${what} has ${bytes} bytes, and the limit is ${BYTES_MAX[what]}`);
+}

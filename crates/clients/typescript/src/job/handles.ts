@@ -1,0 +1,143 @@
+/** Reads, awaits and cancels jobs and workflows by their ids. */
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { JobError, LanewayError, checkInteger, checkName, checkOptions } from '../errors.js';
+import type { Transport } from '../transport.js';
+import type * as wire from '../wire.js';
+
+const LONG_POLL_SECONDS = 20;
+/** The pause between polls that end at once: in the last second of a wait, and at a node that is shutting down. */
+const POLL_PAUSE_MS = 50;
+const PAGE_SIZE = 100;
+
+/** Its times are in RFC 3339. */
+export type JobStatus<R = unknown> = Omit<wire.Job, 'result'> & { result: R | null };
+
+/** Its times are in RFC 3339. */
+export type WorkflowStatus = wire.Workflow;
+
+export interface WaitOptions {
+  /** After this time the call throws an error with the code `wait_timeout`, and cancels nothing. The default is no limit. */
+  timeoutMs?: number;
+}
+
+/** A job that was sent. */
+export class JobHandle<R = unknown> {
+  readonly id: string;
+  /** Whether the send found the job there already. */
+  readonly duplicate: boolean;
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport, id: string, duplicate = false) {
+    this.id = checkName("a job's id", id);
+    this.duplicate = duplicate;
+    this.#transport = transport;
+  }
+
+  /** It throws `NotFoundError` once the job's record has expired. */
+  status(): Promise<JobStatus<R>> {
+    return this.#transport.call('GET /v1/jobs/{id}', { parameter: this.id }) as Promise<JobStatus<R>>;
+  }
+
+  /** Waits for the job's end, and throws `JobError` unless it succeeded. A handler that returned nothing gives null. */
+  async result(options: WaitOptions = {}): Promise<R> {
+    const { state, result, reason, error } = await poll(this.#transport, 'GET /v1/jobs/{id}', this.id, options);
+    if (state === 'succeeded') return result as R;
+    const text = `job ${this.id} ${state === 'failed' ? `failed (${reason})` : `was ${state}`}${error ? `: ${error}` : ''}`;
+    const details = { jobId: this.id, state, reason: reason ?? undefined, error: error ?? undefined };
+    throw Object.assign(new JobError(text, { code: `job_${state}` }), details);
+  }
+
+  /** Removes the job's message, also while it runs. Returns false if the job has succeeded. */
+  cancel(): Promise<boolean> {
+    return unlessEnded(this.#transport.call('POST /v1/jobs/{id}/cancel', { parameter: this.id, body: '{}' }));
+  }
+}
+
+/** A workflow that was started. */
+export class WorkflowHandle {
+  readonly id: string;
+  /** Whether `start` found the workflow there already. */
+  readonly duplicate: boolean;
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport, id: string, duplicate = false) {
+    this.id = checkName("a workflow's id", id);
+    this.duplicate = duplicate;
+    this.#transport = transport;
+  }
+
+  status(): Promise<WorkflowStatus> {
+    return this.#transport.call('GET /v1/workflows/{id}', { parameter: this.id });
+  }
+
+  /** Waits until it no longer runs. It also returns for one that has failed or is parked, so check the `state`. */
+  wait(options: WaitOptions = {}): Promise<WorkflowStatus> {
+    return poll(this.#transport, 'GET /v1/workflows/{id}', this.id, options);
+  }
+
+  /** Cancels every job that has not ended. Returns false if the workflow has succeeded. */
+  cancel(): Promise<boolean> {
+    return unlessEnded(this.#transport.call('POST /v1/workflows/{id}/cancel', { parameter: this.id, body: '{}' }));
+  }
+
+  /** The results of the step's succeeded jobs, in the order in which they were added. `R` is not checked. */
+  async results<R = unknown>(step: string): Promise<R[]> {
+    const results: R[] = [];
+    for await (const { result } of this.jobs(step, { state: 'succeeded' })) results.push(result as R);
+    return results;
+  }
+
+  /** The step's jobs in the order in which they were added, read a page at a time. */
+  async *jobs<R = unknown>(step: string, options: { state?: wire.JobState } = {}): AsyncGenerator<JobStatus<R>> {
+    checkOptions("a workflow's jobs", options, ['state']);
+    const parameter = [this.id, checkName("a step's name", step)];
+    let cursor: string | undefined;
+    do {
+      const query = { state: options.state, limit: PAGE_SIZE, cursor };
+      const page = await this.#transport.call('GET /v1/workflows/{id}/steps/{step}/jobs', { parameter, query });
+      yield* page.jobs as JobStatus<R>[];
+      cursor = page.nextCursor ?? undefined;
+    } while (cursor);
+  }
+}
+
+async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
+  transport: Transport,
+  route: R,
+  id: string,
+  options: WaitOptions,
+): Promise<wire.Routes[R]['response']> {
+  checkOptions('a wait', options, ['timeoutMs']);
+  const { timeoutMs } = options;
+  if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 0, Number.MAX_SAFE_INTEGER);
+  const end = performance.now() + (timeoutMs ?? Infinity);
+  for (;;) {
+    const deadline = Math.min(end, performance.now() + LONG_POLL_SECONDS * 1000 + transport.deliveryTimeoutMs);
+    const status = await transport.retry({ deadline, repeatable: true, isRead: true }, (node) => {
+      const waitTime = Math.max(0, Math.min(Math.floor((end - performance.now()) / 1000), LONG_POLL_SECONDS));
+      const request = { parameter: id, query: { waitTime }, waitMs: waitTime * 1000, node };
+      return transport.attempt<'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(route, request);
+    });
+    if (!['waiting', 'ready', 'running'].includes(status.state)) return status as wire.Routes[R]['response'];
+    if (performance.now() >= end)
+      throw new LanewayError(`${id} is still ${status.state} after ${timeoutMs} ms`, {
+        code: 'wait_timeout',
+        retryable: true,
+      });
+    await sleep(Math.min(POLL_PAUSE_MS, Math.max(0, end - performance.now())));
+  }
+}
+
+async function unlessEnded(cancel: Promise<unknown>): Promise<boolean> {
+  try {
+    await cancel;
+    return true;
+  } catch (error) {
+    if (error instanceof LanewayError && error.code === 'job_ended') return false;
+    throw error;
+  }
+}

@@ -1,0 +1,99 @@
+/** The jobs that are declared for one message queue, and its creation when it is missing. */
+
+import { LanewayError, NotFoundError, invalid } from '../errors.js';
+import type { Context } from '../queue.js';
+import type { ScheduleSettings } from '../schedule.js';
+import type { QueueRequest } from '../wire.js';
+import type { Job } from './context.js';
+
+const ATTEMPTS = 10;
+const RETRY = { delay: 1, backoff: 'exponential', maxDelay: 3600 } as const;
+/** A dead letter keeps its age, so its queue gets the longest retention. */
+const DEAD_RETENTION_SECONDS = 14 * 24 * 3600;
+
+/**
+ * What a worker needs of a declared job.
+ * @internal
+ */
+export interface Declared {
+  readonly maxAttempts: number | undefined;
+  readonly timeoutMs: number | undefined;
+  readonly schedule: Pick<ScheduleSettings, 'cron' | 'everyMs' | 'timeZone'> | undefined;
+  /** Returns the result as JSON text, if there is one. */
+  execute(body: unknown, job: Job): Promise<string | undefined>;
+}
+
+/**
+ * In the worker command, `queues` collects each queue that gets a job.
+ * @internal
+ */
+export const command: { queues?: Set<JobQueue> } = {};
+
+/** @internal */
+export class JobQueue {
+  readonly context: Context;
+  readonly name: string;
+  readonly jobs = new Map<string, Declared>();
+  /** False once a worker has seen that it has no dead-letter queue. */
+  canDeadLetter = true;
+  #creating: Promise<void> | undefined;
+
+  constructor(context: Context, name: string) {
+    this.context = context;
+    this.name = name;
+  }
+
+  declare(name: string, job: Declared): void {
+    if (this.jobs.has(name))
+      throw invalid(`the queue ${JSON.stringify(this.name)} has a job ${JSON.stringify(name)} already`);
+    this.jobs.set(name, job);
+    command.queues?.add(this);
+  }
+
+  /** Leaves an existing queue as it is. Concurrent callers share the requests. */
+  createIfMissing(): Promise<void> {
+    return (this.#creating ??= this.#create().finally(() => (this.#creating = undefined)));
+  }
+
+  async #create(): Promise<void> {
+    try {
+      await this.context.transport.call('GET /v1/queues/{id}', { parameter: this.name });
+    } catch (error) {
+      if (!isMissingQueue(error)) throw error;
+      const dead = `${this.name}-dead`;
+      await this.#post({ name: dead, retention: DEAD_RETENTION_SECONDS });
+      const redrive = { deadLetterQueue: `name:${dead}`, maxReceiveCount: ATTEMPTS };
+      await this.#post({ name: this.name, retry: RETRY, redrive });
+    }
+  }
+
+  async #post(settings: QueueRequest): Promise<void> {
+    try {
+      await this.context.transport.call('POST /v1/queues', { body: { type: 'standard', ...settings } });
+    } catch (error) {
+      if (!(error instanceof LanewayError)) throw error;
+      if (error.code === 'queue_exists') return;
+      error.message = `cannot create the missing queue ${JSON.stringify(settings.name)}: ${error.message}`;
+      throw error;
+    }
+  }
+}
+
+/**
+ * Makes a request, and makes it again after creating those of its queues that are missing.
+ * @internal
+ */
+export async function withQueues<T>(queues: readonly JobQueue[], request: () => Promise<T>): Promise<T> {
+  try {
+    return await request();
+  } catch (error) {
+    if (!isMissingQueue(error)) throw error;
+    await Promise.all([...new Set(queues)].map((queue) => queue.createIfMissing()));
+    return request();
+  }
+}
+
+/** @internal */
+export function isMissingQueue(error: unknown): boolean {
+  return error instanceof NotFoundError && error.code === 'queue_not_found';
+}

@@ -1,0 +1,59 @@
+/** Lets a test run a job without a broker. */
+
+import { checkOptions, invalid } from '../errors.js';
+import type { JobCall } from './call.js';
+import { type Job, encodeValue, keyedCalls } from './context.js';
+
+export interface TestJobFields extends Partial<Omit<Job, 'progress' | 'results' | 'add'>> {
+  /** What `job.results` returns for each step. */
+  results?: Record<string, unknown[]>;
+}
+
+export interface TestJob extends Job {
+  /** The jobs that the handler has added, by step and key. */
+  readonly added: Record<string, Record<string, JobCall>>;
+}
+
+/** The second argument of a job's `run`. */
+export function testJob(fields: TestJobFields = {}): TestJob {
+  checkOptions('testJob', fields, [
+    'id',
+    'attempt',
+    'attributes',
+    'workflow',
+    'step',
+    'lastProgress',
+    'signal',
+    'results',
+  ]);
+  const { results = {}, ...given } = fields;
+  const job: TestJob = {
+    id: undefined,
+    attempt: 1,
+    attributes: {},
+    workflow: undefined,
+    step: undefined,
+    lastProgress: undefined,
+    signal: new AbortController().signal,
+    ...given,
+    added: {},
+    progress(value) {
+      if (encodeValue('progress', value) !== undefined) Object.assign(job, { lastProgress: value });
+    },
+    results: <R>(step: string) =>
+      Object.hasOwn(results, step)
+        ? Promise.resolve(results[step] as R[])
+        : Promise.reject(invalid(`testJob was given no results for the step ${JSON.stringify(step)}`)),
+    async add(step, calls) {
+      const known = new Map(Object.entries(job.added[step] ?? {}));
+      const before = known.size;
+      for (const [key, call] of keyedCalls(calls)) {
+        await call.encode(key);
+        if (!known.has(key)) known.set(key, call);
+      }
+      job.added[step] = Object.fromEntries(known);
+      return known.size - before;
+    },
+  };
+  return job;
+}

@@ -1,0 +1,65 @@
+/** What a worker tells the broker of a handler's error, beside its text. */
+
+import { types } from 'node:util';
+
+import { LanewayError } from '../errors.js';
+
+/** The broker keeps no more. */
+const CLASS_CHARS_MAX = 256;
+const STACK_CHARS_MAX = 4000;
+/** A chain of causes may have a cycle. */
+const CAUSES_MAX = 4;
+
+export interface ErrorDetails {
+  errorClass?: string | null;
+  stack?: string | null;
+}
+
+const borrowed = new WeakMap<Error, ErrorDetails>();
+
+/** Makes `error` stand for another one, such as that of a child process. */
+export function withDetails(error: Error, details: ErrorDetails): Error {
+  borrowed.set(error, details);
+  return error;
+}
+
+/** An error's other properties are left out, because those of HTTP clients hold credentials. */
+export function detailsOf(thrown: unknown): ErrorDetails {
+  try {
+    if (!isError(thrown)) return {};
+    const known = borrowed.get(thrown);
+    if (known) return known;
+    const stacks: string[] = [];
+    for (let error: unknown = thrown; isError(error) && stacks.length <= CAUSES_MAX; error = error.cause) {
+      stacks.push(error.stack ?? error.message);
+    }
+    const errorClass = (thrown.constructor.name || thrown.name).slice(0, CLASS_CHARS_MAX);
+    return { errorClass, stack: shorten(stacks.join('\ncaused by: ')) };
+  } catch {
+    // The error's own getters run here, and the failure must be reported all the same.
+    return {};
+  }
+}
+
+/** Repeats a refused request without its details: a broker before 0.4 does not know them, and they may be too large. */
+export async function sendWithDetails<T extends ErrorDetails, R>(
+  items: T[],
+  send: (items: T[]) => Promise<R>,
+): Promise<R> {
+  try {
+    return await send(items);
+  } catch (error) {
+    const isRefused = error instanceof LanewayError && (error.status === 400 || error.status === 413);
+    if (!isRefused || items.every(({ errorClass }) => errorClass === undefined)) throw error;
+    return send(items.map((item) => ({ ...item, errorClass: undefined, stack: undefined })));
+  }
+}
+
+function isError(value: unknown): value is Error {
+  return value instanceof Error || types.isNativeError(value);
+}
+
+function shorten(stack: string): string {
+  const half = STACK_CHARS_MAX / 2;
+  return stack.length > STACK_CHARS_MAX ? `${stack.slice(0, half)}\n...\n${stack.slice(-half)}` : stack;
+}

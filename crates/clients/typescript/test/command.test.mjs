@@ -1,0 +1,138 @@
+// The worker command, with and without child processes.
+import assert from 'node:assert/strict';
+import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { fileURLToPath } from 'node:url';
+
+import { connect, until, url } from './support.mjs';
+
+const BIN = fileURLToPath(new URL('../dist/bin.js', import.meta.url));
+const MODULES = fileURLToPath(new URL('modules', import.meta.url));
+let queues = 0;
+
+function start(t, ...args) {
+  const folder = mkdtempSync(join(tmpdir(), 'laneway-command-'));
+  const [name, file, broken] = [`command${queues++}`, join(folder, 'go'), join(folder, 'broken')];
+  const env = { ...process.env, LANEWAY_URL: url, QUEUE: name, BROKEN_IF: broken };
+  const child = spawn(process.execPath, [BIN, ...args], { cwd: MODULES, env, stdio: ['ignore', 'ignore', 'pipe'] });
+  t.after(() => (child.kill('SIGKILL'), rmSync(folder, { recursive: true })));
+  const client = connect(t);
+  const declared = {};
+  const send = (job, args, queue = name) =>
+    (declared[job] ??= client.messageQueue(queue).job(job, () => {})).send(args);
+  const worker = { child, name, file, broken, send, log: '', exit: once(child, 'close') };
+  child.stderr.setEncoding('utf8').on('data', (text) => (worker.log += text));
+  return worker;
+}
+
+/** The fixtures report their process as progress. */
+async function pidOf(handle) {
+  await until(async () => (await handle.status()).progress);
+  return (await handle.status()).progress;
+}
+
+/** An orphan stays a zombie until something reaps it. */
+const hasEnded = (pid) =>
+  /^Z?$/.test(spawnSync('ps', ['-o', 'stat=', '-p', String(pid)], { encoding: 'utf8' }).stdout.trim()[0] ?? '');
+
+for (const mode of ['--concurrency', '--processes']) {
+  test(`${mode}: it serves several modules and queues, logs a line per attempt, and stops cleanly`, async (t) => {
+    const worker = start(t, 'jobs.mjs', './more.cjs', mode, '2');
+    const { send, name, file, child } = worker;
+    assert.equal((await (await send('pid')).result()) === child.pid, mode === '--concurrency');
+    assert.equal(await (await send('shared')).result(), 'same queue');
+    assert.equal(await (await send('more', {}, `${name}-more`)).result(), 'other queue');
+    assert.equal(await (await send('resume')).result(), 3);
+    const text = 'a\nb \u001b[2J\u009b\u202e"';
+    const rejected = await send('reject', { text });
+    await assert.rejects(rejected.result(), { state: 'failed' });
+    await assert.rejects((await send('throw')).result(), { error: /Cannot read properties of null/ });
+
+    const waiting = await send('wait', { file });
+    const pid = await pidOf(waiting);
+    // A service manager signals all processes.
+    for (const target of new Set([child.pid, pid])) process.kill(target, 'SIGTERM');
+    writeFileSync(file, '');
+    assert.deepEqual(await worker.exit, [0, null]);
+    assert.equal(await waiting.result(), 1);
+    assert(hasEnded(pid));
+
+    const lines = worker.log.trimEnd().split('\n');
+    const events =
+      'serving serving succeeded succeeded succeeded failed succeeded dead-lettered dead-lettered succeeded';
+    assert.equal(lines.map((line) => line.split(' ')[2]).join(' '), events);
+    assert(lines[7].includes(` queue=${name} job=reject id=${rejected.id} attempt=1 seconds=`), lines[7]);
+    assert(lines[7].includes(String.raw` error="a\nb \u001b[2J\u009b\u202e\""`), lines[7]);
+    assert.match(lines[8], / at=\S+jobs\.mjs:\d+"?$/);
+  });
+}
+
+test('a child that dies, passes its timeout or is cancelled is replaced, and the others keep their attempt', async (t) => {
+  const { send, file } = start(t, 'jobs.mjs', '--processes', '2', '--lease', '9');
+  const neighbour = await send('wait', { file });
+  await pidOf(neighbour);
+  await assert.rejects((await send('exit')).result(), { error: "the job's process exited with code 3" });
+
+  const overrun = await send('overrun');
+  await assert.rejects(overrun.result(), { error: 'the handler timed out after 1000 ms' });
+  const overrunPid = await pidOf(overrun);
+  await until(() => hasEnded(overrunPid));
+
+  const blocked = await send('block');
+  const blockedPid = await pidOf(blocked);
+  await blocked.cancel();
+  await until(() => hasEnded(blockedPid));
+
+  const [first, second] = [await (await send('pid')).result(), await (await send('pid')).result()];
+  assert.equal(first, second);
+  writeFileSync(file, '');
+  assert.equal(await neighbour.result(), 1);
+});
+
+test('the parent renews the lease of a child that blocks, and its death ends the child', async (t) => {
+  const { send, child } = start(t, 'jobs.mjs', '--processes', '1', '--lease', '3');
+  assert.equal(await (await send('block', { ms: 4_000 })).result(), 1);
+  const pid = await pidOf(await send('block'));
+  child.kill('SIGKILL');
+  await until(() => hasEnded(pid));
+});
+
+test('a stop kills a child after the shutdown timeout, and returns its job', async (t) => {
+  const { send, child, exit } = start(t, 'jobs.mjs', '--processes', '1', '--shutdown-timeout', '0');
+  const handle = await send('block');
+  const pid = await pidOf(handle);
+  child.kill('SIGINT');
+  assert.deepEqual(await exit, [0, null]);
+  assert(hasEnded(pid));
+  assert.equal((await handle.status()).state, 'ready');
+});
+
+test('a child that cannot load the modules costs no attempt', async (t) => {
+  const worker = start(t, 'jobs.mjs', '--processes', '1');
+  await until(() => worker.log.includes('serving'));
+  writeFileSync(worker.broken, '');
+  const handle = await worker.send('block', { ms: 0 });
+  await until(() => worker.log.includes('before it could run a job'));
+  rmSync(worker.broken);
+  assert.equal(await handle.result(), 1);
+});
+
+test('mistakes end it with a message and the code 2', async (t) => {
+  for (const [args, message] of [
+    [[], /name at least one module/],
+    [['missing.js'], /cannot load missing\.js: there is no such file/],
+    [['../../README.md'], /cannot load \S+README\.md: TypeError.*Unknown file extension/],
+    [['../../dist/index.js'], /declare no jobs/],
+    [['jobs.mjs', '--queue', 'other'], /no jobs for the queue 'other', only for command\d+/],
+    [['jobs.mjs', '--processes', '0'], /--processes must be a number from 1/],
+    [['jobs.mjs', '--threads'], /Unknown option '--threads'/],
+  ]) {
+    const worker = start(t, ...args);
+    assert.deepEqual(await worker.exit, [2, null]);
+    assert.match(worker.log, message);
+  }
+});
