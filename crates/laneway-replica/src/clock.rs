@@ -28,7 +28,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn is_settled(&self) -> bool {
         true
     }
-    /// The time of day as counted from the last confirmed jump, or 0 if there was none. Stamps catch up with it at once.
+    /// The time of day as counted from a reading that an operator or the peers confirmed, or 0. Stamps catch up with it at once.
     fn confirmed_us(&self) -> u64 {
         0
     }
@@ -387,6 +387,27 @@ mod tests {
             let wall = keeper.next(&clock).unwrap().wall.0;
             let off = wall.abs_diff(10 * hour + 61_000_000);
             assert!(off <= 50_000, "{off} µs");
+        }
+    }
+
+    #[test]
+    fn successor_that_got_entries_late_stamps_the_agreed_time_but_slews_after_a_step() {
+        let hour = 3_600_000_000;
+        for late in [200_000, hour] {
+            let hand = std::sync::Arc::new(HandClock::default());
+            let clock = ClusterClock::new(hand.clone(), 2);
+            let set_all = |mono, wall| {
+                hand.set(mono, wall);
+                clock.heard(2, wall, mono);
+                clock.heard(3, wall, mono);
+            };
+            set_all(1_000_000, 10 * hour);
+            let mut keeper = TimeKeeper::default();
+            keeper.observe(&clock, 1, stamps(0, 10 * hour - late));
+            keeper.become_leader(&clock, stamps(0, 10 * hour - late));
+            assert_eq!(keeper.next(&clock).unwrap().wall, WallTime(10 * hour));
+            set_all(2_000_000, 11 * hour);
+            assert_eq!(keeper.next(&clock).unwrap().wall, WallTime(10 * hour + 1_050_000));
         }
     }
 

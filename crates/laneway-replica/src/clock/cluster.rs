@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::{CLOCK_OFF_MAX_US, Clock, SETTLE_MAX_US};
 
@@ -28,6 +28,8 @@ pub struct ClusterClock {
     /// The median's offset from the monotonic clock while the own wall clock is outvoted, else 0. An offset from the wall
     /// clock would be applied twice for a moment when that clock is corrected.
     median_offset: AtomicI64,
+    /// The agreed time's offset from the monotonic clock when it was first known, so without later clock steps.
+    first_offset: OnceLock<i64>,
     settled: AtomicBool,
     warned: AtomicBool,
 }
@@ -41,6 +43,7 @@ impl ClusterClock {
             others: others.into(),
             offsets: Mutex::default(),
             median_offset: AtomicI64::new(0),
+            first_offset: OnceLock::new(),
             settled: AtomicBool::new(others == 0),
             warned: AtomicBool::new(false),
         }
@@ -103,6 +106,7 @@ impl ClusterClock {
         self.settled.store(settled, Ordering::Release);
         // Of two clocks that disagree nobody knows which one is wrong.
         if settled {
+            self.first_offset.get_or_init(|| own.saturating_add(correction));
             self.warn(correction);
         }
     }
@@ -134,8 +138,15 @@ impl Clock for ClusterClock {
         }
     }
 
+    // A new leader's estimate of its predecessor's time lags by however late the entries reached it. That is no clock step,
+    // and catching up slowly would end delays early and deliver scheduled messages late.
     fn confirmed_us(&self) -> u64 {
-        self.own.confirmed_us()
+        let now = self.own.monotonic_us();
+        let agreed = self
+            .first_offset
+            .get()
+            .map_or(0, |offset| now.saturating_add_signed(*offset));
+        self.own.confirmed_us().max(agreed)
     }
 
     fn is_settled(&self) -> bool {
