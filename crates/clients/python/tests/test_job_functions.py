@@ -4,7 +4,7 @@ import json
 import threading
 import uuid
 from contextlib import contextmanager
-from datetime import datetime, timezone
+from datetime import date, datetime, timezone
 from decimal import Decimal
 
 import pydantic
@@ -68,6 +68,36 @@ def test_arguments_and_results_keep_their_types(client, queue):
     assert not handle.cancel()
     with pytest.raises(laneway.NotFoundError):
         client.job("0" * 32).result(WAIT)
+
+
+def test_keys_keep_their_types(queue):
+    @queue.job
+    def invert(job, days: dict[uuid.UUID, date]) -> dict[date, Owner]:
+        return {day: Owner(id=id) for id, day in days.items()}
+
+    id = uuid.uuid4()
+    with working(queue):
+        assert invert.send({id: NOON.date()}).result(WAIT) == {NOON.date(): Owner(id=id)}
+
+
+def test_a_secret_is_not_replaced_by_its_mask(queue):
+    class Login(pydantic.BaseModel):
+        passwords: list[pydantic.SecretStr]
+        note: str = "*" * 10
+
+    @queue.job
+    def register(job, login: Login): ...
+
+    with pytest.raises(TypeError, match="Login has a secret field"):
+        register.call(Login(passwords=["a"]))
+    assert register.call(Login(passwords=[])).arguments["login"]["note"] == "*" * 10
+
+
+def test_a_forgotten_job_parameter_is_explained(queue):
+    add = queue.job(name="add")(lambda x, y: x + y)
+    for call in [lambda: add.call(1, 2), lambda: add.call(x=1, y=2)]:
+        with pytest.raises(TypeError, match="first parameter, 'x', gets the Job"):
+            call()
 
 
 def test_declaring_checking_and_testing_need_no_broker(proxy, proxied):

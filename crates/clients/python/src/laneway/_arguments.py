@@ -19,16 +19,40 @@ from ._errors import DeadLetter
 RESULT_BYTES_MAX = 64 << 10
 PROGRESS_BYTES_MAX = 4 << 10
 
+_SECRET_MASK = "*" * 10
+
+
+def _has_secret(value: object) -> bool:
+    if isinstance(value, (dict, list, tuple, set, frozenset)):
+        return any(map(_has_secret, value.values() if isinstance(value, dict) else value))
+    return hasattr(value, "get_secret_value")
+
+
+def _unmasked(value: Any) -> object:
+    """pydantic writes asterisks for a secret, and the reader would take them for its value."""
+    plain = _json.plain(value)
+    if hasattr(type(value), "model_dump") and _SECRET_MASK in repr(plain) and _has_secret(value.model_dump()):
+        raise ValueError(f"{type(value).__name__} has a secret field, which would arrive as asterisks")
+    return plain
+
 
 def _plain(value: object) -> object:
     try:
-        return _json.plain(value)
+        return _unmasked(value)
     except TypeError:
         # Such as a set, a `Decimal` or a `timedelta`.
-        return msgspec.to_builtins(value, enc_hook=_json.plain)
+        return msgspec.to_builtins(value, enc_hook=_unmasked)
 
 
-_dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain).encode
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain).encode
+
+
+def _dumps(value: object) -> str:
+    try:
+        return _encode(value)
+    except TypeError:
+        # `json` has no hook for keys, such as dates, UUIDs and enums.
+        return _encode(msgspec.to_builtins(value, enc_hook=_unmasked, str_keys=True))
 
 
 def _custom(kind: Any, value: object) -> object:
@@ -64,6 +88,7 @@ class Signature:
         parameters = list(signature.parameters.values())
         if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
             raise TypeError(f"the job {name!r} needs a first parameter for its Job")
+        self._first = parameters[0].name
         self._parameters = {each.name: each for each in parameters[1:]}
         for each in self._parameters.values():
             if each.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
@@ -114,7 +139,9 @@ class Signature:
             values: dict[str, Any] = json.loads(_dumps(given).encode())
             self._check(values)
         except (TypeError, ValueError) as error:
-            raise TypeError(f"invalid arguments for the job {self._name!r}: {error}") from None
+            lacks_job = self._first in kwargs or len(args) > len(self._parameters)
+            hint = f" (its first parameter, {self._first!r}, gets the Job)" if lacks_job else ""
+            raise TypeError(f"invalid arguments for the job {self._name!r}: {error}{hint}") from None
         return values
 
     def decode(self, body: str) -> dict[str, Any]:
