@@ -170,6 +170,13 @@ def test_a_child_that_hangs_dies_or_is_cancelled_costs_only_its_own_job(shop):
         assert bystander.result(WAIT) == 1
 
 
+def test_children_import_a_module_that_changes_the_folder(shop):
+    (shop.folder / "data").mkdir()
+    (shop.folder / "moving.py").write_text("from blocking import *\nos.chdir('data')")
+    with shop.working("moving", "--processes", "1"):
+        assert shop.send("pid").result(WAIT)
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a child needs the GIL to end")
 def test_children_end_when_the_parent_is_killed(shop):
     with shop.working("blocking", "--processes", "1", status=-signal.SIGKILL) as process:
@@ -206,4 +213,4 @@ def test_an_error_that_ends_one_worker_ends_the_command(shop):
     )
     with shop.working("cron", "coroutines", status=1):
         pass
-    assert "cannot go on" in shop.log.read_text()
+    assert "cannot go on: cannot put the schedule of the job 'f'" in shop.log.read_text()

@@ -111,6 +111,11 @@ test('a stop kills a child after the shutdown timeout, and returns its job', asy
   assert.equal((await handle.status()).state, 'ready');
 });
 
+test('a module may change the folder', async (t) => {
+  const { send } = start(t, 'moving.cjs', 'jobs.mjs', '--processes', '1');
+  assert(await (await send('pid')).result({ timeoutMs: 60_000 }));
+});
+
 test('a child that cannot load the modules costs no attempt', async (t) => {
   const worker = start(t, 'jobs.mjs', '--processes', '1');
   await until(() => worker.log.includes('serving'));

@@ -71,7 +71,9 @@ class JobSource(MessageSource):
         if not self.can_dead_letter:
             _log.warning("the queue %r has no dead-letter queue, so failing jobs keep retrying", self.queue)
         for job in self._jobs.values():
-            if job._is_scheduled:
+            if not job._is_scheduled:
+                continue
+            try:
                 await self._client.schedule(f"{self.queue}.{job.name}").put(
                     {},
                     queue=self.queue,
@@ -80,6 +82,9 @@ class JobSource(MessageSource):
                     time_zone=job._declared.get("time_zone"),
                     attributes={"job": job.name},
                 )
+            except LanewayError as error:
+                error.args = (f"cannot put the schedule of the job {job.name!r}: {error}",)
+                raise
         self._is_prepared = True
 
     def report(self, message: Message, progress: bytes) -> None:

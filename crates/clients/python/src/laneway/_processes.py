@@ -42,6 +42,8 @@ _PAUSE_SECONDS = 1.0
 # A result of 64 KiB fits, however it is escaped.
 _LINE_BYTES_MAX = 1 << 20
 _PR_SET_PDEATHSIG = 1
+# Read before the modules are imported. They may change it, and do so again in each child.
+_START_FOLDER = os.getcwd()
 
 
 def _line(**fields: object) -> bytes:
@@ -167,6 +169,7 @@ class ProcessRunner(JobRunner):
                 # Its own session keeps Ctrl-C away from it, and lets one signal end all that it has started.
                 process = await asyncio.create_subprocess_exec(
                     *(sys.executable, "-c", code),
+                    cwd=_START_FOLDER,
                     stdin=asyncio.subprocess.DEVNULL,
                     pass_fds=[theirs.fileno()],
                     start_new_session=True,

@@ -6,6 +6,9 @@ import { pathToFileURL } from 'node:url';
 import { invalid } from '../errors.js';
 import { JobQueue, command } from '../job/queue.js';
 
+/** Read before the modules are loaded, because they may change it. */
+export const START_FOLDER = process.cwd();
+
 /** Returns the queues by name. Modules may each have a client of their own, and still share a queue. */
 export async function loadQueues(modules: readonly string[]): Promise<Map<string, JobQueue>> {
   const declared = (command.queues = new Set<JobQueue>());
@@ -35,7 +38,7 @@ export async function flushSends(): Promise<void> {
 
 function locate(path: string): string {
   try {
-    return require.resolve(resolve(path));
+    return require.resolve(resolve(START_FOLDER, path));
   } catch {
     throw invalid('there is no such file');
   }

@@ -7,6 +7,7 @@ import { LanewayError, Postpone } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
 import { withTimeout } from '../worker.js';
+import { START_FOLDER } from './modules.js';
 import { type Assignment, type Report, decodeThrown } from './protocol.js';
 
 const HAS_GROUPS = process.platform !== 'win32';
@@ -74,6 +75,7 @@ class Child {
   constructor(modules: readonly string[]) {
     // In a group of its own it misses a terminal's Ctrl-C, and the programs that it starts can be killed with it.
     this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), ...modules], {
+      cwd: START_FOLDER,
       detached: HAS_GROUPS,
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
