@@ -91,6 +91,12 @@ def test_the_row_has_the_trace_context_and_the_dedup_id():
     assert row == ("lane", "q", "Default", "1", f'{{"transactionId":"d",{parent}}}')
 
 
+def test_a_call_is_not_taken_for_a_payload(client):
+    receipt = client.message_queue("q").job(name="receipt")(lambda job: None)
+    with pytest.raises(TypeError, match="'job': 'receipt'"):
+        outbox_insert("q", receipt.call())
+
+
 def test_bad_arguments_fail_before_any_sql_runs():
     with pytest.raises(ValueError, match="table must be"):
         outbox_insert("q", 1, table='a"b')

@@ -1,6 +1,7 @@
 /** The SQL that writes a message to an outbox table. */
 
 import { checkName, invalid } from './errors.js';
+import { JobCall } from './job/call.js';
 import { toJson } from './json.js';
 import { type LaneSendOptions, pushItem } from './lane-queue.js';
 import { type MessageSendOptions, sendMessage } from './message-queue.js';
@@ -21,6 +22,8 @@ export interface OutboxStatement {
 /** Sends nothing. Run the statement in your transaction, and `laneway outbox relay` sends the message after the commit. */
 export function outboxInsert(queue: string, data: unknown, options: OutboxOptions = {}): OutboxStatement {
   checkName("a queue's name", queue);
+  if (data instanceof JobCall)
+    throw invalid(`for a job, pass its arguments and { attributes: { job: ${JSON.stringify(data.name)} } }`);
   const { table = 'laneway_outbox', ...send } = options;
   if (!/^(\w{1,55}\.)?\w{1,55}$/.test(table))
     throw invalid('table must be TABLE or SCHEMA.TABLE, of letters, digits and underscores');

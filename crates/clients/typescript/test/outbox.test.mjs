@@ -74,6 +74,11 @@ test("the manual's node-postgres example sends its message", { skip }, async (t)
   assert.deepEqual(await contents(emails), ['a $1']);
 });
 
+test('a call is not taken for a payload', (t) => {
+  const queue = connect(t).messageQueue('q');
+  assert.throws(() => outboxInsert('q', queue.job('receipt', () => {}).call()), /job: "receipt"/);
+});
+
 test('options become columns, and bad ones fail before any SQL runs', () => {
   const message = outboxInsert('q', 1, { group: 'g', delayMs: 1500 }).values;
   assert.deepEqual(message, ['message', 'q', 'g', '1', '{"delay":2}']);

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, cast, overload
 
 from . import _json, _tracing
 from ._send import LaneSendOptions, MessageSendOptions, message_item, push_item
+from ._workflows import JobCall
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -32,6 +33,8 @@ def outbox_insert(queue: str, data: object, *, table: str = "laneway_outbox", **
     """
     if not isinstance(queue, str) or not queue:
         raise TypeError("queue must be the name of a queue")
+    if isinstance(data, JobCall):
+        raise TypeError(f"for a job, pass a dict of its arguments and attributes={{'job': {data.name!r}}}")
     if not _TABLE.fullmatch(table):
         raise ValueError("table must be TABLE or SCHEMA.TABLE, of letters, digits and underscores")
     if "lane" in options:
