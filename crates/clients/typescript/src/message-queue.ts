@@ -215,11 +215,14 @@ export function sendMessage(data: unknown, options: MessageSendOptions): SendMes
   ]);
   const { dedupId, priority, onDuplicate } = options;
   const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
+  const body = toJson(data);
+  const { delay, deliverAt } = encodeDue(options);
   return {
-    body: toJson(data),
+    body,
     groupId,
     dedupId,
-    ...encodeDue(options),
+    delay,
+    deliverAt,
     priority,
     uniqueKey,
     onDuplicate,

@@ -82,8 +82,12 @@ export class Producer {
   /** Takes the message's place in its lane before it returns, so calls need not wait for each other. */
   send(message: Outgoing): Promise<Sent> {
     return new Promise((resolve, reject) => {
+      // After a spread, V8 would give each message a shape of its own, which makes every access slow.
       const pending: Pending = {
-        ...message,
+        json: message.json,
+        lane: message.lane,
+        repeatable: message.repeatable,
+        traceparent: message.traceparent,
         bytes: Buffer.byteLength(message.json),
         deadline: Infinity,
         admit: () => this.#enqueue(pending),

@@ -141,19 +141,21 @@ export class Transport {
   }
 
   /** A `request` within `retry`. It gives up on a hung node while there is still time to try another. */
-  attempt<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
-    return this.request(route, { ...request, timeoutMs: request.timeoutMs ?? this.#attemptMs });
+  async attempt<R extends keyof Routes>(route: R, request: Request<R>): Promise<Routes[R]['response']> {
+    return (await this.exchange(route, request, this.#attemptMs)).body;
   }
 
   /** Like `request`, and also returns the text of the response. */
   async exchange<R extends keyof Routes>(
     route: R,
     request: Request<R>,
+    defaultTimeoutMs: number = this.#timeoutMs,
   ): Promise<{ body: Routes[R]['response']; text: string }> {
     this.ensureOpen();
     const node = this.#node(request.node ?? this.pick());
+    const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
-      const { status, text, isText } = await this.#fetch(node, route, request);
+      const { status, text, isText } = await this.#fetch(node, route, request, limitMs);
       const body = request.allowsText && isText && status === 200 ? text : parseResponse(status, text);
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
@@ -214,15 +216,13 @@ export class Transport {
     return this.#nodes[index % this.#nodes.length] as Node;
   }
 
-  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>): Promise<Response> {
+  async #fetch<R extends keyof Routes>(node: Node, route: R, request: Request<R>, limitMs: number): Promise<Response> {
     const [method, template] = route.split(' ') as ['GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE', string];
-    const parameters = [request.parameter].flat();
-    const path = template.replace(/{\w+}/g, () => encodeURIComponent(parameters.shift() ?? ''));
-    const limitMs = (request.timeoutMs ?? this.#timeoutMs) + (request.waitMs ?? 0);
     const exchange = new Exchange(node.pool, {
       method,
-      path: node.basePath + path + queryString(request.query ?? {}),
-      headers: { ...this.#headers, ...request.headers },
+      path: node.basePath + pathOf(template, request.parameter) + (request.query ? queryString(request.query) : ''),
+      // A spread would make a new shape for each request.
+      headers: Object.assign({}, this.#headers, request.headers),
       body: typeof request.body === 'string' ? request.body : JSON.stringify(request.body),
     });
     const timer = setTimeout(exchange.abort, limitMs);
@@ -264,6 +264,12 @@ function classify(cause: SystemError, timedOut: boolean): [code: string, what: s
   if (timedOut) return ['timeout', 'no response from'];
   if (TLS_FAILURE.test(cause.code ?? '')) return ['certificate', 'no trusted TLS connection to'];
   return ['connection', 'lost the connection to'];
+}
+
+function pathOf(template: string, parameter: string | string[] | undefined): string {
+  const values = Array.isArray(parameter) ? parameter : [parameter];
+  let next = 0;
+  return template.replace(/{\w+}/g, () => encodeURIComponent(values[next++] ?? ''));
 }
 
 function queryString(query: object): string {
