@@ -10,7 +10,8 @@ import queue
 import selectors
 import threading
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from concurrent.futures import CancelledError
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from . import _tracing
 from ._dispatcher import check_handler, check_result
@@ -46,6 +47,37 @@ class _Loop(asyncio.SelectorEventLoop):
             return future
 
 
+class _Call(Generic[T]):
+    """Like `run_coroutine_threadsafe`, without the cost of a second future and its condition variable."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._loop = loop
+        self._running = threading.Lock()
+        self._running.acquire()
+        loop.call_soon_threadsafe(self._start, coroutine)
+
+    def _start(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._task = self._loop.create_task(coroutine)
+        self._task.add_done_callback(lambda _: self._running.release())
+
+    def _cancel(self) -> None:
+        # After the task's first step, so that its `finally` blocks run.
+        self._loop.call_soon(self._task.cancel)
+
+    def result(self) -> T:
+        try:
+            self._running.acquire()
+        except BaseException:
+            # Such as KeyboardInterrupt. The loop is closed if another thread has closed the client.
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._cancel)
+            raise
+        if self._task.cancelled():
+            # Unlike asyncio's, it is an `Exception`.
+            raise CancelledError
+        return self._task.result()
+
+
 class LoopThread:
     def __init__(self) -> None:
         # Not epoll, whose state a forked child shares: its exit would unregister the parent's sockets.
@@ -69,12 +101,8 @@ class LoopThread:
             if self._is_closed:
                 coroutine.close()
                 raise closed()
-            future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
-        try:
-            return future.result()
-        finally:
-            # After KeyboardInterrupt, it is still running.
-            future.cancel()
+            call = _Call(self.loop, coroutine)
+        return call.result()
 
     def close(self) -> None:
         """Rejects new calls, and waits for those that other threads have made."""
