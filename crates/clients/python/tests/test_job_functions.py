@@ -90,6 +90,8 @@ def test_a_secret_is_not_replaced_by_its_mask(queue):
 
     with pytest.raises(TypeError, match="Login has a secret field"):
         register.call(Login(passwords=["a"]))
+    with pytest.raises(ValueError, match="Login has a secret field"):
+        queue.send(Login(passwords=["a"]))
     assert register.call(Login(passwords=[])).arguments["login"]["note"] == "*" * 10
 
 

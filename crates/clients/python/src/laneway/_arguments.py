@@ -19,29 +19,13 @@ from ._errors import DeadLetter
 RESULT_BYTES_MAX = 64 << 10
 PROGRESS_BYTES_MAX = 4 << 10
 
-_SECRET_MASK = "*" * 10
-
-
-def _has_secret(value: object) -> bool:
-    if isinstance(value, (dict, list, tuple, set, frozenset)):
-        return any(map(_has_secret, value.values() if isinstance(value, dict) else value))
-    return hasattr(value, "get_secret_value")
-
-
-def _unmasked(value: Any) -> object:
-    """pydantic writes asterisks for a secret, and the reader would take them for its value."""
-    plain = _json.plain(value)
-    if hasattr(type(value), "model_dump") and _SECRET_MASK in repr(plain) and _has_secret(value.model_dump()):
-        raise ValueError(f"{type(value).__name__} has a secret field, which would arrive as asterisks")
-    return plain
-
 
 def _plain(value: object) -> object:
     try:
-        return _unmasked(value)
+        return _json.plain(value)
     except TypeError:
         # Such as a set, a `Decimal` or a `timedelta`.
-        return msgspec.to_builtins(value, enc_hook=_unmasked)
+        return msgspec.to_builtins(value, enc_hook=_json.plain)
 
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain).encode
@@ -52,7 +36,7 @@ def _dumps(value: object) -> str:
         return _encode(value)
     except TypeError:
         # `json` has no hook for keys, such as dates, UUIDs and enums.
-        return _encode(msgspec.to_builtins(value, enc_hook=_unmasked, str_keys=True))
+        return _encode(msgspec.to_builtins(value, enc_hook=_json.plain, str_keys=True))
 
 
 def _custom(kind: Any, value: object) -> object:

@@ -8,6 +8,14 @@ from enum import Enum
 from typing import Any
 from uuid import UUID
 
+_SECRET_MASK = "*" * 10
+
+
+def _has_secret(value: object) -> bool:
+    if isinstance(value, (dict, list, tuple, set, frozenset)):
+        return any(map(_has_secret, value.values() if isinstance(value, dict) else value))
+    return hasattr(value, "get_secret_value")
+
 
 def plain(value: Any) -> object:
     """The JSON form of a value that `json` does not know."""
@@ -21,7 +29,11 @@ def plain(value: Any) -> object:
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     # A pydantic model, with the aliases that `model_validate` expects.
     if hasattr(type(value), "model_dump"):
-        return value.model_dump(mode="json", by_alias=True)
+        dumped = value.model_dump(mode="json", by_alias=True)
+        # pydantic writes asterisks for a secret, and the reader would take them for its value.
+        if _SECRET_MASK in repr(dumped) and _has_secret(value.model_dump()):
+            raise ValueError(f"{type(value).__name__} has a secret field, which would arrive as asterisks")
+        return dumped
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
