@@ -295,6 +295,12 @@ impl Node {
             "{error}: everything acknowledged is on disk; fix the disk and restart"
         ))
     }
+
+    /// For a runtime whose idle workers write the log.
+    #[doc(hidden)]
+    pub fn wal(&self) -> &Wal {
+        &self.inner.replicas.wal
+    }
 }
 
 /// Writes what is queued and lets go of the log's directory.

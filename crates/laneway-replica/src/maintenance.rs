@@ -43,6 +43,9 @@ const RETAIN_EVERY: Duration = Duration::from_secs(1);
 /// Bytes of entries after which a partition gets a checkpoint before its time.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
+/// Counted from a replica's last checkpoint.
+const CACHE_IDLE_MAX: Duration = Duration::from_secs(5);
+
 /// An actor that does not answer for so long is being restarted; the checkpoint is given up.
 const ROWS_WAIT: Duration = Duration::from_secs(30);
 
@@ -293,6 +296,7 @@ impl Round {
             }
             self.purge_kept().await;
             self.work.wal.trim_spares();
+            self.evict_idle();
         }
         let is_low = self.work.disk.is_low();
         self.snapshots()
@@ -347,6 +351,19 @@ impl Round {
                 // The rows of the failed one are lost to the next delta: it must be whole.
                 self.full_wanted.insert(partition, true);
                 tracing::warn!(%partition, %error, "checkpoint not written, the log is kept");
+            }
+        }
+    }
+
+    /// Gives back the cached entries of replicas that have applied nothing for a while.
+    fn evict_idle(&self) {
+        for handle in self.replicas.iter().map(AnyReplica::handle) {
+            let applied = handle.applied_index.load(Ordering::Acquire);
+            let last = self.last_checkpoint.get(&handle.id);
+            if applied == handle.checkpoint_index.load(Ordering::Acquire)
+                && last.is_some_and(|last| last.elapsed() >= CACHE_IDLE_MAX)
+            {
+                self.work.wal.evict_before(handle.id, applied + 1);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod files;
+mod runtime;
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +19,7 @@ use tracing::{info, warn};
 
 use self::deliveries::Deliveries;
 use self::files::Sockets;
+use self::runtime::Governor;
 use crate::config::{Config, DevKey, ENCRYPTION_KEY_FILE, MASTER_KEY_FILE, Setup};
 use crate::otlp::Exporter;
 use crate::reload::Reloader;
@@ -25,9 +27,6 @@ use crate::tyo::TyoListener;
 
 /// File descriptors wanted: one per client connection, and the node's files.
 pub(crate) const OPEN_FILES_WANTED: u64 = 65_536;
-
-/// The allocator keeps a freed payload for the thread that read it from disk, until that thread works again or ends.
-const IDLE_THREAD_MAX: Duration = Duration::from_secs(1);
 
 /// How often the node is asked whether its log still works.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -52,18 +51,9 @@ pub(crate) fn run_and_notify(
 ) -> Result<()> {
     let webhook_requests = fit_sockets(&mut setup);
     crate::memory::fit_defaults(&mut setup);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_keep_alive(IDLE_THREAD_MAX)
-        .build();
-    runtime
-        .context("cannot start the runtime")?
-        .block_on(serve_with_tracing(
-            setup,
-            webhook_requests,
-            until_input_ends,
-            listening,
-        ))
+    let (runtime, governor) = runtime::build().context("cannot start the runtime")?;
+    let serving = serve_with_tracing(setup, &governor, webhook_requests, until_input_ends, listening);
+    runtime.block_on(serving)
 }
 
 /// Raises the open file limit, and lowers the connection limits if it stays too low. Returns the limit of webhook requests.
@@ -93,6 +83,7 @@ fn fit_sockets(setup: &mut Setup) -> usize {
 
 async fn serve_with_tracing(
     mut setup: Setup,
+    governor: &Governor,
     webhook_requests: usize,
     until_input_ends: bool,
     listening: &dyn Fn(SocketAddr),
@@ -100,7 +91,14 @@ async fn serve_with_tracing(
     let start = |options| Exporter::start(options, setup.config.node.node);
     let exporter = setup.tracing.as_ref().map(start).transpose()?;
     setup.node.spans = exporter.clone().map(|exporter| exporter as _);
-    let served = Box::pin(serve(setup, webhook_requests, until_input_ends, listening)).await;
+    let served = Box::pin(serve(
+        setup,
+        governor,
+        webhook_requests,
+        until_input_ends,
+        listening,
+    ))
+    .await;
     if let Some(exporter) = exporter {
         exporter.shutdown().await;
     }
@@ -109,6 +107,7 @@ async fn serve_with_tracing(
 
 async fn serve(
     mut setup: Setup,
+    governor: &Governor,
     webhook_requests: usize,
     until_input_ends: bool,
     listening: &dyn Fn(SocketAddr),
@@ -138,6 +137,7 @@ async fn serve(
         node.shutdown().await;
         return Err(error.into());
     }
+    let governing = governor.start(node.wal().clone());
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
@@ -164,6 +164,7 @@ async fn serve(
             }
         }
     };
+    drop(governing);
     let _ = stop.send(());
     // A failed node could not store the results of its deliveries.
     let deliveries = failure.is_none().then_some(deliveries);

@@ -15,6 +15,7 @@ mod drain;
 mod error;
 mod format;
 mod fuzz;
+mod inline;
 mod inspect;
 mod log;
 mod newest;
@@ -35,7 +36,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -170,6 +171,8 @@ struct Handle {
     shared: Arc<Shared>,
     /// Where no thread drives it.
     undriven: Mutex<Option<WalWriter>>,
+    /// Where one does. It ends with that thread.
+    threaded: OnceLock<Weak<Mutex<WalWriter>>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -199,7 +202,11 @@ impl Wal {
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             std::thread::Builder::new().name(name.to_owned()).spawn(run)
         };
-        let mut threads = vec![spawn("wal-writer", Box::new(move || writer.run())).map_err(io)?];
+        let writer = Arc::new(Mutex::new(writer));
+        drop(wal.handle.threaded.set(Arc::downgrade(&writer)));
+        let for_writer = Arc::clone(&shared);
+        let write = move || WalWriter::run(&writer, &for_writer);
+        let mut threads = vec![spawn("wal-writer", Box::new(write)).map_err(io)?];
         threads.push(spawn("wal-pool", Box::new(move || shared.pool.run())).map_err(io)?);
         *wal.handle.threads.lock().unwrap_or_else(PoisonError::into_inner) = threads;
         Ok((wal, recovery))
@@ -216,6 +223,7 @@ impl Wal {
         let handle = Arc::new(Handle {
             shared,
             undriven: Mutex::default(),
+            threaded: OnceLock::new(),
             threads: Mutex::default(),
         });
         Ok((Self { handle }, writer, recovery))

@@ -54,6 +54,8 @@ impl Item {
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) items: Vec<Item>,
+    /// Of the entries that were queued since the writer last took the items.
+    pub(crate) bytes: usize,
     /// Newest committed position of each partition that has one unwritten.
     pub(crate) committed: BTreeMap<PartitionId, Bytes>,
     /// Sequence of the next item.
@@ -75,6 +77,9 @@ impl Queue {
     }
 
     pub(crate) fn push(&mut self, op: Op, done: Done) {
+        if let Op::Append { entries, .. } = &op {
+            self.bytes += entries.iter().map(|entry| entry.body.len()).sum::<usize>();
+        }
         self.items.push(Item {
             sequence: self.next_sequence,
             op,

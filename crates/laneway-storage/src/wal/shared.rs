@@ -15,6 +15,7 @@ use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
+use super::inline::{INLINE_BYTES_MAX, TakesWrite};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
 use super::newest::Newest;
 use super::pool::{FreeFile, Pool};
@@ -44,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) wake: Condvar,
     /// Called when something was queued, where no thread waits for it.
     pub(crate) on_queued: OnceLock<OnQueued>,
+    pub(super) takes_write: OnceLock<TakesWrite>,
     pub(crate) log: RwLock<LogState>,
     /// Newest vote and committed position given for each partition, written or not.
     pub(crate) small: Mutex<BTreeMap<PartitionId, RecoveredPartition>>,
@@ -101,9 +103,11 @@ impl Shared {
         match made {
             Ok(op) => {
                 queue.push(op, done);
-                let writer_waits = std::mem::take(&mut queue.writer_waits);
+                let is_taken = || self.takes_write.get().is_some_and(|takes_write| takes_write());
+                let wakes_writer = queue.writer_waits && (queue.bytes > INLINE_BYTES_MAX || !is_taken());
+                queue.writer_waits &= !wakes_writer;
                 drop(queue);
-                if writer_waits {
+                if wakes_writer {
                     self.wake.notify_one();
                 }
                 if let Some(queued) = self.on_queued.get() {
@@ -138,6 +142,7 @@ impl Shared {
         if queue.items.is_empty() && !queue.closing {
             return (Vec::new(), BTreeMap::new());
         }
+        queue.bytes = 0;
         (
             std::mem::take(&mut queue.items),
             std::mem::take(&mut queue.committed),
@@ -151,6 +156,7 @@ impl Shared {
             queue.writer_waits = true;
             queue = self.wake.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
+        queue.writer_waits = false;
         !queue.items.is_empty()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -83,12 +83,20 @@ impl WalWriter {
         }
     }
 
-    /// Drives the writer until the log is closed or has failed.
-    pub(crate) fn run(mut self) {
-        while self.step() != WalStep::Failed {
-            if !self.shared.wait() {
+    /// Drives the writer until the log is closed or has failed. [`super::Wal::write_inline`] may take turns with it.
+    pub(crate) fn run(writer: &Mutex<Self>, shared: &Shared) {
+        let step = || match writer.lock() {
+            Ok(mut writer) => writer.step(),
+            Err(poisoned) => {
+                let error = failed("a write panicked");
+                poisoned.into_inner().fail(error, VecDeque::new());
+                WalStep::Failed
+            }
+        };
+        while step() != WalStep::Failed {
+            if !shared.wait() {
                 // Whatever came before the end, and the committed positions.
-                self.step();
+                step();
                 return;
             }
         }
