@@ -1,7 +1,6 @@
 //! Laneway beside NATS and RabbitMQ, each through its client library, with and without a delay between the nodes.
 
 mod chart;
-mod library;
 mod nats;
 mod rabbitmq;
 mod relay;
@@ -16,11 +15,11 @@ use clap::value_parser;
 use laneway_rig::{cluster_file, free_port};
 use tokio::time::sleep;
 
-use self::library::Library;
 use self::relay::Relay;
 use crate::Args;
 use crate::cluster::{Cluster, SETTLE};
 use crate::laneway::Laneway;
+use crate::library::Library;
 use crate::table::{Results, measure};
 
 const SIDES: [&str; 4] = ["Library", "HTTP", "NATS", "RabbitMQ"];

@@ -6,6 +6,7 @@ mod cluster;
 mod compare;
 mod jobs;
 mod laneway;
+mod library;
 mod messages;
 mod nodes;
 mod resources;
@@ -48,7 +49,7 @@ enum Benchmark {
     Compare(compare::Options),
     /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
     Messages,
-    /// The capacity of nine nodes over that of three. Clients, lanes and partitions grow with the nodes.
+    /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes and partitions grow with the nodes.
     Nodes,
     /// The slowest push while a node is killed, and while it hangs.
     Failover,

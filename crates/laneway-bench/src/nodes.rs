@@ -10,9 +10,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::Args;
 use crate::broker::Broker;
 use crate::cluster::Cluster;
+use crate::library::Library;
 use crate::resources::HEADER;
 use crate::table::spread;
-use crate::workload::Workload;
+use crate::workload::{Sample, Workload};
 
 const FAILOVER_PUSH_EVERY: Duration = Duration::from_millis(2);
 
@@ -24,18 +25,30 @@ pub(crate) async fn capacity(args: &Args) -> Result<String> {
             queues: 1,
             rate: None,
         };
-        cycle.run(&cluster, &client, args.window()).await
+        let http = cycle.run(&cluster, &client, args.window()).await?;
+        let library = cycle.run(&cluster, &Library::new(client)?, args.window()).await?;
+        anyhow::Ok([http, library])
     };
-    let (mut cpu, mut written) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
     for _ in 0..args.rounds {
-        let (three, nine) = (busiest(3).await?, busiest(9).await?);
-        cpu.push(three.busiest_cpu_us / nine.busiest_cpu_us);
-        written.push(three.busiest_written_bytes / nine.busiest_written_bytes);
+        rounds.push((busiest(3).await?, busiest(9).await?));
     }
-    let (cpu, written) = (spread(&cpu), spread(&written));
-    Ok(format!(
-        "{HEADER}| capacity of 9 nodes over 3, by CPU | {cpu} |\n| the same, by bytes written | {written} |\n"
-    ))
+    let mut table = HEADER.to_owned();
+    for (side, client) in ["over HTTP", "through the library"].into_iter().enumerate() {
+        let ratios = |cost: fn(&Sample) -> f64| {
+            let ratios = rounds
+                .iter()
+                .map(|(three, nine)| cost(&three[side]) / cost(&nine[side]));
+            spread(&ratios.collect::<Vec<_>>())
+        };
+        let (cpu, written) = (
+            ratios(|sample| sample.busiest_cpu_us),
+            ratios(|sample| sample.busiest_written_bytes),
+        );
+        table += &format!("| capacity of 9 nodes over 3 {client}, by CPU | {cpu} |\n");
+        table += &format!("| the same, by bytes written | {written} |\n");
+    }
+    Ok(table)
 }
 
 pub(crate) async fn failover(args: &Args) -> Result<String> {

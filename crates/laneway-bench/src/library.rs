@@ -11,7 +11,7 @@ use crate::broker::{Broker, Tally, payload};
 use crate::laneway::{GROUP, Laneway};
 
 #[derive(Clone, Debug)]
-pub(super) struct Library {
+pub(crate) struct Library {
     /// Creates and deletes queues.
     http: Laneway,
     cluster: Cluster,
@@ -20,7 +20,7 @@ pub(super) struct Library {
 }
 
 impl Library {
-    pub(super) fn new(http: Laneway) -> Result<Self> {
+    pub(crate) fn new(http: Laneway) -> Result<Self> {
         let clients = http
             .addresses()
             .iter()
