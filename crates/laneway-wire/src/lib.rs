@@ -9,6 +9,7 @@
 
 pub mod access;
 mod ack;
+pub mod archive;
 mod cluster;
 pub mod cluster_operations;
 mod configure;
