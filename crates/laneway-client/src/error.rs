@@ -83,7 +83,11 @@ impl Refusal {
     /// The call may or may not have been carried out: `outcome_unknown`, `timeout`, and every 5xx that does not say that nothing
     /// was done.
     pub fn outcome_unknown(&self) -> bool {
-        self.status >= 500 && !matches!(self.code.as_str(), "no_leader" | "overloaded" | "storage_full")
+        self.status >= 500
+            && !matches!(
+                self.code.as_str(),
+                "no_leader" | "overloaded" | "storage_full" | "standby" | "superseded"
+            )
     }
 }
 
@@ -106,6 +110,8 @@ mod tests {
         assert!(!refused(429, "overloaded"));
         assert!(!refused(503, "no_leader"));
         assert!(!refused(503, "overloaded"));
+        assert!(!refused(503, "standby"));
+        assert!(!refused(503, "superseded"));
         assert!(!refused(507, "storage_full"));
         assert!(refused(503, "outcome_unknown"));
         assert!(refused(500, "internal"));

@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a send or transaction is retried. By default the broker remembers a push's request id for 144 s.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a node that did not respond gets no requests, unless no other node is left.
+/// How long a node that did not respond, or serves no clients, gets no requests, unless no other node is left.
 const AVOID_MS: u64 = 15_000;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -152,7 +152,7 @@ impl Cluster {
         match &result {
             Ok(_) => self.nodes.avoided_until[node].store(0, Relaxed),
             Err(error) if error.is_transient() => {
-                if error.is_silence() {
+                if error.is_node_unusable() {
                     self.nodes.avoided_until[node].store(self.now_ms() + AVOID_MS, Relaxed);
                 }
                 if self.choose(None) == node || self.nodes.current.load(Relaxed) == node {

@@ -9,6 +9,7 @@
 
 mod access;
 mod ack;
+mod archive;
 mod backup;
 mod cluster;
 mod cluster_operations;

@@ -241,9 +241,12 @@ def test_write_at_a_quota_is_tried_once_and_spares_other_lanes(proxy, name):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs a full backlog to drop connections")
-def test_write_fails_over_from_a_node_that_did_nothing(url, proxy, name):
+@pytest.mark.parametrize("code", ["no_leader", "standby", "superseded"])
+def test_write_fails_over_from_a_node_that_did_nothing(url, proxy, name, code):
+    refusal = (503, json.dumps({"error": "not here", "code": code}).encode())
+
     def refuse_first(request):
-        return NO_LEADER if len(proxy.requests + other.requests) == 1 else request.forward()
+        return refusal if len(proxy.requests + other.requests) == 1 else request.forward()
 
     with Proxy(url) as other, laneway.Client([proxy.url, other.url]) as client:
         proxy.respond = other.respond = refuse_first

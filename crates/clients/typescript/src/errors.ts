@@ -124,6 +124,8 @@ export class DeadLetter extends Error {
 const ITEM_STATUS = new Map([
   ['no_leader', 503],
   ['retry', 503],
+  ['standby', 503],
+  ['superseded', 503],
   ['outcome_unknown', 503],
   ['internal', 500],
   ['overloaded', 429],
@@ -138,7 +140,7 @@ const ITEM_STATUS = new Map([
 ]);
 
 /** With these codes the broker says that it did nothing, whatever the status. */
-const REFUSED = new Set(['no_leader', 'retry', 'overloaded', 'rate_limited']);
+const REFUSED = new Set(['no_leader', 'retry', 'overloaded', 'rate_limited', 'standby', 'superseded']);
 
 /** The error for a response of the broker. */
 export function errorOf(code: string, message: string, status?: number): LanewayError {

@@ -49,6 +49,17 @@ test('a write fails over from a node that did nothing', async (t) => {
   assert.equal((await connect(t, { urls }).kv('refused').incr('n', 1, { forever: true })).value, 1);
 });
 
+for (const code of ['standby', 'superseded']) {
+  test(`a write fails over from a site that does not serve: ${code}`, async (t) => {
+    let refusals = 0;
+    const refuseFirst = () => (refusals++ === 0 ? { status: 503, body: { error: 'not here', code } } : undefined);
+    const sites = [await startProxy(t, refuseFirst), await startProxy(t, refuseFirst)];
+    const client = connect(t, { urls: sites.map((site) => site.url) });
+    assert.equal((await client.kv('sites').incr(code, 1, { forever: true })).value, 1);
+    assert(sites.every((site) => site.requests.length === 1));
+  });
+}
+
 for (const code of ['EHOSTUNREACH', 'ENETUNREACH', 'ETIMEDOUT', 'no response']) {
   test(`a write fails over from an unreachable node: ${code}`, async (t) => {
     // Loopback addresses are always reachable, so the first connection is a stand-in.

@@ -1,5 +1,6 @@
 //! The error that is left when retrying is over.
 
+use laneway_wire::archive::codes;
 use laneway_wire::queues::ErrorDetail;
 
 use crate::{ClientError, Refusal};
@@ -47,9 +48,9 @@ impl LanewayError {
         matches!(self.code.as_str(), "limit_reached" | "storage_full")
     }
 
-    /// Whether the node could not be reached, or did not respond in time.
-    pub(crate) fn is_silence(&self) -> bool {
-        self.transient && self.status.is_none()
+    /// Whether the node could not be reached, did not respond in time, or serves no clients.
+    pub(crate) fn is_node_unusable(&self) -> bool {
+        self.transient && (self.status.is_none() || is_other_site(&self.code))
     }
 
     /// A final failure that changed nothing.
@@ -77,7 +78,7 @@ impl LanewayError {
         let passes = matches!(
             code,
             "no_leader" | "retry" | "overloaded" | "rate_limited" | "limit_reached" | "storage_full"
-        );
+        ) || is_other_site(code);
         Self {
             status: Some(200),
             transient: passes || outcome_unknown,
@@ -107,6 +108,11 @@ impl LanewayError {
         self.outcome_unknown |= earlier.is_some_and(Self::outcome_unknown);
         self
     }
+}
+
+/// Whether the node belongs to a site that does not serve.
+fn is_other_site(code: &str) -> bool {
+    matches!(code, codes::STANDBY | codes::SUPERSEDED)
 }
 
 impl From<ClientError> for LanewayError {

@@ -127,7 +127,16 @@ _CLASS_OF_STATUS = {
 _INVALID_CODES = {"invalid_request", "message_too_large", "name_too_long", "payload_too_large"}
 # These last until someone frees space or raises a quota.
 _FULL_CODES = {"limit_reached", "storage_full"}
-_REFUSED_CODES = {"connect", "limit_reached", "no_leader", "overloaded", "rate_limited", "retry"}
+_REFUSED_CODES = {
+    "connect",
+    "limit_reached",
+    "no_leader",
+    "overloaded",
+    "rate_limited",
+    "retry",
+    "standby",
+    "superseded",
+}
 
 
 def of_response(status: int, body: object) -> LanewayError:
