@@ -223,3 +223,44 @@ tests:
           - { labels: '{instance="cut off"}', value: 1 }
           - { labels: '{instance="stopped"}', value: 1 }
           - { labels: '{instance="failed"}', value: 1 }
+
+  - name: an archive fires when no node knows a recent point, but not for one node that lags or a short outage
+    interval: 1m
+    input_series:
+      - series: laneway_archive_newest_point_timestamp_seconds{job="dead", instance="a"}
+        values: 0+60x3 180x9
+      - series: laneway_archive_newest_point_timestamp_seconds{job="never", instance="a"}
+        values: 0x12
+      - series: laneway_archive_newest_point_timestamp_seconds{job="healthy", instance="a"}
+        values: 0+60x12
+      - series: laneway_archive_newest_point_timestamp_seconds{job="healthy", instance="b"}
+        values: 0x12
+      - series: laneway_archive_newest_point_timestamp_seconds{job="short", instance="a"}
+        values: 0+60x6 360x3 660 720
+      - series: laneway_archive_held_bytes{job="holding"}
+        values: 3000000000x12
+      - series: laneway_archive_held_bytes{job="healthy"}
+        values: 50000000x12
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertname=~"LanewayArchive.*", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="LanewayArchiveStale", job="dead"}', value: 1 }
+          - { labels: '{alertname="LanewayArchiveStale", job="never"}', value: 1 }
+          - { labels: '{alertname="LanewayArchiveHoldingLog", job="holding"}', value: 1 }
+
+  - name: a standby fires when it stands still or is stopped
+    interval: 1m
+    input_series:
+      - series: laneway_standby_applied_point_timestamp_seconds{instance="stuck"}
+        values: 0+60x3 180x9
+      - series: laneway_standby_applied_point_timestamp_seconds{instance="following"}
+        values: 0+60x12
+      - series: up{job="laneway-standby", instance="stopped"}
+        values: 0x12
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="LanewayStandbyBehind", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="stuck"}', value: 1 }
+          - { labels: '{instance="stopped"}', value: 1 }

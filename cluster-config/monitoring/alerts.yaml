@@ -235,3 +235,27 @@ groups:
         annotations:
           summary: "The outbox has rows that cannot be sent. Their error column says why."
           runbook_url: docs/operations.md#lanewayoutboxrowsfailed
+      - alert: LanewayArchiveStale
+        # The age, so that a dead archiver fires too. Raise the limit if archive.interval is over a minute.
+        expr: time() - max without (instance) (laneway_archive_newest_point_timestamp_seconds) > 120
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "The archive has no recent point, so a disaster would lose minutes of writes or more."
+          runbook_url: docs/operations.md#lanewayarchivestale
+      - alert: LanewayArchiveHoldingLog
+        # Half of the default archive.hold_bytes_max.
+        expr: laneway_archive_held_bytes > 2 * 1024 ^ 3
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} holds over 2 GiB of log that is not in the archive."
+          runbook_url: docs/operations.md#lanewayarchiveholdinglog
+      - alert: LanewayStandbyBehind
+        # A standby that has stopped reports no time.
+        expr: time() - laneway_standby_applied_point_timestamp_seconds > 120 or up{job="laneway-standby"} == 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "The standby {{ $labels.instance }} is down, or has applied no recent point."
+          runbook_url: docs/operations.md#lanewaystandbybehind

@@ -16,3 +16,8 @@ scrape_configs:
   - job_name: laneway-outbox
     static_configs:
       - targets: []
+  # The standby at the other site, if you run one.
+  - job_name: laneway-standby
+    metrics_path: /metrics/prometheus
+    static_configs:
+      - targets: []
