@@ -16,6 +16,17 @@ use cipher::{Cipher, KeyId};
 use inventory::Inventory;
 pub(crate) use inventory::KeyIds;
 
+/// The id by which payloads name `key`.
+pub(crate) fn key_id(key: &EncryptionKey) -> u32 {
+    u32::from_be_bytes(KeyId::of_key(&key.0).0)
+}
+
+/// The id of the key that `payload` is encrypted with, if it is.
+pub(crate) fn key_id_of(payload: &[u8]) -> Option<u32> {
+    let id = KeyId::of_sealed(payload).filter(|_| is_sealed(payload))?;
+    Some(u32::from_be_bytes(id.0))
+}
+
 /// This node's encryption keys. One encrypts, and all decrypt.
 #[derive(Debug, Default)]
 pub(crate) struct Keyring(RwLock<State>);

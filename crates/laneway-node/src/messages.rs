@@ -56,7 +56,7 @@ pub use laneway_storage::codec::{Attribute, DeadLetterInfo};
 pub(crate) use payloads::{MOVE_BYTES_MAX, Stored};
 pub use realm_format::RealmFormat;
 pub(crate) use redrive::dry_run::is_idle;
-pub(crate) use sealing::is_sealed_body;
+pub(crate) use sealing::{is_sealed_body, sealed_part};
 pub use transfer::Replacement;
 pub use types::*;
 pub(crate) use validate::message_bytes;

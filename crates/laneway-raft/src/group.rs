@@ -1,6 +1,7 @@
 //! One replicated log and its tasks.
 
 mod error;
+mod follow;
 mod fork;
 mod members;
 mod options;

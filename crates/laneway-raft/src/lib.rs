@@ -34,6 +34,7 @@ pub mod offline;
 mod offload;
 mod peer;
 mod responder;
+mod rewind;
 mod snapshot;
 mod timers;
 mod types;

@@ -9,9 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use bytesize::ByteSize;
 use clap::Args;
+use laneway_archive::ArchiveSettings;
 use laneway_core::time::WallTime;
 use laneway_node::NodeOptions;
 use laneway_node::backup::{self, BackupSummary, OfflineError, Recovery};
+use laneway_node::internal::follower::Target;
 
 use crate::config::overrides::Overrides;
 use crate::config::{Setup, Sources};
@@ -26,6 +28,10 @@ const TIMESTAMP_END_US: u64 = 253_402_300_800_000_000;
 const DROPS_AUTHENTICATION: &str = "the backup's cluster used authentication, and this node would serve its data to anyone: \
 set master_key_file and http.api_keys, or JWT keys, or pass --without-authentication";
 
+const REPEATS: &str = "\
+Messages that were settled after this point are delivered again, schedules and webhooks repeat,
+and the offsets of lost messages are used again.";
+
 const RISKS: &str = "\
 What may be lost:
   * Writes after these times, even acknowledged ones. Messages settled since are delivered again.
@@ -36,8 +42,14 @@ A write that was never acknowledged may take effect.";
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// The file from `ctl backup create`, or - for standard input.
-    #[arg(value_parser = flags::path())]
-    backup: PathBuf,
+    #[arg(value_parser = flags::path(), required_unless_present = "archive", conflicts_with_all = ["archive", "at"])]
+    backup: Option<PathBuf>,
+    /// Restore from the archive that the settings name. This only reads it.
+    #[arg(long)]
+    archive: bool,
+    /// Take the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest of all].
+    #[arg(long, value_name = "TIME", requires = "archive", value_parser = laneway_archive::parse_time)]
+    at: Option<WallTime>,
     /// Restore although the backup's cluster required credentials and this node is configured without them.
     #[arg(long)]
     without_authentication: bool,
@@ -78,19 +90,68 @@ impl NodeArgs {
 
 pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
     let setup = args.node.load_setup()?;
-    let requires_credentials = setup.http.api_keys || setup.config.http.auth.is_some();
-    let keep_authentication = || {
-        if requires_credentials || args.without_authentication {
-            return Ok(());
-        }
-        Err(OfflineError::Rejected(DROPS_AUTHENTICATION.to_owned()))
+    let Some(file) = args.backup else {
+        return restore_archive(setup, args.at, args.without_authentication);
     };
-    let options = setup.config.node;
+    let Target {
+        options,
+        if_authenticated,
+        ..
+    } = target_of(&setup, args.without_authentication);
+    let keep_authentication = || {
+        if_authenticated
+            .clone()
+            .map(OfflineError::Rejected)
+            .map_or(Ok(()), Err)
+    };
     let dir = options.data_dir.display();
-    let summary = backup::restore_checked(open_backup(&args.backup)?, &options, keep_authentication)
-        .with_context(|| format!("cannot restore {} to {dir}", args.backup.display()))?;
+    let summary = backup::restore_checked(open_backup(&file)?, &options, keep_authentication)
+        .with_context(|| format!("cannot restore {} to {dir}", file.display()))?;
     writeln!(io::stdout(), "Restored to {dir}: {}", describe(&summary))?;
     print_next_steps(&options)
+}
+
+fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authentication: bool) -> Result<()> {
+    // The replicas run here, with their caches and files.
+    crate::memory::fit_defaults(&mut setup);
+    crate::run::raise_open_files(crate::run::OPEN_FILES_WANTED);
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+    let dir = setup.config.node.data_dir.display();
+    let restored = runtime.block_on(async {
+        let (chain, target) = (
+            archive_of(&setup)?.open()?,
+            target_of(&setup, without_authentication),
+        );
+        let restored = laneway_archive::restore::restore(&chain, target, at).await;
+        restored.with_context(|| format!("cannot restore the archive to {dir}"))
+    })?;
+    writeln!(
+        io::stdout(),
+        "Restored to {dir}: cluster {} at {}, {} partitions\n{REPEATS}",
+        restored.cluster.escape_debug(),
+        timestamp(restored.at),
+        restored.partitions
+    )?;
+    restored.key_problem.map_or(Ok(()), |problem| {
+        writeln!(io::stdout(), "Before you start: {problem}.")
+    })?;
+    print_next_steps(&setup.config.node)
+}
+
+pub(crate) fn archive_of(setup: &Setup) -> Result<&ArchiveSettings> {
+    let missing = "no archive is configured: set archive.url, or pass --archive-url";
+    setup.archive.as_ref().context(missing)
+}
+
+/// The node that restored data is for.
+pub(crate) fn target_of(setup: &Setup, without_authentication: bool) -> Target {
+    let mut target = Target::new(setup.config.node.clone(), setup.node.clone());
+    target.options.data_dir = crate::run::absolute(&target.options.data_dir);
+    let requires_credentials = setup.http.api_keys || setup.config.http.auth.is_some();
+    if !requires_credentials && !without_authentication {
+        target.if_authenticated = Some(DROPS_AUTHENTICATION.to_owned());
+    }
+    target
 }
 
 pub(crate) fn recover(args: RecoverArgs) -> Result<()> {

@@ -51,7 +51,7 @@ pub struct PartitionState {
     pub(super) deleted_queues: Vec<laneway_core::ids::QueueId>,
 }
 
-pub(super) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, OfflineError> {
+pub(crate) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, OfflineError> {
     vfs.lock_exclusive(&dir.join(LOCK_FILE))
         .map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
@@ -62,15 +62,15 @@ pub(super) fn lock(vfs: &dyn Vfs, dir: &Path) -> Result<Box<dyn VfsLock>, Offlin
 }
 
 #[derive(Debug)]
-pub(super) struct DataDir<'a> {
-    pub(super) options: &'a NodeOptions,
-    pub(super) vfs: Arc<dyn Vfs>,
-    pub(super) wal: Wal,
+pub(crate) struct DataDir<'a> {
+    pub(crate) options: &'a NodeOptions,
+    pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) wal: Wal,
 }
 
 impl<'a> DataDir<'a> {
     /// The caller holds the [`lock`].
-    pub(super) fn open(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> io::Result<Self> {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, options: &'a NodeOptions) -> io::Result<Self> {
         let wal_options = WalOptions {
             segment_bytes: options.storage.wal_segment_bytes,
             segments_max: options.storage.wal_segments_max,
@@ -177,7 +177,7 @@ impl<'a> DataDir<'a> {
     }
 
     /// Makes this node the only member of every group, after adding `entry` to the catalog. Repeating it is harmless.
-    pub(super) fn reset_members(
+    pub(crate) fn reset_members(
         &self,
         raft_id: u64,
         partitions: u16,

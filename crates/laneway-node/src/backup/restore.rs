@@ -12,6 +12,7 @@ use laneway_raft::{GENERATION_MAX, offline};
 use laneway_storage::backup::{BackupHeader, BackupReader, BackupSummary};
 use laneway_storage::snapshot::{Generation, IncomingSnapshot};
 use laneway_storage::vfs::{RealVfs, Vfs};
+use laneway_storage::wal::WalEntry;
 
 use super::offline::{DataDir, OfflineError, lock};
 use super::{AUTHENTICATION, FEATURE_LEVEL, replay_settings, too_new};
@@ -41,7 +42,25 @@ pub fn restore_on(
     if_authenticated: impl Fn() -> Result<(), OfflineError>,
 ) -> Result<BackupSummary, OfflineError> {
     let (reader, header) = BackupReader::open(backup)?;
-    if let Some(reason) = too_new(&header) {
+    check_header(&header, options, &if_authenticated)?;
+    let dir = &options.data_dir;
+    vfs.create_dir_all(dir)?;
+    // Before locking, to leave no lock file among other data, and again in case a node ran in between.
+    check_empty(&*vfs, dir)?;
+    let _lock = lock(&*vfs, dir)?;
+    check_empty(&*vfs, dir)?;
+    // The first error is the one to report.
+    unpack(&vfs, reader, header, options, if_authenticated)
+        .inspect_err(|_| drop(restored::delete_data(&*vfs, dir)))
+}
+
+/// Fails unless a node with these options can restore the backup.
+pub(crate) fn check_header(
+    header: &BackupHeader,
+    options: &NodeOptions,
+    if_authenticated: impl Fn() -> Result<(), OfflineError>,
+) -> Result<(), OfflineError> {
+    if let Some(reason) = too_new(header) {
         return Err(OfflineError::Rejected(reason));
     }
     if header.settings.iter().any(|(key, _)| key == AUTHENTICATION) {
@@ -60,18 +79,10 @@ pub fn restore_on(
             needed.join(", ")
         )));
     }
-    let dir = &options.data_dir;
-    vfs.create_dir_all(dir)?;
-    // Before locking, to leave no lock file among other data, and again in case a node ran in between.
-    check_empty(&*vfs, dir)?;
-    let _lock = lock(&*vfs, dir)?;
-    check_empty(&*vfs, dir)?;
-    // The first error is the one to report.
-    unpack(&vfs, reader, header, options, if_authenticated)
-        .inspect_err(|_| drop(restored::delete_data(&*vfs, dir)))
+    Ok(())
 }
 
-fn check_empty(vfs: &dyn Vfs, dir: &Path) -> Result<(), OfflineError> {
+pub(crate) fn check_empty(vfs: &dyn Vfs, dir: &Path) -> Result<(), OfflineError> {
     match vfs
         .list(dir)?
         .iter()
@@ -95,7 +106,7 @@ fn unpack(
     vfs.create_dir_all(&options.data_dir.join("catalog"))?;
     let data = DataDir::open(Arc::clone(vfs), options)?;
     for group in header.groups() {
-        unpack_group(&mut reader, &data, group)?;
+        unpack_group(&mut reader, &data, group, |_| Ok(()))?;
     }
     let (partitions, wall) = (header.partitions, header.created);
     let summary = reader.finish(header)?;
@@ -134,10 +145,11 @@ fn unpack(
     Ok(summary)
 }
 
-fn unpack_group(
+pub(crate) fn unpack_group(
     reader: &mut BackupReader<impl Read>,
     data: &DataDir<'_>,
     group: PartitionId,
+    mut inspect: impl FnMut(&WalEntry) -> Result<(), OfflineError>,
 ) -> Result<(), OfflineError> {
     let (offer, base) = (reader.begin_group(group)?, data.path_of(group));
     let snapshot = IncomingSnapshot::open(Arc::clone(&data.vfs), base.clone(), offer.clone())
@@ -153,6 +165,7 @@ fn unpack_group(
         .restart_behind(group, offer.applied)
         .map_err(io::Error::other)?;
     while let Some(entries) = reader.next_entries()? {
+        entries.iter().try_for_each(&mut inspect)?;
         offline::append(&data.wal, group, entries)?;
     }
     Ok(())

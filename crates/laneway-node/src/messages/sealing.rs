@@ -12,6 +12,11 @@ pub(crate) fn is_sealed_body(body: &[u8]) -> bool {
     body.starts_with(PREFIX)
 }
 
+/// What follows the prefix of an encrypted body.
+pub(crate) fn sealed_part(body: &[u8]) -> Option<&[u8]> {
+    body.strip_prefix(PREFIX)
+}
+
 impl Keyring {
     /// A client's body as it is stored, or `None` if that is the body itself.
     pub(crate) fn seal_body(
