@@ -47,6 +47,8 @@ pub use fuzz::{FUZZ_ROUTES, fuzz_body};
 pub use options::{HttpOptions, HttpSettings, SqsSettings};
 pub use server::listener::{serve, serve_with};
 #[doc(hidden)]
+pub use server::standby::serve_standby;
+#[doc(hidden)]
 pub use sns::settings::{check_subscription_attributes, check_topic_attributes};
 #[doc(hidden)]
 pub use sqs::settings::check_sqs_fields;

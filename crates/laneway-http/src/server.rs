@@ -13,4 +13,5 @@ mod partial;
 mod router;
 mod scope;
 mod slot;
+pub(crate) mod standby;
 mod worker;

@@ -13,7 +13,7 @@ mod revocation;
 
 use std::sync::Arc;
 
-pub use credentials::{API_KEY_PREFIX, bootstrap_token};
+pub use credentials::{API_KEY_PREFIX, bootstrap_token, is_bootstrap_token};
 pub use initial::initial_admin_token;
 pub use laneway_core::access::{ApiKey, ApiKeyId, AuditAction, AuditEvent, AuditFilter, KeySpec};
 pub use laneway_replica::options::MasterKey;

@@ -9,6 +9,7 @@ use anyhow::Result;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use laneway_node::PeerNetOptions;
 
+use crate::archive::{self, ArchiveCommand};
 use crate::config::overrides::Overrides;
 use crate::config::tyo::TyoSetup;
 use crate::config::{Config, DATA_DIR_DEFAULT, LISTEN_DEFAULT, Setup, Sources};
@@ -20,6 +21,7 @@ use crate::logging::{self, LogFormat};
 use crate::outbox::{self, OutboxArgs};
 use crate::restore::{self, RecoverArgs, RestoreArgs};
 use crate::run::{self, absolute};
+use crate::standby::{self, StandbyMode};
 
 /// A replicated message broker with ordered lanes, leases, retries and dead letters.
 #[derive(Debug, Parser)]
@@ -39,6 +41,13 @@ enum Command {
     Cert(CertArgs),
     /// Run a node configured by flags, LANEWAY_* variables or a file. SIGHUP reloads keys and the log level.
     Serve(ServeArgs),
+    /// Follow another cluster's archive, with the settings of `serve`, and serve after `ctl standby promote`.
+    Standby {
+        #[command(flatten)]
+        mode: StandbyMode,
+        #[command(flatten)]
+        args: ServeArgs,
+    },
     /// Validate a configuration and show where each value comes from.
     CheckConfig {
         /// The node's TOML file.
@@ -47,8 +56,11 @@ enum Command {
         #[command(flatten)]
         overrides: Overrides,
     },
-    /// Unpack a backup into the empty data directory of one node of a new cluster.
+    /// Unpack a backup, or one moment of an archive, into the empty data directory of one node of a new cluster.
     Restore(RestoreArgs),
+    /// List and verify the times that an archive can restore. It needs no running node.
+    #[command(subcommand)]
+    Archive(ArchiveCommand),
     /// Make the stopped survivor of a lost quorum a new cluster. This can lose data.
     Recover(RecoverArgs),
     /// Inspect and manage a running cluster.
@@ -141,13 +153,8 @@ pub fn run(cli: Cli) -> Result<()> {
         }
         Command::Init(args) => init::init(&args),
         Command::Cert(args) => init::cert(&args),
-        Command::Serve(args) => {
-            logging::install(args.log.log_format)?;
-            let mut setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
-            setup.http.not_ready_while = args.not_ready_while;
-            logging::set_level(&setup.log_level)?;
-            run::run_setup(setup, args.until_input_ends)
-        }
+        Command::Serve(args) => serve(args, None),
+        Command::Standby { mode, args } => serve(args, Some(mode)),
         Command::CheckConfig { file, overrides } => {
             // It may have something to warn of.
             logging::install(LogFormat::Text)?;
@@ -160,6 +167,7 @@ pub fn run(cli: Cli) -> Result<()> {
             ctl::printed(write!(io::stdout(), "\n{}", sources.describe()?))
         }
         Command::Restore(args) => restore::restore(args),
+        Command::Archive(command) => archive::run(command),
         Command::Recover(args) => restore::recover(args),
         Command::Ctl(args) => ctl::run(*args),
         Command::Outbox(args) => outbox::run(args),
@@ -170,6 +178,18 @@ pub fn run(cli: Cli) -> Result<()> {
             ctl::printed(io::stdout().write_all(&script))
         }
     }
+}
+
+fn serve(args: ServeArgs, standby: Option<StandbyMode>) -> Result<()> {
+    logging::install(args.log.log_format)?;
+    let mut setup = Setup::from_sources(&Sources::new(args.config, args.overrides))?;
+    setup.http.not_ready_while = args.not_ready_while;
+    setup.standby = standby;
+    logging::set_level(&setup.log_level)?;
+    if standby.is_none() {
+        standby::refuse_standby_dir(&setup.config.node.data_dir)?;
+    }
+    run::run_setup(setup, args.until_input_ends)
 }
 
 fn dev(args: DevArgs, startup: &Startup) -> Result<()> {

@@ -61,7 +61,7 @@ fn probe(gateway: &Gateway, readiness: Readiness) -> Response {
     )
 }
 
-fn answer(status: &str) -> HealthResponse {
+pub(crate) fn answer(status: &str) -> HealthResponse {
     HealthResponse {
         status: status.to_owned(),
         engine: "laneway".to_owned(),

@@ -30,6 +30,12 @@ pub fn bootstrap_token(master: &MasterKey, now: WallTime) -> String {
     )
 }
 
+/// Whether `text` is an unexpired [`bootstrap_token`]. Checking it needs no catalog.
+#[doc(hidden)]
+pub fn is_bootstrap_token(master: &MasterKey, text: &str, now: WallTime) -> bool {
+    verify(master, text, now) == Some(Credential::Bootstrap)
+}
+
 pub(super) fn token(master: &MasterKey, name: &str) -> String {
     let secret = derive(master, "token", name);
     let (halves, _) = secret.as_chunks();

@@ -1,0 +1,218 @@
+//! Promotion: check, fence the old cluster in the archive, apply all that came before, and become a new cluster.
+
+use std::time::Duration;
+
+use laneway_core::time::WallTime;
+use laneway_node::{ErrorClass, RequestError};
+use laneway_wire::archive::{PromoteRequest, PromoteResponse, codes};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::follow::{Round, read_head};
+use super::{Ended, Runner, refusal};
+use crate::restore::RestoreError;
+use crate::{Appended, Body, Error, format_time};
+
+/// A store that takes longer to give its head counts as unreachable.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How long the checks may catch up. The rest is applied after the fence.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
+
+/// A cluster that has written a record within this many intervals is alive.
+const ALIVE_INTERVALS: u32 = 3;
+
+/// Each lost race means that the old cluster has written a record.
+const FENCE_ATTEMPTS: usize = 20;
+
+impl Runner {
+    /// Does all but the last step. After an error the standby goes on following.
+    pub(super) async fn prepare_promotion(
+        &mut self,
+        request: &PromoteRequest,
+    ) -> Result<PromoteResponse, RequestError> {
+        let head = timeout(HEAD_TIMEOUT, read_head(&self.chain, &self.head)).await;
+        let mut is_lagging = false;
+        match head.unwrap_or_else(|_| Err(Error::Store("the store does not respond".to_owned()))) {
+            Ok(head) => {
+                self.set_head(head);
+                self.check_source(request)?;
+                is_lagging = self.apply_for_promotion(request, CATCH_UP_TIME).await?;
+            }
+            Err(_) if request.without_fence => {}
+            Err(error) => return Err(self.unreachable(&error)),
+        }
+        let Some(old_cluster) = self.follower.progress().map(|progress| progress.base.cluster_id) else {
+            return Err(no_point("the standby has not loaded a point yet"));
+        };
+        self.follower.check().await.map_err(no_point)?;
+        let mut response = PromoteResponse::default();
+        response.dry_run = request.dry_run;
+        response.fenced = !request.without_fence || self.has_fenced();
+        response.handed_over = self.head.handed_over();
+        if request.dry_run {
+            let newest = self.newest_point().filter(|_| is_lagging);
+            response.last_point_at = newest.or(self.applied_point()).map(format_time);
+            return Ok(response);
+        }
+        let cluster = self.follower.begin_promotion().await.map_err(internal)?;
+        if !request.without_fence {
+            response.handed_over = self.fence(request, old_cluster, cluster).await?;
+        }
+        if is_lagging || !request.without_fence {
+            self.apply_for_promotion(request, Duration::MAX).await?;
+        }
+        response.last_point_at = self.applied_point().map(format_time);
+        response.cluster_id = Some(format!("{cluster:016x}"));
+        Ok(response)
+    }
+
+    /// An error ends the standby, because the directory must be opened again.
+    pub(super) async fn finish_promotion(
+        &mut self,
+        response: PromoteResponse,
+        reply: oneshot::Sender<Result<PromoteResponse, RequestError>>,
+    ) -> Result<Ended, RestoreError> {
+        self.cancel_loading().await;
+        if let Err(error) = self.follower.finish().await {
+            drop(reply.send(Err(internal(format!(
+                "{error}: start the standby again and repeat the promotion"
+            )))));
+            return Err(error.into());
+        }
+        tracing::info!(
+            cluster_id = response.cluster_id,
+            last_point = response.last_point_at,
+            fenced = response.fenced,
+            "promoted"
+        );
+        drop(reply.send(Ok(response)));
+        Ok(Ended::Promoted)
+    }
+
+    /// Whether the archive holds this standby's promotion.
+    pub(super) fn has_fenced(&self) -> bool {
+        self.follower
+            .promotion()
+            .is_some_and(|own| self.head.owner() == Some(own))
+    }
+
+    /// Fails if another standby was promoted, or the old cluster still writes.
+    fn check_source(&self, request: &PromoteRequest) -> Result<(), RequestError> {
+        let Some(progress) = self.follower.progress().filter(|_| !self.has_fenced()) else {
+            return Ok(());
+        };
+        let owner = self
+            .head
+            .owner()
+            .filter(|owner| *owner != progress.base.cluster_id);
+        if let Some(owner) = owner.filter(|_| !request.without_fence) {
+            let message = format!(
+                "another node was promoted, to cluster {owner:016x}; this standby goes on to follow that cluster"
+            );
+            return Err(refusal(ErrorClass::Conflict, codes::SUPERSEDED, message));
+        }
+        if !request.force && self.is_source_alive() {
+            let newest = self.newest_point().map(format_time).unwrap_or_default();
+            let message = format!(
+                "the old cluster is alive, with a point at {newest}: run `archive hand-over` there to lose nothing, or pass --force"
+            );
+            return Err(refusal(ErrorClass::Conflict, codes::SOURCE_ALIVE, message));
+        }
+        Ok(())
+    }
+
+    /// The sites' clocks may differ, so a record's time counts only if this node did not see it arrive.
+    fn is_source_alive(&self) -> bool {
+        let (Some(record), Some((seen, saw_arrival))) = (self.head.record(), self.head_seen) else {
+            return false;
+        };
+        let point = self.head.point();
+        let interval = point.map_or(self.interval, |(_, point)| {
+            Duration::from_millis(point.interval_ms)
+        });
+        let window = interval.saturating_mul(ALIVE_INTERVALS);
+        let written = point.map_or(record.time, |(point, _)| point.time.max(record.time));
+        let age = Duration::from_micros(self.clock.wall_us().saturating_sub(written.0));
+        !self.head.handed_over() && seen.elapsed() < window && (saw_arrival || age < window)
+    }
+
+    /// Returns whether more points can be applied. Fails if the archive has data that this promotion would lose.
+    async fn apply_for_promotion(
+        &mut self,
+        request: &PromoteRequest,
+        time_max: Duration,
+    ) -> Result<bool, RequestError> {
+        let round = self.catch_up(time_max, false).await;
+        self.report_points();
+        let why = match round {
+            Ok(Round::Lagging | Round::Interrupted) => return Ok(true),
+            Ok(Round::Gap(why)) if self.head.handed_over() => why,
+            Ok(Round::Current | Round::Empty | Round::Gap(_)) => return Ok(false),
+            Ok(Round::Loading) => "a newer base is loading".to_owned(),
+            Ok(Round::Stuck(why)) => why,
+            Err(RestoreError::Archive(error @ Error::Store(_))) if !request.without_fence => {
+                return Err(self.unreachable(&error));
+            }
+            Err(error) => error.to_string(),
+        };
+        match self.applied_point() {
+            Some(at) if !request.force && !request.without_fence => Err(no_point(format!(
+                "the archive has later data than this standby ({why}): repeat when it follows, or pass --force to lose all after {}",
+                format_time(at)
+            ))),
+            _ => Ok(false),
+        }
+    }
+
+    /// Writes the promotion, unless it is there. Returns whether it followed a hand-over.
+    async fn fence(
+        &mut self,
+        request: &PromoteRequest,
+        ends: u64,
+        cluster: u64,
+    ) -> Result<bool, RequestError> {
+        let mut handed_over = false;
+        for _ in 0..FENCE_ATTEMPTS {
+            if self.has_fenced() {
+                return Ok(handed_over);
+            }
+            self.check_source(request)?;
+            handed_over = self.head.handed_over();
+            let (mut head, now) = (self.head.clone(), WallTime(self.clock.wall_us()));
+            match self
+                .chain
+                .append(&mut head, cluster, now, Body::Promotion { ends })
+                .await
+            {
+                Ok(Appended::Won | Appended::Lost) => self.set_head(head),
+                Err(error) => return Err(self.unreachable(&error)),
+            }
+        }
+        let message = "the old cluster wrote first each time: repeat the promotion";
+        Err(refusal(ErrorClass::Conflict, codes::SOURCE_ALIVE, message))
+    }
+
+    fn applied_point(&self) -> Option<WallTime> {
+        self.follower.progress().map(|progress| progress.at)
+    }
+
+    fn unreachable(&self, error: &Error) -> RequestError {
+        let advice = self.applied_point().map_or_else(String::new, |at| {
+            format!(
+                ", or pass --without-fence to promote the point at {}",
+                format_time(at)
+            )
+        });
+        let message = format!("cannot reach the archive ({error}): repeat the promotion{advice}");
+        refusal(ErrorClass::Unavailable, codes::ARCHIVE_UNREACHABLE, message)
+    }
+}
+
+fn no_point(why: impl ToString) -> RequestError {
+    refusal(ErrorClass::Conflict, codes::NO_POINT, why.to_string())
+}
+
+fn internal(why: impl ToString) -> RequestError {
+    refusal(ErrorClass::Internal, "internal", why.to_string())
+}
