@@ -17,7 +17,13 @@ use laneway_topics::internal::{FilterIndex, FilterPolicy, Scope, Subject};
 use crate::repair;
 
 /// Every parser under test.
-pub static TARGETS: [Target; 10] = [
+pub static TARGETS: [Target; 11] = [
+    Target {
+        name: "archive",
+        parse: laneway_archive::fuzz,
+        repair: None,
+        golden: &[],
+    },
     Target {
         name: "backup",
         parse: |input| format_result(laneway_storage::backup::verify(input)),

@@ -6,6 +6,7 @@
 mod config;
 mod dev;
 mod log;
+mod minio;
 mod process;
 mod usage;
 mod wait;
@@ -13,6 +14,7 @@ mod wait;
 pub use config::{cluster_file, free_port, port_is_free, write_cluster};
 pub use dev::{DevCluster, DevNode};
 pub use log::Log;
+pub use minio::Minio;
 pub use process::Process;
 pub use rustix::process::Signal;
 pub use usage::Usage;

@@ -23,6 +23,7 @@ pub use raw::{
 pub(crate) use setup::Setup;
 pub(crate) use sources::Sources;
 
+mod archive;
 mod check;
 mod jwt;
 mod keys;

@@ -6,6 +6,7 @@
 //! It is a library only so that the configuration reader can be fuzzed; nothing depends on it but the binary and the
 //! repository's tasks.
 
+mod archive;
 pub mod cli;
 pub mod config;
 pub mod ctl;
@@ -24,4 +25,5 @@ mod peer_transport;
 mod reload;
 mod restore;
 pub mod run;
+mod standby;
 mod tyo;

@@ -30,6 +30,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Node file: `[tracing]`", &["RawTracing"]),
     ("Node file: `[tyo]`", &["RawTyo"]),
     ("Node file: `[webhooks]`", &["RawWebhooks"]),
+    ("Node file: `[archive]`", &["RawArchive"]),
 ];
 
 const INTRODUCTION: &str = r#"# Configuration

@@ -9,13 +9,14 @@ use clap::Args;
 use crate::repo::{self, cargo};
 
 /// The names in `laneway_fuzz::TARGETS`, repeated so that xtask need not link the broker.
-const TARGETS: [&str; 10] = [
+const TARGETS: [&str; 11] = [
     "http-bodies",
     "wal",
     "checkpoint",
     "backlog",
     "dedup",
     "backup",
+    "archive",
     "entry",
     "config",
     "peer",

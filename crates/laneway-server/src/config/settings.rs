@@ -73,6 +73,71 @@ pub(super) struct RawSettings {
     pub tracing: RawTracing,
     pub tyo: RawTyo,
     pub webhooks: RawWebhooks,
+    pub archive: RawArchive,
+}
+
+/// The [archive](backup.md) in object storage, for restoring to a time and for a standby. Use the same values on every node.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct RawArchive {
+    /// `s3://bucket/prefix`, or `file:///path` with a parent directory that exists and that all nodes share. Empty turns the archive off.
+    ///
+    /// Unit: URL. Default: `""`.
+    pub url: String,
+    /// An S3-compatible server, addressed in path style. Empty uses `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or else AWS.
+    ///
+    /// Unit: URL. Default: `""`.
+    pub endpoint: String,
+    /// The bucket's region. Empty uses `AWS_REGION`, `AWS_DEFAULT_REGION`, or else `us-east-1`.
+    ///
+    /// Unit: text. Default: `""`.
+    pub region: String,
+    /// PEM file of CA certificates to trust for the endpoint, in addition to the system roots.
+    ///
+    /// Unit: path. Default: `""`.
+    pub ca_file: String,
+    /// A file with `aws_access_key_id = ...`, `aws_secret_access_key = ...` and optionally `aws_session_token = ...`. Changes apply
+    /// at once. Empty uses the variables of those names in upper case.
+    ///
+    /// Unit: path. Default: `""`.
+    pub credentials_file: String,
+    /// A secret of at least 32 bytes (`openssl rand -hex 32`) that encrypts every object. Adding, changing or removing it needs a new prefix.
+    ///
+    /// Unit: path. Default: `""`.
+    pub key_file: String,
+    /// Time between points.
+    ///
+    /// Unit: duration with a unit, from 1 s to 1 h. Default: `"5s"`.
+    pub interval: String,
+    /// Time between bases. A restore replays the log since the last one.
+    ///
+    /// Unit: duration with a unit, from 1 s to 365 days. Default: `"24h"`.
+    pub base_every: String,
+    /// How far back times stay restorable. `forever` deletes nothing, for buckets with object lock.
+    ///
+    /// Unit: duration with a unit, from 1 s, or `forever`. Default: `"7d"`.
+    pub retain: String,
+    /// Log that a node keeps while uploads fail. Beyond it the archive gets a gap, and then a new base.
+    ///
+    /// Unit: bytes, from 1. Default: `4294967296`.
+    pub hold_bytes_max: u64,
+}
+
+impl Default for RawArchive {
+    fn default() -> Self {
+        Self {
+            url: String::new(),
+            endpoint: String::new(),
+            region: String::new(),
+            ca_file: String::new(),
+            credentials_file: String::new(),
+            key_file: String::new(),
+            interval: "5s".to_owned(),
+            base_every: "24h".to_owned(),
+            retain: "7d".to_owned(),
+            hold_bytes_max: 4 << 30,
+        }
+    }
 }
 
 /// Where webhooks may connect. Loopback, link-local, multicast and cloud metadata addresses are blocked by default. Use the same
@@ -206,6 +271,7 @@ impl Default for RawSettings {
             tracing: RawTracing::default(),
             tyo: RawTyo::default(),
             webhooks: RawWebhooks::default(),
+            archive: RawArchive::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use laneway_archive::ArchiveSettings;
 use laneway_client::Downloader;
 use laneway_http::HttpSettings;
 use laneway_node::{FeatureLevel, NodeSettings};
@@ -26,6 +27,9 @@ pub(crate) struct Setup {
     pub(crate) node: NodeSettings,
     pub(crate) http: HttpSettings,
     pub(crate) tyo: Option<TyoSetup>,
+    pub(crate) archive: Option<ArchiveSettings>,
+    /// Set by `laneway standby`.
+    pub(crate) standby: Option<crate::standby::StandbyMode>,
     pub(crate) tls: TlsModes,
     pub(crate) tracing: Option<otlp::Options>,
     pub(crate) jwks: Option<Downloader>,
@@ -74,7 +78,11 @@ impl Setup {
             peers.fingerprint = super::peers::with_attribute_prefix(peers.fingerprint, &prefix);
         }
         node.attribute_prefix = prefix;
+        let archive = super::archive::settings(&settings.archive, &checker)?;
+        node.archive_hold_bytes_max = archive.as_ref().map(|archive| archive.hold_bytes_max);
         let setup = Self {
+            archive,
+            standby: None,
             node,
             config,
             sources: Some(sources.clone()),
@@ -109,6 +117,8 @@ impl From<Config> for Setup {
         Self {
             sources: None,
             tyo: None,
+            archive: None,
+            standby: None,
             node: NodeSettings::default(),
             http: default_http_settings(),
             tls: TlsModes::OFF,

@@ -403,6 +403,33 @@ fn unclear_settings_name_the_cause() {
 }
 
 #[test]
+fn archive_settings_have_the_library_defaults_and_name_their_faults() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    fs::write(dir.path().join("cluster.toml"), "").unwrap();
+    let load = |text: &str| {
+        fs::write(&file, format!("[archive]\n{text}")).unwrap();
+        Setup::load(&file).map(|setup| setup.archive)
+    };
+    assert_eq!(load("").unwrap(), None);
+    let defaults = laneway_archive::ArchiveSettings::new("file:///mnt/prod");
+    assert_eq!(load("url = 'file:///mnt/prod'").unwrap(), Some(defaults));
+    let forever = load("url = 'file:///mnt/prod'\nretain = 'Forever'");
+    assert_eq!(forever.unwrap().unwrap().retain, None);
+    for (text, cause) in [
+        ("url = 'backups/prod'", "s3://bucket/prefix"),
+        ("url = 's3://me:hunter2@backups'", "archive.credentials_file"),
+        ("url = 's3://b'\nendpoint = 'localhost:9000'", "https://"),
+        ("url = 'file:///mnt/prod'\nkey_file = 'cluster.toml'", "32 bytes"),
+        ("interval = '999ms'", "from 1s to 1h"),
+        ("retain = '7000'", "with a unit"),
+    ] {
+        let error = load(text).unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn shipped_files_are_valid() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
     for (name, nodes) in [("one", 1), ("three", 3), ("five", 5)] {
@@ -435,6 +462,7 @@ fn documented_defaults_are_the_defaults() {
         ("RawHttpSettings", &settings["http"]),
         ("RawWebhooks", &settings["webhooks"]),
         ("RawTyo", &settings["tyo"]),
+        ("RawArchive", &settings["archive"]),
         ("RawCluster", &cluster),
         ("RawClusterLimits", &cluster["limits"]),
         ("RawRaft", &cluster["raft"]),

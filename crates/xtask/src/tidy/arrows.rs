@@ -40,8 +40,19 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "laneway-archive",
+        &[
+            "laneway-core",
+            "laneway-node",
+            "laneway-raft",
+            "laneway-replica",
+            "laneway-storage",
+        ],
+    ),
+    (
         "laneway-http",
         &[
+            "laneway-archive",
             "laneway-console",
             "laneway-core",
             "laneway-node",
@@ -57,6 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "laneway-server",
         &[
+            "laneway-archive",
             "laneway-core",
             "laneway-wire",
             "laneway-node",
@@ -72,6 +84,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "laneway-sim",
         &[
+            "laneway-archive",
             "laneway-core",
             "laneway-storage",
             "laneway-raft",
@@ -91,6 +104,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "laneway-fuzz",
         &[
+            "laneway-archive",
             "laneway-storage",
             "laneway-raft",
             "laneway-node",
@@ -141,6 +155,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "reqwest",
         &[
+            "laneway-archive",
             "laneway-client",
             "laneway-webhook",
             "laneway-server",
@@ -150,6 +165,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     (
         "rand",
         &[
+            "laneway-archive",
             "laneway-bench",
             "laneway-raft",
             "laneway-replica",
@@ -163,7 +179,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("tokio-postgres", &["laneway-outbox"]),
     ("schemars", &["laneway-wire"]),
     ("turmoil", &["laneway-sim"]),
-    ("zstd", &["laneway-http"]),
+    ("zstd", &["laneway-archive", "laneway-http"]),
 ];
 
 /// Crates whose whole list of outside dependencies is fixed: pure data, pure machines, and the rig, which xtask must build quickly.

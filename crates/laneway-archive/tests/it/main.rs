@@ -1,0 +1,10 @@
+//! The archive's tests. Those that need MinIO skip it where it is not installed.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
+
+mod chain;
+mod format;
+mod kills;
+mod standby;
+mod stores;
+mod writer;
