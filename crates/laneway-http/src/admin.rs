@@ -1,5 +1,6 @@
 //! Handlers for health checks, metrics and operators.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod deployment;

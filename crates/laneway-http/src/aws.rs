@@ -70,6 +70,10 @@ impl Exchange<'_> {
     async fn serve(&mut self, request: Request) -> Result<Response> {
         let gateway = self.gateway;
         let (parts, body) = request.into_parts();
+        if let Some(fence) = gateway.node.archive().fence() {
+            discard(&parts.headers, body).await;
+            return Err(Code::ServiceUnavailable.with(format!("superseded: {}", fence.error())));
+        }
         // The token in a SubscribeURL is its only credential. Without a body, the query alone names the action.
         if parts.method == Method::GET
             && form::find(&[query(&parts)], "Action") == Some(b"ConfirmSubscription")

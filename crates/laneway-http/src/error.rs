@@ -66,6 +66,11 @@ impl ApiError {
         }
     }
 
+    /// An error that only one group of routes has.
+    pub(crate) fn with_code(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        Self::new(status, code, message)
+    }
+
     /// The body is not what the route takes.
     pub(crate) fn bad_body(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad_body", message)
@@ -267,7 +272,10 @@ impl ApiError {
             (_, "bad_body" | "bad_request") => "invalid_request",
             (StatusCode::PAYLOAD_TOO_LARGE, _) => "message_too_large",
             (StatusCode::TOO_MANY_REQUESTS, "overloaded") => "rate_limited",
-            (StatusCode::SERVICE_UNAVAILABLE, code @ ("outcome_unknown" | "overloaded")) => code,
+            (
+                StatusCode::SERVICE_UNAVAILABLE,
+                code @ ("outcome_unknown" | "overloaded" | "superseded" | "standby"),
+            ) => code,
             (StatusCode::SERVICE_UNAVAILABLE, _) => "no_leader",
             (_, code) => code,
         };

@@ -130,9 +130,10 @@ impl Gateway {
         *self.closing.borrow()
     }
 
-    /// Resolves when a long poll must stop waiting: the server shuts down, or the caller's key is revoked. Cancel safe.
+    /// Resolves when a long poll must stop waiting: the server shuts down, the cluster is fenced, or the caller's key is revoked. Cancel safe.
     pub(crate) async fn closing(&self) {
         let mut closing = self.closing.clone();
+        let mut fence = self.node.archive().watch_fence();
         let revoked = async {
             match self.caller() {
                 Some(caller) => Box::pin(self.node.access().revocation(caller)).await,
@@ -143,6 +144,7 @@ impl Gateway {
             biased;
             // An error means that the server is gone already.
             _ = closing.wait_for(|closing| *closing) => {}
+            _ = fence.wait_for(Option::is_some) => {}
             () = revoked => {}
         }
     }

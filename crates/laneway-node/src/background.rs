@@ -22,8 +22,9 @@ use futures_util::future::{BoxFuture, FutureExt};
 use laneway_raft::Peers;
 use laneway_replica::Replicas;
 use laneway_replica::clock::Clock;
-use laneway_replica::internal::{ReplicaTask, StartTask, Supervise};
+use laneway_replica::internal::{Fence, ReplicaTask, StartTask, Supervise};
 use laneway_replica::partition::PartitionHandle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -49,6 +50,7 @@ pub struct Runner {
 struct State {
     health: BTreeMap<Task, Health>,
     spawned: Vec<JoinHandle<()>>,
+    fence: Option<watch::Receiver<Option<Fence>>>,
     #[cfg(any(test, feature = "test-util"))]
     injected_panics: Vec<Task>,
 }
@@ -59,6 +61,18 @@ impl Runner {
             clock,
             state: Arc::default(),
         }
+    }
+
+    /// While the cluster is fenced, tasks that change clients' data start no round, and their failures do not count.
+    pub(crate) fn pause_while(&self, fence: watch::Receiver<Option<Fence>>) {
+        self.state().fence = Some(fence);
+    }
+
+    /// The fence, if it stops `task` now.
+    fn fence_of(&self, task: Task) -> Option<watch::Receiver<Option<Fence>>> {
+        let state = self.state();
+        let fence = state.fence.as_ref().filter(|_| task.changes_client_data())?;
+        fence.borrow().is_some().then(|| fence.clone())
     }
 
     /// Runs the future that `start` makes to its end, and makes another after each panic. Spawns nothing.
@@ -107,7 +121,7 @@ impl Runner {
     }
 
     fn record_failure(&self, task: Task, error: &dyn Display) {
-        if self.state().health.entry(task).or_default().failed() {
+        if self.fence_of(task).is_none() && self.state().health.entry(task).or_default().failed() {
             tracing::warn!(task = task.name(), %error, "a background task keeps failing");
         } else {
             tracing::debug!(task = task.name(), %error, "a background task failed");

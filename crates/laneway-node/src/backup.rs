@@ -5,9 +5,12 @@
 //!
 //! Restore and recovery both leave one stopped node as the only voter of a cluster with a new id.
 
+pub(crate) mod archive;
 pub(crate) mod create;
 pub(crate) mod cut;
-mod offline;
+pub(crate) mod hand_over;
+pub(crate) mod log;
+pub(crate) mod offline;
 mod recover;
 pub(crate) mod restore;
 pub(crate) mod source;

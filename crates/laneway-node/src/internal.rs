@@ -31,9 +31,25 @@ pub use crate::state::traces::TraceReader;
 pub use crate::stuck::{Head, HeadAction, HeadMessage, HeadState, StuckFilter};
 pub use crate::waiting::workers::{Consumer, Worker, as_worker};
 
+/// What the archive needs from a serving node.
+pub mod archive {
+    pub use laneway_replica::internal::{Fence, Shipped};
+
+    pub use crate::backup::archive::{ArchiveReport, ArchiveState, Archiving};
+    pub use crate::backup::cut::Moment;
+    pub use crate::backup::hand_over::{FenceRow, HandOverError};
+}
+
 /// The consumer on which webhooks and topics deliver.
 pub mod consumer {
     pub use crate::messages::consumer::{Consumers, Credit, Handler, Options, Outcome, Task, Visibility};
+}
+
+/// Replicas that follow an archive, for a restore to a time or a standby.
+pub mod follower {
+    pub use laneway_storage::wal::WalEntry;
+
+    pub use crate::node::follower::{Follower, Progress, Target, Unpacked, Unpacker, is_standby_dir};
 }
 
 /// Finding a message by its id.

@@ -4,6 +4,7 @@ mod clock;
 mod copies;
 mod facade;
 mod features;
+pub(crate) mod follower;
 mod history;
 mod kinds;
 mod monitoring;
@@ -29,6 +30,7 @@ use crate::access::Access;
 use crate::api::RequestError;
 use crate::background::{Runner, Task};
 use crate::backup::Backup;
+use crate::backup::archive::Archiving;
 use crate::cluster::Cluster;
 use crate::dead_letters::DeadLetters;
 use crate::encryption::Keyring;
@@ -66,6 +68,7 @@ pub(crate) struct Inner {
     access: Access,
     relay: Relay,
     growth: Arc<Growth>,
+    archive: Arc<Archiving>,
     keyring: Arc<Keyring>,
     pub(crate) messages: Arc<Messages>,
     schedules: Schedules,
@@ -166,6 +169,12 @@ impl Node {
     /// Starts a backup of the whole cluster. It holds everything that was acknowledged before this call.
     pub async fn backup(&self) -> Result<Backup, RequestError> {
         self.backup_as(None, false).await
+    }
+
+    /// The archive's status and fence, and what its archiver needs.
+    #[doc(hidden)]
+    pub fn archive(&self) -> &Archiving {
+        &self.inner.archive
     }
 
     /// The message queues.

@@ -62,12 +62,14 @@ impl Registry {
         self.router.replicas.catalog.registry_changes(table, from, to)
     }
 
-    /// Why this node cannot store anything now: it reaches no leader of the catalog, or of any partition.
+    /// Why this node cannot store anything now: it is fenced, or reaches no leader of the catalog or of any partition.
     #[doc(hidden)]
     pub fn outage(&self) -> Option<String> {
         let router = &self.router;
-        router
-            .apart()
+        let fence = router.replicas.catalog.fence();
+        fence
+            .map(|fence| fence.error().message)
+            .or_else(|| router.apart())
             .or_else(|| router.why_unavailable(PartitionId::CATALOG))
             .or_else(|| {
                 let reasons: Option<Vec<_>> = router
@@ -78,10 +80,10 @@ impl Registry {
             })
     }
 
-    /// Whether this node is outside the cluster, so that waiting will not end its outage.
+    /// Whether this node is fenced or outside the cluster, so that waiting will not end its outage.
     #[doc(hidden)]
     pub fn is_outside_cluster(&self) -> bool {
-        self.router.outsider_refusal().is_some()
+        self.router.outsider_refusal().is_some() || self.router.replicas.catalog.fence().is_some()
     }
 
     /// Waits until reads on this node reflect every write that was committed before the call.

@@ -4,6 +4,7 @@
 
 mod actor;
 pub(crate) mod expiry;
+mod fence;
 mod growth;
 mod registry_log;
 
@@ -19,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use crate::caller::WhoseOutcome;
 use crate::driver::{Common, Handle, Link, Msg};
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::fence::FenceState;
 use crate::options::NodeLimits;
 use crate::position::At;
 
@@ -37,6 +39,7 @@ pub struct CatalogHandle {
     pub serving: AtomicBool,
     pub applied_index: AtomicU64,
     pub checkpoint_index: AtomicU64,
+    pub(crate) fence: Arc<FenceState>,
     link: Link,
     registry_log: registry_log::RegistryLog,
 }
@@ -52,6 +55,7 @@ impl CatalogHandle {
             serving: AtomicBool::new(false),
             applied_index: AtomicU64::new(0),
             checkpoint_index: AtomicU64::new(0),
+            fence: Arc::default(),
             link: Link::new(limits),
             registry_log: registry_log::RegistryLog::default(),
         })

@@ -86,6 +86,8 @@ error_codes! {
     StorageFull = "storage_full",
     /// The request was routed by a slot table from before a split; nothing was done. Clients see `retry` instead.
     WrongPartition = "wrong_partition",
+    /// The cluster was handed over, or a standby was promoted in its place.
+    Superseded = "superseded",
 }
 
 /// Why a request failed.

@@ -6,6 +6,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use laneway_core::ids::PartitionId;
 
+pub use crate::fence::Fence;
+pub use crate::hold::{Hold, Shipped};
+
 /// The background tasks of [`crate::Replicas`].
 #[derive(Clone, Copy, Debug)]
 pub enum ReplicaTask {

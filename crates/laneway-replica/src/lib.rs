@@ -16,6 +16,8 @@ pub mod catalog;
 pub mod clock;
 mod driver;
 pub mod error;
+mod fence;
+mod hold;
 #[doc(hidden)]
 pub mod internal;
 pub mod journal;

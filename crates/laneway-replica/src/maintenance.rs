@@ -307,8 +307,8 @@ impl Round {
     }
 
     async fn checkpoints(&mut self) {
-        // While the log is held for a snapshot's receiver, more checkpoints would not make it shorter.
-        let pressed = self.is_pressed() && !self.snapshots().holds_any();
+        // While the log is held for a snapshot's receiver or the archive, more checkpoints would not make it shorter.
+        let pressed = self.is_pressed() && !self.snapshots().holds_any() && !self.holds_oldest_segment();
         for replica in self.replicas.clone() {
             if self.needs_checkpoint(&replica, pressed) {
                 let outcome = self.checkpoint(&replica, None).await;

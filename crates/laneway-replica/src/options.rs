@@ -42,6 +42,9 @@ pub struct NodeSettings {
     pub memory_bytes_max: u64,
     #[doc(hidden)]
     pub pipeline_faults: Option<Arc<dyn crate::internal::PipelineFaults>>,
+    /// The most log that this node keeps because the archive lacks it. `None` if there is no archive.
+    #[doc(hidden)]
+    pub archive_hold_bytes_max: Option<u64>,
 }
 
 impl Default for NodeSettings {
@@ -61,6 +64,7 @@ impl Default for NodeSettings {
             trust_local_keys: false,
             memory_bytes_max: u64::MAX,
             pipeline_faults: None,
+            archive_hold_bytes_max: None,
         }
     }
 }

@@ -5,6 +5,7 @@ mod ask;
 mod bundle;
 mod checkpoint;
 mod ends;
+mod fence;
 mod freed;
 mod gate;
 mod gather;

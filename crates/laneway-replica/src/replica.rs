@@ -17,6 +17,8 @@ use laneway_storage::wal::{RecoveredPartition, Wal};
 use tokio::sync::mpsc;
 
 use crate::clock::ClusterClock;
+use crate::fence::FenceState;
+use crate::hold::Hold;
 use crate::memory::MemoryAccount;
 use crate::metrics::NodeCounters;
 use crate::open_error::OpenError;
@@ -51,6 +53,8 @@ pub(crate) struct ReplicaContext {
     /// Those that are sent; shared by all replicas.
     pub(crate) snapshots: Arc<SnapshotHub>,
     pub(crate) forks: Arc<Forks>,
+    pub(crate) fence: Arc<FenceState>,
+    pub(crate) hold: Arc<Hold>,
     /// Raft ids to found the group with, if this node founds it and it was never founded.
     pub(crate) voters: Vec<u64>,
 }

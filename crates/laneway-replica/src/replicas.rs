@@ -23,6 +23,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::catalog::CatalogHandle;
 use crate::clock::ClusterClock;
 use crate::error::{ErrorClass, ErrorCode, RequestError};
+use crate::hold::Hold;
 use crate::maintenance::{Disk, Maintenance};
 use crate::metrics::NodeCounters;
 use crate::options::{NodeLimits, NodeSettings};
@@ -131,6 +132,12 @@ impl Replicas {
             self.partition(group).map(|partition| &partition.leadership)
         };
         leadership.is_some_and(|leadership| leadership.borrow().is_self)
+    }
+
+    /// The log that is kept for the archive.
+    #[doc(hidden)]
+    pub fn hold(&self) -> &Hold {
+        &self.context.hold
     }
 
     /// Refuses writes that need space while the disk is low.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use laneway_archive::{ArchiveSettings, Archiver};
 use laneway_node::access::MasterKey;
 use laneway_node::{Node, NodeOptions, StartError};
 use tokio::net::TcpListener;
@@ -123,7 +124,14 @@ async fn serve(
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
+    if !crate::standby::follow(&mut setup, &listener, &mut signals, &mut hangups).await? {
+        return Ok(());
+    }
+    options
+        .encryption_keys
+        .clone_from(&setup.config.node.encryption_keys);
     let tyo = TyoListener::bind(setup.tyo.clone()).await?;
+    let chain = setup.archive.as_ref().map(ArchiveSettings::open).transpose()?;
     let dev_keys = prepare_dev(&mut setup, &mut options)?;
     let (node, recovered) = tokio::select! {
         started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
@@ -138,6 +146,14 @@ async fn serve(
         node.shutdown().await;
         return Err(error.into());
     }
+    // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
+    let is_authenticated = setup.http.api_keys || setup.config.http.auth.is_some();
+    let archiver = match chain.zip(setup.archive.as_ref()) {
+        Some((chain, settings)) => {
+            Some(Archiver::start(node.clone(), chain, settings, is_authenticated).await)
+        }
+        None => None,
+    };
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
     let stop_tyo = tyo.start(node.clone(), setup.config.http.shutdown_timeout);
@@ -173,6 +189,7 @@ async fn serve(
         }
     };
     let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_deliveries);
+    drop(archiver);
     node.shutdown().await;
     served
         .context("the gateway panicked")?

@@ -31,6 +31,8 @@ tables! {
     QUOTAS = 75,
     /// The Raft ids that a recovery declared lost.
     FENCED = 85,
+    /// Why a cluster serves no clients, by its id: it was handed over or superseded.
+    ARCHIVE_FENCE = 86,
     /// What cancelling a change of the placement must put back.
     PLACEMENT_UNDO = 95,
     /// How far a growth's splits have been sent.

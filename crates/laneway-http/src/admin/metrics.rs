@@ -79,6 +79,7 @@ pub(crate) async fn text(gateway: Gateway, _: Request) -> Result<Response, ApiEr
     series::cluster(&mut page, &gateway.node, &scrape.cluster);
     super::placement::metrics(&mut page, &placement);
     super::deployment::series(&mut page, &gateway);
+    super::archive::series(&mut page, gateway.node.archive());
     series::clock(&mut page, &gateway.node);
     series::http(&mut page, &gateway);
     super::topics::totals(&mut page, &gateway);

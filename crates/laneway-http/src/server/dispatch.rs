@@ -93,6 +93,14 @@ fn record(gateway: &Gateway, label: &'static str, started: Instant, response: Re
 }
 
 async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> Response {
+    // Before authentication, which a cluster that has lost its quorum could not do.
+    if !matches!(
+        route.permission,
+        Permission::Public | Permission::Monitor | Permission::Cluster
+    ) && let Some(fence) = gateway.node.archive().fence()
+    {
+        return reject(fence.error().into(), request).await;
+    }
     if let Err(error) = guard::admit(gateway, route, &mut request).await {
         return reject(error, request).await;
     }

@@ -19,7 +19,8 @@ use crate::names::only_value;
 static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
 
 /// Operators need these most when the catalog has no quorum to confirm their key. They change nothing and name no queue.
-const STATUS_PATHS: [&str; 6] = [
+const STATUS_PATHS: [&str; 7] = [
+    "/admin/v1/archive",
     "/admin/v1/status",
     "/admin/v1/cluster",
     "/api/v1/raft/status",
@@ -99,7 +100,7 @@ async fn authenticate(gateway: &Gateway, path: &str, token: &str) -> Result<Prin
     caller?.ok_or_else(|| ApiError::unauthenticated("the API key is invalid or revoked"))
 }
 
-fn is_local(request: &Request) -> bool {
+pub(super) fn is_local(request: &Request) -> bool {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
     let is_loopback = peer.is_some_and(|ConnectInfo(peer)| peer.ip().to_canonical().is_loopback());
     let is_proxied = PROXY_HEADERS
@@ -108,7 +109,7 @@ fn is_local(request: &Request) -> bool {
     (is_loopback || request.extensions().get::<FromOwnAddress>().is_some()) && !is_proxied
 }
 
-fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
+pub(super) fn bearer_token(headers: &HeaderMap) -> Result<&str, ApiError> {
     let value = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());

@@ -117,6 +117,9 @@ impl Runner {
     ) {
         let (mut state, mut backoff) = (S::default(), ERROR_PAUSE);
         loop {
+            if let Some(mut fence) = self.fence_of(task) {
+                let _ = fence.wait_for(Option::is_none).await;
+            }
             if let Some(leadership) = leadership.as_mut().filter(|now| !now.borrow().is_self) {
                 (state, backoff) = (S::default(), ERROR_PAUSE);
                 if leadership.wait_for(|now| now.is_self).await.is_err() {

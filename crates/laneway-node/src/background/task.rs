@@ -58,6 +58,7 @@ tasks! {
     TyoSockets = "tyo_sockets",
     Certificates = "certificates",
     Jwks = "jwks",
+    Archive = "archive",
 
     // On every node that has peers.
     Bootstrap = "bootstrap",
@@ -78,4 +79,27 @@ tasks! {
     LongPollFeed = "long_poll_feed",
     KeyExchange = "key_exchange",
     TyoPeers = "tyo_peers",
+}
+
+impl Task {
+    pub(super) fn changes_client_data(self) -> bool {
+        matches!(
+            self,
+            Self::Timers
+                | Self::Transactions
+                | Self::ScheduledMessages
+                | Self::MessageUpkeep
+                | Self::LeaseExpiries
+                | Self::MaxWait
+                | Self::Schedules
+                | Self::Redrives
+                | Self::DeadLetterTasks
+                | Self::TopicCleanup
+                | Self::CatalogExpiry
+                | Self::Webhooks
+                | Self::WebhookWorker
+                | Self::Topics
+                | Self::TopicWorker
+        )
+    }
 }

@@ -11,7 +11,6 @@ use laneway_core::registry::tables;
 use laneway_core::time::WallTime;
 use laneway_raft::FeatureLevel;
 use laneway_replica::Replicas;
-use laneway_replica::clock::Clock;
 use laneway_storage::backup::{BackupEncoder, BackupHeader, Record};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -44,6 +43,16 @@ impl Backup {
         running: Arc<RunningBackup>,
         is_authenticated: bool,
     ) -> Result<Self, RequestError> {
+        let started = Self::start_with(router, running, is_authenticated, cut::GROWING_PAUSES);
+        Ok(started.await?.0)
+    }
+
+    pub(super) async fn start_with(
+        router: Arc<Router>,
+        running: Arc<RunningBackup>,
+        is_authenticated: bool,
+        pauses: [Duration; 4],
+    ) -> Result<(Self, cut::Moment), RequestError> {
         let identity = router.local.identity();
         let mut header = BackupHeader {
             cluster: identity.cluster,
@@ -67,8 +76,9 @@ impl Backup {
         }
         running.waits_for("a moment at which all leaders pause");
         // After the snapshots: they lack payloads that were deleted while they were made, and the log must say so.
-        let last_indexes = cut::find(&router, header.partitions).await?;
-        header.created = WallTime(router.replicas.clock.wall_us());
+        let moment = cut::find(&router, header.partitions, pauses).await?;
+        let last_indexes = moment.indexes.clone();
+        header.created = moment.at;
         if router.at_group(PartitionId::CATALOG, StableCount).await? != header.partitions {
             return Err(interrupted("a partition was split"));
         }
@@ -98,7 +108,7 @@ impl Backup {
                 }
             }
         });
-        Ok(Self { chunks })
+        Ok((Self { chunks }, moment))
     }
 
     /// The next bytes, or `None` at the end. After an error the backup is incomplete.

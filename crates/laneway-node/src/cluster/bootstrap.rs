@@ -13,7 +13,6 @@ use laneway_raft::{NodeIntroduction, PeerView, Peers, run_blocking};
 use tokio::sync::watch;
 
 use super::Cluster;
-use crate::local_node::LocalNode;
 use crate::routing::Verb;
 
 /// Between two looks at peers that have not answered.
@@ -48,7 +47,7 @@ pub(super) async fn found_or_join(cluster: Arc<Cluster>, peers: Peers) {
             // A peer has told it meanwhile.
             return;
         };
-        if let Err(error) = join(&local, &peers, cluster_id, voters).await {
+        if let Err(error) = join(&cluster, &peers, cluster_id, voters).await {
             tracing::error!(%error, "the identity cannot be written: this node stays out of the cluster");
             return;
         }
@@ -161,17 +160,15 @@ fn chance(us: &NodeIntroduction, peers: &[(u16, Option<NodeIntroduction>)]) -> C
     }
 }
 
-async fn join(
-    local: &Arc<LocalNode>,
-    peers: &Peers,
-    cluster_id: u64,
-    voters: Vec<u64>,
-) -> Result<(), String> {
-    let (local, peers) = (Arc::clone(local), peers.clone());
+async fn join(cluster: &Cluster, peers: &Peers, cluster_id: u64, voters: Vec<u64>) -> Result<(), String> {
+    let (local, peers) = (Arc::clone(&cluster.router.local), peers.clone());
     let vfs = Arc::clone(local.vfs());
     let joined = run_blocking(&*vfs, move || local.join(&peers, cluster_id, voters)).await;
     match joined {
-        Ok(Ok(true)) => Ok(()),
+        Ok(Ok(true)) => {
+            cluster.replicas.catalog.set_cluster_id(cluster_id);
+            Ok(())
+        }
         Ok(Ok(false)) => Err("this node belongs to another cluster".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
         Err(error) => Err(error.to_string()),
@@ -213,7 +210,7 @@ impl Cluster {
         match u64::from_le_bytes(cluster_id) {
             0 => Err("0 is no cluster's id".to_owned()),
             cluster_id => {
-                join(&self.router.local, peers, cluster_id, Vec::new()).await?;
+                join(self, peers, cluster_id, Vec::new()).await?;
                 Ok(Vec::new())
             }
         }

@@ -27,6 +27,7 @@ use super::verbs::NodeService;
 use super::{Inner, Node, close_wal};
 use crate::access::Access;
 use crate::background::Runner;
+use crate::backup::archive::Archiving;
 use crate::cluster::clock_guard::ClockGuard;
 use crate::cluster::recovery::fence;
 use crate::cluster::{Cluster, corruption, restored};
@@ -48,7 +49,7 @@ pub use outcome::{Recovered, StartError};
 /// The peer port closes in the background.
 const PORT_RELEASE_WAIT: Duration = Duration::from_millis(200);
 
-fn replica_error(error: laneway_replica::StartError) -> StartError {
+pub(super) fn replica_error(error: laneway_replica::StartError) -> StartError {
     use laneway_replica::StartError::{Io, MessagesMissing, Open};
     match error {
         Open(partition, error) => StartError::Partition {
@@ -309,6 +310,8 @@ impl Foundation {
         let replicas = self
             .start_replicas(settings, peers.as_ref(), Arc::clone(&feed), &background)
             .await?;
+        replicas.catalog.set_cluster_id(self.identity.cluster_id);
+        background.pause_while(replicas.catalog.watch_fence());
         let recovered = self.recovered(started);
         let quorum_lost_after = self.options.raft.quorum_lost_after();
         let router = new_router(&replicas, local, peers, quorum_lost_after);
@@ -334,7 +337,11 @@ impl Foundation {
         ));
         let state = Arc::new(State::new(Arc::clone(&lanes), Arc::clone(&messages)));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
-        let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
+        let cluster = Arc::new(Cluster::new(
+            Arc::clone(&router),
+            self.options.peers,
+            self.clock_guard,
+        ));
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key, quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),
@@ -346,7 +353,8 @@ impl Foundation {
             messages,
             lanes,
             state,
-            cluster: Arc::new(cluster),
+            archive: Arc::new(Archiving::new(Arc::clone(&router), Arc::clone(&cluster))),
+            cluster,
             replicas,
             router,
             waiters,
@@ -446,7 +454,7 @@ fn read_fenced(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<u64>, StartError> {
     })
 }
 
-fn open_wal(
+pub(super) fn open_wal(
     seams: &Seams,
     dir: PathBuf,
     storage: &StorageOptions,

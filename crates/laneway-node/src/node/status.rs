@@ -32,6 +32,8 @@ impl Node {
                     .or_else(|| self.lack_here(group))
             }));
         }
+        let fence = self.inner.replicas.catalog.fence();
+        reasons.extend(fence.map(|fence| fence.error().message));
         self.with_local_problems(reasons)
     }
 

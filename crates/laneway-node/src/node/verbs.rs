@@ -139,6 +139,7 @@ verbs! {
         170: backup::source::Locate => router,
         171: backup::cut::Cut => replicas,
         173: backup::create::StableCount => replicas,
+        174: backup::archive::ReadReport => archive,
         180: lanes::spans::TraceDeadLetters => replicas,
         190: messages::subscriptions::status::ReadStatuses => messages,
         200: crate::quotas::measure::Measure => replicas,
@@ -192,6 +193,7 @@ verbs! {
         153: growth::DiskCheck => growth.serve_disk_check,
         161: routing::features::PinLevel => router.serve_pin,
         172: backup::source::Fetch => router.serve_backup,
+        175: backup::log::ReadLog => router.serve_log,
         191: cluster::recovery::Request => cluster.serve_recovery,
         203: cluster::requests::ListBackups => cluster.serve_backups,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
@@ -204,6 +206,7 @@ verbs! {
 // The catalog has no slots.
 impl GroupVerb for access::audit::ListEvents {}
 impl GroupVerb for access::keys::ListKeys {}
+impl GroupVerb for backup::archive::ReadReport {}
 impl GroupVerb for backup::create::StableCount {}
 impl GroupVerb for cluster::placement::CancelChange {}
 impl GroupVerb for cluster::placement::ChangeLayout {}

@@ -11,6 +11,7 @@ use laneway_storage::codec;
 use tokio::sync::oneshot;
 
 use super::CatalogHandle;
+use super::fence::passes;
 use crate::driver::{Caller, Depth, Driver, Event, LogPosition, Recovery, Replica, apply_entries};
 use crate::open_error::OpenError;
 use crate::options::{NodeLimits, NodeSettings};
@@ -44,6 +45,7 @@ impl Replica for RunningCatalog {
         let (handle, version) = (Arc::clone(&driver.handle), machine.version());
         *handle.machine_mut() = machine;
         handle.refresh_slots();
+        handle.refresh_fence();
         handle.version.send_replace(version.0);
         Ok(Self { handle, driver })
     }
@@ -63,7 +65,15 @@ impl Replica for RunningCatalog {
 
     fn flush(&mut self) {
         while let Some(stamps) = self.driver.next_stamps() {
+            let fence = self.handle.fence();
             let (commands, callers) = std::iter::from_fn(|| self.driver.dequeue())
+                .filter_map(|(command, caller)| match fence {
+                    Some(fence) if !passes(&command) => {
+                        drop(caller?.answer(Err(fence.error())));
+                        None
+                    }
+                    _ => Some((command, caller)),
+                })
                 .filter(|(_, caller)| caller.as_ref().is_none_or(|caller| caller.take_up()))
                 .take(COMMANDS_PER_ENTRY_MAX)
                 .unzip();
@@ -101,6 +111,7 @@ impl Replica for RunningCatalog {
             machine.version().0
         };
         self.handle.refresh_slots();
+        self.handle.refresh_fence();
         self.handle
             .version
             .send_if_modified(|known| std::mem::replace(known, version) != version);

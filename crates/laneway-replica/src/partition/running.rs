@@ -196,7 +196,7 @@ impl Running {
 
     fn draft_entry(&mut self, stamps: Stamps) -> Draft {
         let bytes_max = self.limits.entry_bytes_max as usize;
-        let mut draft = Draft::new(stamps);
+        let (mut draft, fence_error) = (Draft::new(stamps), self.fence_error());
         self.overlay.begin_entry(self.driver.next_proposal());
         // Growing the blob would copy its payloads again.
         let queued_bytes = self.handle.link.admission.bytes_in_flight();
@@ -217,6 +217,12 @@ impl Running {
             let Some((request, caller)) = self.driver.dequeue() else {
                 break;
             };
+            if let Some(error) = fence_error.as_ref().filter(|_| !request.ask.passes_fence()) {
+                if let Some(caller) = caller {
+                    drop(caller.answer(Err(error.clone())));
+                }
+                continue;
+            }
             self.add_to_draft(request, caller, &mut draft);
             // Reclaiming lanes moves the first offset of new lanes, so the offsets of later pushes cannot be predicted.
             if is_split || matches!(draft.commands.last(), Some(Command::ReclaimLanes(_))) {

@@ -13,6 +13,7 @@ use ractor::{Actor, ActorRef};
 use super::{Replicas, hosting};
 use crate::catalog::{CatalogHandle, expiry};
 use crate::clock::ClusterClock;
+use crate::hold::Hold;
 use crate::internal::{ReplicaTask, StartTask, Supervise};
 use crate::maintenance::{Disk, Maintenance, Work};
 use crate::memory::MemoryAccount;
@@ -73,6 +74,8 @@ impl Setup {
             counters: Arc::default(),
             memory: MemoryAccount::new(self.settings.memory_bytes_max),
             clock: Arc::new(ClusterClock::new(self.seams.clock, others)),
+            fence: Arc::default(),
+            hold: Arc::new(Hold::new(self.settings.archive_hold_bytes_max)),
             limits: Arc::new(self.limits),
             settings: Arc::new(self.settings),
             storage: Arc::new(self.storage),
@@ -106,9 +109,10 @@ impl Replicas {
 
     async fn open(setup: Setup) -> Result<Arc<Self>, StartError> {
         let count = setup.partitions;
-        let context = setup.into_context();
+        let mut context = setup.into_context();
+        let catalog_handle = CatalogHandle::new(&context.limits, count);
+        context.fence = Arc::clone(&catalog_handle.fence);
         let (limits, data_dir) = (&context.limits, &context.data_dir);
-        let catalog_handle = CatalogHandle::new(limits, count);
         let mut catalog_context = context.clone();
         catalog_context.dir = data_dir.join("catalog");
         let catalog = AnyReplica::Catalog(Arc::clone(&catalog_handle), catalog_context);

@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::Kind::Number;
 use super::{Operation, describe, doc};
+use crate::archive::{ArchiveStatus, PromoteRequest, PromoteResponse, StandbyStatus};
 use crate::cluster_operations::{CancelRequest, ClusterOperation, ClusterOperations};
 use crate::growth::{GrowRequest, GrowthResponse};
 use crate::placement::{PlacementRequest, PlacementResponse};
@@ -45,6 +46,17 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/admin/v1/backup" => admin::backup::create, Cluster, "backup",
         doc("Download a backup of the whole cluster")
             .query(&[("id", Number, "Names it among the cluster's operations. Default: a random one.")]).binary();
+    get "/admin/v1/archive" => admin::archive::status, Monitor, "cluster",
+        doc("Get the state of the archive and its newest point").json::<ArchiveStatus>();
+    post "/admin/v1/archive/hand-over" => admin::archive::hand_over, Cluster, "cluster",
+        doc("Stop serving and write a last point, so that a promotion loses nothing").json::<ArchiveStatus>();
+    post "/admin/v1/archive/resume" => admin::archive::resume, Cluster, "cluster",
+        doc("Undo a hand-over, unless a standby was promoted").json::<ArchiveStatus>();
+    get "/admin/v1/standby" => admin::archive::not_standby, Monitor, "cluster",
+        doc("Get how far a standby has followed the archive").json::<StandbyStatus>();
+    post "/admin/v1/standby/promote" => admin::archive::not_standby, Cluster, "cluster",
+        doc("Make a standby the serving cluster and fence the old one, which can lose data")
+            .body::<PromoteRequest>().json::<PromoteResponse>();
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();

@@ -1,6 +1,7 @@
 //! Opens the replicas that move to this node, and deletes those that moved away.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,6 +25,9 @@ const INCOMING_MAX: usize = 2;
 const INCOMING_TTL: Duration = Duration::from_secs(5);
 
 const ROUND: Duration = Duration::from_secs(1);
+
+/// How long a replica that has moved away stays until its log is in the archive.
+const ARCHIVE_WAIT: Duration = Duration::from_secs(600);
 
 /// Asks a node to open a replica. A leader repeats it until that replica has caught up, and a voter until there is a leader.
 #[derive(Debug, Serialize, Deserialize)]
@@ -157,7 +161,7 @@ impl Cluster {
 
     /// Runs until aborted.
     pub(super) async fn drop_moved_replicas(&self) {
-        let us = self.router.local.identity();
+        let (us, mut removed_at) = (self.router.local.identity(), BTreeMap::new());
         loop {
             tokio::time::sleep(ROUND).await;
             for partition in self.replicas.partitions() {
@@ -175,8 +179,19 @@ impl Cluster {
                         .is_some_and(|layout| layout.excludes(id, us.node))
                     || !is_removed().await
                 {
+                    removed_at.remove(&id);
                     continue;
                 }
+                // Its successor began with a snapshot, so it may have the only copy of entries that the archive lacks.
+                let applied = partition.applied_index.load(Ordering::Acquire);
+                let unshipped = self.replicas.hold().first_unshipped(id);
+                if unshipped.is_some_and(|first| first <= applied)
+                    && !self.replicas.disk.is_low()
+                    && removed_at.entry(id).or_insert_with(Instant::now).elapsed() < ARCHIVE_WAIT
+                {
+                    continue;
+                }
+                removed_at.remove(&id);
                 tracing::info!(partition = %id, "closing a replica that is placed elsewhere");
                 match self.replicas.drop_partition(id, is_removed()).await {
                     Ok(true) => tracing::info!(partition = %id, "deleted a replica"),

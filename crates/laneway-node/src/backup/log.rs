@@ -1,0 +1,113 @@
+//! Reads committed entries for the archive, from any replica that has them.
+//!
+//! The leader alone would not do: one that caught up from a snapshot lacks the entries before it.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use laneway_core::ids::PartitionId;
+use laneway_raft::{Peers, SNAPSHOT_CHUNK_BYTES_MAX, run_blocking};
+use laneway_storage::backup::StoredEntry;
+use laneway_storage::codec;
+use laneway_storage::wal::{WalEntry, WalError};
+use serde::{Deserialize, Serialize};
+
+use crate::api::{ErrorClass, ErrorCode, RequestError};
+use crate::routing::{Router, Verb, group_name};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asks a node for the first entries of a range. Needs feature level 4.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadLog {
+    group: PartitionId,
+    range: Range<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Found {
+    /// At least one.
+    Entries(Vec<StoredEntry>),
+    /// The node has no replica, or its log begins later.
+    Gone,
+    /// The replica has not applied the first entry yet.
+    Behind,
+}
+
+impl Router {
+    /// The first entries of a committed range; at least one.
+    /// `None` if the leader has purged them, and no other node that responds has them.
+    pub(super) async fn read_log(
+        &self,
+        group: PartitionId,
+        range: Range<u64>,
+    ) -> Result<Option<Vec<WalEntry>>, RequestError> {
+        let (us, leader) = (self.local.identity().node, self.leader_of(group));
+        let mut nodes: Vec<u16> = self.peers.iter().flat_map(Peers::nodes).collect();
+        nodes.retain(|node| self.liveness.answers(*node));
+        nodes.sort_by_key(|node| Some(*node) != leader);
+        let request = ReadLog { group, range };
+        let (mut is_purged, mut failure) = (false, None);
+        for node in [us].into_iter().chain(nodes) {
+            match self.read_log_at(node, request.clone()).await {
+                Ok(Found::Entries(entries)) => {
+                    return Ok(Some(entries.into_iter().map(Into::into).collect()));
+                }
+                Ok(Found::Gone) => is_purged |= Some(node) == leader,
+                Ok(Found::Behind) => {}
+                Err(error) => failure = Some(format!("node {node}: {error}")),
+            }
+        }
+        if is_purged && failure.is_none() {
+            return Ok(None);
+        }
+        let reason = failure.unwrap_or_else(|| "its leader does not respond".to_owned());
+        let message = format!("cannot read the log of {}: {reason}", group_name(group));
+        Err(RequestError::of(
+            ErrorClass::Unavailable,
+            ErrorCode::Retry,
+            message,
+        ))
+    }
+
+    pub(crate) async fn serve_log(&self, _from: u16, request: &[u8]) -> Result<Vec<Bytes>, String> {
+        let request = codec::decode(request).map_err(|error| error.to_string())?;
+        Ok(vec![codec::encode(&self.read_own_log(request).await?).into()])
+    }
+
+    async fn read_log_at(&self, node: u16, request: ReadLog) -> Result<Found, String> {
+        let Some(peers) = self.peers.as_ref().filter(|_| node != self.local.identity().node) else {
+            return self.read_own_log(request).await;
+        };
+        let body = vec![
+            Bytes::from_static(&[ReadLog::NUMBER]),
+            codec::encode(&request).into(),
+        ];
+        let response = peers.call(node, CALL_TIMEOUT, body).await;
+        codec::decode(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    }
+
+    async fn read_own_log(&self, ReadLog { group, range }: ReadLog) -> Result<Found, String> {
+        let Some(replica) = self.replicas.group(group) else {
+            return Ok(Found::Gone);
+        };
+        // Beyond what it has applied, a replica's log may differ from the committed one.
+        let applied = replica.metrics().applied;
+        let range = range.start..range.end.min(applied.map_or(0, |index| index + 1));
+        if range.is_empty() {
+            return Ok(Found::Behind);
+        }
+        let wal = self.replicas.wal.clone();
+        let read = move || match wal.read(group, range, SNAPSHOT_CHUNK_BYTES_MAX.into()) {
+            Ok(entries) if entries.is_empty() => Ok(Found::Gone),
+            Ok(entries) => Ok(Found::Entries(entries.into_iter().map(Into::into).collect())),
+            // No retry would read a corrupt entry, so it breaks the chain unless another replica has it.
+            Err(WalError::Purged { .. } | WalError::Corrupt { .. }) => Ok(Found::Gone),
+            Err(error) => Err(error.to_string()),
+        };
+        run_blocking(&*self.replicas.vfs, read)
+            .await
+            .map_err(|error| error.to_string())?
+    }
+}
