@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use bytesize::ByteSize;
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use laneway_archive::{Chain, Error, Index, Range, format_time, parse_time};
 use laneway_core::time::WallTime;
 use serde_json::{Value, json};
@@ -19,8 +19,10 @@ use crate::{ctl, flags};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ArchiveCommand {
     /// Show the times that can be restored, and the gaps between them.
+    #[command(mut_args = only_archive_settings)]
     List(CommonArgs),
     /// Read every object that a restore needs, and check it. Exits 1 and names the first fault.
+    #[command(mut_args = only_archive_settings)]
     Verify {
         /// Check the newest point at or before this time, such as 2026-12-27T09:14:00Z [default: the newest point].
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -40,6 +42,13 @@ pub(crate) struct CommonArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     overrides: Overrides,
+}
+
+/// The other flags of `serve` are accepted, so that its command line can be reused, but have no effect here.
+fn only_archive_settings(arg: Arg) -> Arg {
+    let is_setting = arg.get_help_heading().is_some();
+    let is_other = is_setting && !arg.get_id().as_str().starts_with("archive.");
+    arg.hide(is_other).hide_short_help(false)
 }
 
 pub(crate) fn run(command: ArchiveCommand) -> Result<()> {
@@ -62,7 +71,11 @@ pub(crate) fn run(command: ArchiveCommand) -> Result<()> {
     });
     // A hung mount must not keep the command from ending.
     runtime.shutdown_background();
-    result.with_context(|| settings.url)
+    match result {
+        // The store's errors name the place already.
+        Err(error) if matches!(error.downcast_ref(), Some(Error::Store(_))) => Err(error),
+        result => result.context(settings.url),
+    }
 }
 
 async fn list(chain: &Chain, as_json: bool) -> Result<()> {

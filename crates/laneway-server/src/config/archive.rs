@@ -80,6 +80,12 @@ pub(super) fn settings(
 }
 
 fn without_secrets(url: &str) -> String {
-    let host_and_path = url.rsplit('@').next().unwrap_or_default();
-    host_and_path.split('?').next().unwrap_or_default().to_owned()
+    let url = match url.rsplit_once('@') {
+        Some((_, host_and_path)) => format!("...@{host_and_path}"),
+        None => url.to_owned(),
+    };
+    match url.split_once('?') {
+        Some((before, _)) => format!("{before}?..."),
+        None => url,
+    }
 }

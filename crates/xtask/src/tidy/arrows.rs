@@ -47,6 +47,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "laneway-raft",
             "laneway-replica",
             "laneway-storage",
+            "laneway-wire",
         ],
     ),
     (
