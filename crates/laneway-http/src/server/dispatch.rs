@@ -94,10 +94,8 @@ fn record(gateway: &Gateway, label: &'static str, started: Instant, response: Re
 
 async fn run(gateway: &Gateway, route: &'static Route, mut request: Request) -> Response {
     // Before authentication, which a cluster that has lost its quorum could not do.
-    if !matches!(
-        route.permission,
-        Permission::Public | Permission::Monitor | Permission::Cluster
-    ) && let Some(fence) = gateway.node.archive().fence()
+    if let Some(fence) = gateway.node.archive().fence()
+        && !essential::passes_fence(route)
     {
         return reject(fence.error().into(), request).await;
     }

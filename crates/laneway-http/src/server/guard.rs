@@ -19,11 +19,12 @@ use crate::names::only_value;
 static ANONYMOUS: LazyLock<Principal> = LazyLock::new(Principal::anonymous);
 
 /// Operators need these most when the catalog has no quorum to confirm their key. They change nothing and name no queue.
-const STATUS_PATHS: [&str; 7] = [
+const STATUS_PATHS: [&str; 8] = [
     "/admin/v1/archive",
     "/admin/v1/status",
     "/admin/v1/cluster",
     "/api/v1/raft/status",
+    "/api/v1/cluster/archive",
     "/api/v1/cluster/features",
     "/api/v1/cluster/operations",
     "/api/v1/cluster/placement",

@@ -60,6 +60,8 @@ macro_rules! admin_routes { ($expand:ident) => { $expand! {
     get "/admin/v1/journal" => admin::journal::journal, Cluster, "status",
         doc("Get a replica's applied entries as JSON lines")
             .query(&[("partition", Number, "Required."), ("from", Number, "First index.")]).text();
+    get "/api/v1/cluster/archive" => admin::archive::status, Monitor, "cluster",
+        doc("Get the state of the archive, for monitoring").json::<ArchiveStatus>();
     get "/api/v1/cluster/growth" => admin::growth::status, Monitor, "cluster",
         doc("Get the partition count and the progress of its growth").json::<GrowthResponse>();
     post "/admin/v1/cluster/growth" => admin::growth::grow, Cluster, "cluster",

@@ -1,0 +1,12 @@
+//! Disaster recovery on real processes: the archive, restores to a time, standbys and the fence.
+//!
+//! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `LANEWAY_TEST_STORE=s3` runs all on MinIO.
+
+mod bucket;
+mod failover;
+mod load;
+mod restore;
+mod secured;
+mod serving;
+mod site;
+mod state;
