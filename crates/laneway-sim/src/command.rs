@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use std::str::FromStr;
 
 use laneway_sim::sim::{
-    Report, RunError, RunOptions, run, run_with_overlap, run_with_splits, run_with_topics,
+    Report, RunError, RunOptions, run, run_with_archive, run_with_overlap, run_with_splits, run_with_topics,
 };
 
 /// Simulated seconds of load and faults when nothing else is said.
 const SECONDS_DEFAULT: u64 = 60;
 
-const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--overlap true] [--topics true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
+const USAGE: &str = "usage: laneway-sim --seed S [--nodes N] [--seconds T] [--splits true] [--overlap true] [--topics true] [--archive true] [--trace FILE] [--deep true] [--history FILE] [--show LEVEL]";
 
 type Run = fn(&RunOptions) -> Result<Report, RunError>;
 
@@ -43,7 +43,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
         show: None,
     };
     let (mut seeded, mut splits, mut overlap) = (false, false, false);
-    let mut topics = false;
+    let (mut topics, mut archive) = (false, false);
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| format!("{word} lacks its value"))?;
         match word.as_str() {
@@ -56,6 +56,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
             "--splits" => splits = number(&word, &value)?,
             "--overlap" => overlap = number(&word, &value)?,
             "--topics" => topics = number(&word, &value)?,
+            "--archive" => archive = number(&word, &value)?,
             "--trace" => options.trace = Some(value.into()),
             "--deep" => options.deep = number(&word, &value)?,
             "--history" => options.history = Some(value.into()),
@@ -67,6 +68,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<(RunOptions, Run), S
         return Err("no seed was given".to_owned());
     }
     let (run, fewest): (Run, _) = match (splits, overlap) {
+        (false, false) if archive && !topics => (run_with_archive, 3),
+        _ if archive => return Err("--archive runs without --splits, --overlap and --topics".to_owned()),
         (false, false) if topics => (run_with_topics, 3),
         _ if topics => return Err("--topics runs without --splits and --overlap".to_owned()),
         (false, false) => (run, 3),

@@ -35,6 +35,7 @@ pub use self::report::{Report, RunError};
 use self::clock::micros;
 use self::data_loss::DataLoss;
 use self::faults::Nemesis;
+use self::load::archive::Bucket;
 use self::load::growth::SplitFaults;
 use self::load::overlap::Overlap;
 use self::load::{Phase, Shared};
@@ -74,6 +75,12 @@ pub fn run_with_topics(options: &RunOptions) -> Result<Report, RunError> {
     run_seed(options, Mode::Topics)
 }
 
+/// Archives under faults, promotes a standby, and checks restores and the fence. It has a workload of its own.
+#[doc(hidden)]
+pub fn run_with_archive(options: &RunOptions) -> Result<Report, RunError> {
+    run_seed(options, Mode::Archive)
+}
+
 fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
     entropy::seed(options.seed);
     let (settings, mut rng) = Settings::draw(options, mode);
@@ -94,7 +101,9 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
             )
         })
         .collect();
+    let bucket = (mode == Mode::Archive).then(|| Bucket::new(options.seed, options.seconds));
     for (machine, drift) in machines.iter().zip(&settings.drift_ppm) {
+        machine.archive.replace(bucket.as_ref().map(Bucket::for_node));
         machine.drift_ppm.set(*drift);
         machine.has_topics.set(mode == Mode::Topics);
         if options.seed % 5 == 1 {
@@ -110,6 +119,7 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         seed: rng.random(),
         steps: steps.clone(),
         splits,
+        bucket,
         overlap: (mode == Mode::Overlap).then(|| Overlap::new(options.seconds, settings.victim)),
         // Its workload makes a run about a quarter more expensive.
         uses_state_store: options.seed % 4 == 2,
@@ -150,7 +160,8 @@ impl Run<'_> {
     fn simulate(&mut self) -> Result<Duration, String> {
         let latency = Duration::from_millis(self.settings.latency_ms_max);
         // Longer steps cost less, and blur the timing of leases, which the other modes check.
-        let step_ms = if self.shared.overlap.is_some() { 5 } else { 1 };
+        let is_coarse = self.shared.overlap.is_some() || self.shared.bucket.is_some();
+        let step_ms = if is_coarse { 5 } else { 1 };
         let mut sim = turmoil::Builder::new()
             .tick_duration(Duration::from_millis(step_ms))
             .epoch(std::time::UNIX_EPOCH + Duration::from_micros(clock::EPOCH_US))
@@ -221,6 +232,10 @@ impl Run<'_> {
         let mut history = std::mem::take(&mut *self.shared.history.borrow_mut());
         if let Some(at) = lost_at {
             data_loss::cut_history(&mut history, at);
+        }
+        if self.shared.bucket.is_some() {
+            // That workload checks its own results and drains nothing, so the oracle judges only the journals.
+            history.faults.clear();
         }
         if let Some(path) = &self.options.history {
             write_history(path, &history)?;

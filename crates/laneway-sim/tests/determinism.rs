@@ -35,3 +35,12 @@ fn topics_reach_the_matching_queues_under_faults() {
         "{report}"
     );
 }
+
+#[test]
+fn archive_restores_whole_moments_and_a_promotion_fences() {
+    let report = run(2, &["--archive", "true"]);
+    assert_eq!(report["failures"], serde_json::json!([]), "{report}");
+    for what in ["ledger write", "hand-over", "promotion", "restore to a time"] {
+        assert!(report["faults"][what].as_u64() > Some(0), "{what}: {report}");
+    }
+}

@@ -57,6 +57,11 @@ const STEPS: &[Step] = &[
         Xtask("sim 6 --seed 1 --seconds 20 --topics --skip-regressions"),
     ),
     Step::new(
+        "archive",
+        Background,
+        Xtask("sim 4 --seed 1 --seconds 20 --archive --skip-regressions"),
+    ),
+    Step::new(
         "determinism",
         Background,
         Xtask("sim 4 --seed 1 --seconds 10 --twice --skip-regressions"),

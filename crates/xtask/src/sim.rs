@@ -58,6 +58,9 @@ pub(crate) struct SimArgs {
     /// Also publishes to topics, and checks their fan-out to queues.
     #[arg(long, conflicts_with_all = ["splits", "overlap"])]
     topics: bool,
+    /// Breaks the archive's store while leaders change and partitions split, then checks restores and the fence.
+    #[arg(long, conflicts_with_all = ["splits", "overlap", "topics"])]
+    archive: bool,
     /// Runs each seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -210,6 +213,7 @@ impl Runs<'_> {
             seconds: self.args.seconds,
             overlap: self.args.overlap,
             topics: self.args.topics,
+            archive: self.args.archive,
         })
     }
 
@@ -223,6 +227,8 @@ impl Runs<'_> {
             command.args(["--overlap", "true"]);
         } else if seed.topics {
             command.args(["--topics", "true"]);
+        } else if seed.archive {
+            command.args(["--archive", "true"]);
         } else if self.args.splits {
             command.args(["--splits", "true"]);
         }

@@ -364,6 +364,8 @@ impl Nemesis {
             0..30 if !self.net_is_busy() => self.net_fault(sim, now),
             0..58 => self.crash_fault(sim, now),
             58..80 => self.disk_fault(sim, now),
+            // The times of points are checked against the true time.
+            80..88 if self.shared.bucket.is_some() => {}
             80..88 => {
                 let node = self.any_node();
                 let us = self.rng.random_range(-300_000_000..=300_000_000);
@@ -374,6 +376,8 @@ impl Nemesis {
             }
             // The operator changes the members there.
             94.. if self.shared.overlap.is_some() => {}
+            // A node that is out of the cluster cannot take part in the checks of the fence.
+            94.. if self.shared.bucket.is_some() => {}
             88..94 => {
                 let to = self.any_node();
                 self.count("leadership transfer", 1);

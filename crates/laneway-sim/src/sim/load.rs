@@ -1,5 +1,6 @@
 //! Runs [`crate::workload`] against the simulated nodes, with the checks that only a simulation can make.
 
+pub(super) mod archive;
 mod broker;
 mod client;
 mod convert;
@@ -67,6 +68,7 @@ pub(super) struct Shared {
     pub(super) steps: super::steps::Steps,
     pub(super) splits: Option<growth::SplitFaults>,
     pub(super) overlap: Option<overlap::Overlap>,
+    pub(super) bucket: Option<archive::Bucket>,
     pub(super) uses_state_store: bool,
     pub(super) uses_jobs: bool,
     pub(super) uses_topics: bool,
@@ -134,6 +136,9 @@ pub(super) fn now_us() -> u64 {
 /// Everything that the clients do, from the setup to the last digest. `loaded` is told once the faults may begin.
 pub(super) async fn run(shared: Rc<Shared>, loaded: Rc<std::cell::Cell<bool>>) -> Result<(), String> {
     let client = connector(Rc::clone(&shared));
+    if let Some(bucket) = &shared.bucket {
+        return Box::pin(archive::run(bucket, &client, &loaded)).await;
+    }
     shared.record(Record::Promises(PROMISES));
     let mut first = client();
     let queues = if shared.overlap.is_some() {

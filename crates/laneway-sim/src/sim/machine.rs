@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_core::ids::PartitionId;
 use laneway_node::{
     Node, NodeOptions, NodeSettings, OpenWal, PeerNetOptions, Seams, WalDriver, read_journal,
@@ -68,6 +69,13 @@ pub(super) enum Process {
     Ended(String),
 }
 
+/// Where a machine's node archives.
+#[derive(Clone, Debug)]
+pub(super) struct Archive {
+    pub(super) chain: Chain,
+    pub(super) settings: ArchiveSettings,
+}
+
 /// A machine. Everything here survives a crash of its process.
 pub(super) struct Machine {
     pub(super) node: u16,
@@ -78,6 +86,7 @@ pub(super) struct Machine {
     pub(super) drift_ppm: Cell<i64>,
     spills: Cell<bool>,
     pub(super) has_topics: Cell<bool>,
+    pub(super) archive: RefCell<Option<Archive>>,
     pub(super) disk: Arc<DiskPace>,
     pub(super) pipelines: Arc<Pipelines>,
     pub(super) process: RefCell<Process>,
@@ -121,6 +130,7 @@ impl Machine {
             drift_ppm: Cell::new(0),
             spills: Cell::new(false),
             has_topics: Cell::new(false),
+            archive: RefCell::new(None),
             disk: Arc::new(DiskPace::new(seed)),
             pipelines: Arc::new(Pipelines::new(seed)),
             process: RefCell::new(Process::Down),
@@ -201,6 +211,13 @@ impl Machine {
         match Box::pin(Node::start_on_with(self.options(), self.settings(), self.seams())).await {
             Ok((node, recovered)) => {
                 tracing::info!(?recovered, "node is up");
+                let archive = self.archive.borrow().clone();
+                let _archiver = match archive {
+                    Some(Archive { chain, settings }) => {
+                        Some(Box::pin(Archiver::start(node.clone(), chain, &settings, false)).await)
+                    }
+                    None => None,
+                };
                 let (jobs, asked) = mpsc::unbounded_channel();
                 *self.jobs.borrow_mut() = Some(jobs);
                 *self.process.borrow_mut() = Process::Up;
@@ -253,10 +270,12 @@ impl Machine {
         let mut settings = NodeSettings::default();
         settings.entries_in_flight_max = self.pipelines.depth();
         settings.pipeline_faults = Some(self.pipelines.clone());
+        let archive = self.archive.borrow();
+        settings.archive_hold_bytes_max = archive.as_ref().map(|archive| archive.settings.hold_bytes_max);
         settings
     }
 
-    fn seams(&self) -> Seams {
+    pub(super) fn seams(&self) -> Seams {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let vfs = Arc::new(self.vfs.clone());
         let rows_vfs = Arc::clone(&vfs);

@@ -32,6 +32,7 @@ pub(super) enum Mode {
     Splits,
     Overlap,
     Topics,
+    Archive,
 }
 
 /// What was drawn from the seed before the run began.

@@ -16,6 +16,7 @@ pub(super) struct Seed {
     pub(super) seconds: u64,
     pub(super) overlap: bool,
     pub(super) topics: bool,
+    pub(super) archive: bool,
 }
 
 impl Seed {
@@ -34,6 +35,7 @@ impl Seed {
         let mode = match (self.overlap, self.topics) {
             (true, _) => " --overlap",
             (_, true) => " --topics",
+            _ if self.archive => " --archive",
             _ => "",
         };
         format!("cargo xtask sim {}{mode}", self.words().join(" "))
@@ -45,7 +47,7 @@ pub(super) fn read() -> Result<Vec<Seed>> {
     parse(&repo::read(Path::new(FILE))?)
 }
 
-/// A line is `SEED [overlap|topics] [nodes=N] [seconds=T] [# why]`.
+/// A line is `SEED [overlap|topics|archive] [nodes=N] [seconds=T] [# why]`.
 fn parse(text: &str) -> Result<Vec<Seed>> {
     let mut seeds = Vec::new();
     for (line, number) in text.lines().zip(1..) {
@@ -56,7 +58,7 @@ fn parse(text: &str) -> Result<Vec<Seed>> {
         match seed(words) {
             Some(seed) => seeds.push(seed),
             None => bail!(
-                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap or topics, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
+                "{FILE}:{number}: {line:?} is no seed: write SEED, then if need be overlap, topics or archive, nodes=3 or nodes=5 and seconds=T, then # and why it is kept"
             ),
         }
     }
@@ -71,11 +73,13 @@ fn seed(words: &str) -> Option<Seed> {
         seconds: 60,
         overlap: false,
         topics: false,
+        archive: false,
     };
     for word in words {
         match word.split_once('=').unwrap_or((word, "")) {
             ("overlap", "") => seed.overlap = true,
             ("topics", "") => seed.topics = true,
+            ("archive", "") => seed.archive = true,
             ("nodes", nodes @ ("3" | "5")) => seed.nodes = Some(nodes.parse().ok()?),
             ("seconds", seconds) => seed.seconds = seconds.parse().ok()?,
             _ => return None,
@@ -97,6 +101,7 @@ mod tests {
             seconds,
             overlap: false,
             topics: false,
+            archive: false,
         };
         assert_eq!(seeds, [seed(7, None, 60), seed(8, Some(5), 20)]);
         assert_eq!(

@@ -229,7 +229,7 @@ pub(super) async fn until<T>(
 }
 
 /// Returns once the machine is down. It starts again when the result is dropped.
-async fn hold_down(machine: &Machine) -> Rc<()> {
+pub(super) async fn hold_down(machine: &Machine) -> Rc<()> {
     let held = machine.hold_down();
     loop {
         // First, because a machine that was just started still counts as down.
