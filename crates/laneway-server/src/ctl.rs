@@ -19,6 +19,7 @@ pub use terminal::exit_code;
 mod access;
 mod ack;
 mod apply;
+mod archive;
 mod backup;
 mod bench;
 mod cluster;
@@ -41,6 +42,7 @@ mod queues;
 mod quotas;
 mod retry;
 mod schedules;
+mod standby;
 mod state;
 mod status;
 mod table;
@@ -157,6 +159,12 @@ enum CtlCommand {
     /// Create and verify backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Check the archive, and hand over to a standby.
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
+    /// Check or promote a standby.
+    #[command(subcommand)]
+    Standby(standby::StandbyCommand),
     /// Manage API keys.
     #[command(subcommand, alias = "key")]
     Keys(access::KeysCommand),
@@ -187,6 +195,7 @@ impl CtlCommand {
             Self::Schedules(command) => command.question(),
             Self::Topics(command) => command.question(),
             Self::Tyo(command) => command.question(),
+            Self::Archive(command) => command.question(),
             Self::Cluster(command) => command.question(client).await?,
             Self::Job(jobs::JobCommand::Cancel { id }) => Some(format!("Cancel the job {id:?}?")),
             Self::Workflow(jobs::WorkflowCommand::Cancel { id }) => {
@@ -224,6 +233,8 @@ impl CtlCommand {
             Self::Quotas(command) => !matches!(command, quotas::QuotasCommand::List),
             Self::Audit(_) | Self::Backup(_) | Self::Export(_) | Self::Overview(_) => false,
             Self::Tyo(command) => command.changes(),
+            Self::Archive(command) => command.changes(),
+            Self::Standby(command) => command.changes(),
             Self::Cluster(command) => command.changes(),
         }
     }
@@ -355,6 +366,8 @@ async fn answer(args: &CtlArgs) -> Result<String> {
         CtlCommand::Context(_) => unreachable!("handled before connecting"),
         CtlCommand::Cluster(command) => cluster::answer(&client, command, json, args.yes).await,
         CtlCommand::Backup(command) => command.run(&client, json).await,
+        CtlCommand::Archive(command) => command.run(&client, json).await,
+        CtlCommand::Standby(command) => command.run(&client, json, args.yes).await,
         CtlCommand::Keys(command) => access::keys(&client, command, args.project.as_deref(), json).await,
         CtlCommand::Quotas(command) => command.run(&client, json).await,
         CtlCommand::Audit(filter) => access::audit(&client, filter, json).await,
