@@ -25,6 +25,7 @@ pub(crate) const FILES: &[(&str, &str)] = embed![
     "templates/actions/heads.html",
     "templates/actions/jobs.html",
     "templates/actions/letters.html",
+    "templates/archive.html",
     "templates/attention.html",
     "templates/cluster.html",
     "templates/dead-letters.html",
