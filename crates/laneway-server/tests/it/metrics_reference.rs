@@ -20,8 +20,11 @@ fn path(from_root: &str) -> PathBuf {
 /// Both pages, from a cluster that has everything that any series depends on.
 fn scrape() -> [(&'static str, String); 2] {
     let mut cluster = Deployed::init(2);
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", archive.path().display());
+    let settings = format!("webhooks.allow = '127.0.0.1'\narchive.url = '{url}'");
     for node in 1..=2 {
-        cluster.start(node, "webhooks.allow = '127.0.0.1'", "");
+        cluster.start(node, &settings, "");
     }
     cluster.wait_ready("https");
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
