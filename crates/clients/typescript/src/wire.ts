@@ -53,6 +53,17 @@ export interface components {
       queues?: string[] | null;
       roles: string[];
     };
+    ArchiveState: 'off' | 'starting' | 'ok' | 'failing' | 'foreign' | 'unsupported' | 'superseded';
+    ArchiveStatus: {
+      handedOver?: boolean;
+      heldBytes: number;
+      lastError?: string | null;
+      newestBaseAt?: string | null;
+      newestPointAt?: string | null;
+      oldestPointAt?: string | null;
+      state: components['schemas']['ArchiveState'];
+      waitingFor?: string | null;
+    };
     AttentionReason: 'webhookFailing' | 'stuck' | 'deadLetters' | 'oldMessage' | 'paused' | 'unknown';
     AuditEvent: {
       action: string;
@@ -1264,6 +1275,18 @@ export interface components {
       storedBytes: components['schemas']['QuotaUsage'];
       subscriptions: components['schemas']['QuotaUsage'];
     };
+    PromoteRequest: {
+      dryRun?: boolean;
+      force?: boolean;
+      withoutFence?: boolean;
+    };
+    PromoteResponse: {
+      clusterId?: string | null;
+      dryRun: boolean;
+      fenced: boolean;
+      handedOver: boolean;
+      lastPointAt?: string | null;
+    };
     PublishMessage: {
       attributes?: {
         [key: string]: string;
@@ -1871,6 +1894,13 @@ export interface components {
     Spread: {
       avg: number;
       max: number;
+    };
+    StandbyState: 'loading' | 'following' | 'failing';
+    StandbyStatus: {
+      appliedPointAt?: string | null;
+      lastError?: string | null;
+      newestPointAt?: string | null;
+      state: components['schemas']['StandbyState'];
     };
     StateOperationResult:
       | {
@@ -2629,6 +2659,18 @@ export interface components {
       when: components['schemas']['When'];
     };
     Routes: {
+      /** Get the state of the archive and its newest point */
+      'GET /admin/v1/archive': {
+        response: components['schemas']['ArchiveStatus'];
+      };
+      /** Stop serving and write a last point, so that a promotion loses nothing */
+      'POST /admin/v1/archive/hand-over': {
+        response: components['schemas']['ArchiveStatus'];
+      };
+      /** Undo a hand-over, unless a standby was promoted */
+      'POST /admin/v1/archive/resume': {
+        response: components['schemas']['ArchiveStatus'];
+      };
       /** Get nodes, groups and replicas */
       'GET /admin/v1/cluster': {
         response: components['schemas']['ClusterResponse'];
@@ -2674,6 +2716,15 @@ export interface components {
         };
         response: string;
       };
+      /** Get how far a standby has followed the archive */
+      'GET /admin/v1/standby': {
+        response: components['schemas']['StandbyStatus'];
+      };
+      /** Make a standby the serving cluster and fence the old one, which can lose data */
+      'POST /admin/v1/standby/promote': {
+        body: components['schemas']['PromoteRequest'];
+        response: components['schemas']['PromoteResponse'];
+      };
       /** Get the node's Raft and storage status */
       'GET /admin/v1/status': {
         response: components['schemas']['StatusResponse'];
@@ -2703,6 +2754,10 @@ export interface components {
           to?: string;
         };
         response: components['schemas']['WorkerMetrics'];
+      };
+      /** Get the state of the archive, for monitoring */
+      'GET /api/v1/cluster/archive': {
+        response: components['schemas']['ArchiveStatus'];
       };
       /** Get the feature level and what each node supports */
       'GET /api/v1/cluster/features': {
@@ -4269,6 +4324,8 @@ export type AddJobsResponse = components['schemas']['AddJobsResponse'];
 export type AddedJob = components['schemas']['AddedJob'];
 export type Analytics = components['schemas']['Analytics'];
 export type ApiKey = components['schemas']['ApiKey'];
+export type ArchiveState = components['schemas']['ArchiveState'];
+export type ArchiveStatus = components['schemas']['ArchiveStatus'];
 export type AttentionReason = components['schemas']['AttentionReason'];
 export type AuditEvent = components['schemas']['AuditEvent'];
 export type AuditList = components['schemas']['AuditList'];
@@ -4436,6 +4493,8 @@ export type PopWithAcks = components['schemas']['PopWithAcks'];
 export type Position = components['schemas']['Position'];
 export type PriorityCounts = components['schemas']['PriorityCounts'];
 export type ProjectQuotas = components['schemas']['ProjectQuotas'];
+export type PromoteRequest = components['schemas']['PromoteRequest'];
+export type PromoteResponse = components['schemas']['PromoteResponse'];
 export type PublishMessage = components['schemas']['PublishMessage'];
 export type PublishRequest = components['schemas']['PublishRequest'];
 export type PurgeDeadLettersResponse = components['schemas']['PurgeDeadLettersResponse'];
@@ -4521,6 +4580,8 @@ export type SettleResponse = components['schemas']['SettleResponse'];
 export type SettleResult = components['schemas']['SettleResult'];
 export type SplitState = components['schemas']['SplitState'];
 export type Spread = components['schemas']['Spread'];
+export type StandbyState = components['schemas']['StandbyState'];
+export type StandbyStatus = components['schemas']['StandbyStatus'];
 export type StateOperationResult = components['schemas']['StateOperationResult'];
 export type StateScope = components['schemas']['StateScope'];
 export type StateScopePage = components['schemas']['StateScopePage'];

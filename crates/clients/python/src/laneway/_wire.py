@@ -42,6 +42,20 @@ class ApiKey(TypedDict):
     roles: list[str]
 
 
+ArchiveState: TypeAlias = Literal["off", "starting", "ok", "failing", "foreign", "unsupported", "superseded"]
+
+
+class ArchiveStatus(TypedDict):
+    handedOver: NotRequired[bool]
+    heldBytes: int
+    lastError: NotRequired[str | None]
+    newestBaseAt: NotRequired[str | None]
+    newestPointAt: NotRequired[str | None]
+    oldestPointAt: NotRequired[str | None]
+    state: ArchiveState
+    waitingFor: NotRequired[str | None]
+
+
 AttentionReason: TypeAlias = Literal[
     "webhookFailing", "stuck", "deadLetters", "oldMessage", "paused", "unknown"
 ]
@@ -908,6 +922,20 @@ class PriorityCounts(TypedDict):
     visible: int
 
 
+class PromoteRequest(TypedDict):
+    dryRun: NotRequired[bool]
+    force: NotRequired[bool]
+    withoutFence: NotRequired[bool]
+
+
+class PromoteResponse(TypedDict):
+    clusterId: NotRequired[str | None]
+    dryRun: bool
+    fenced: bool
+    handedOver: bool
+    lastPointAt: NotRequired[str | None]
+
+
 class PublishMessage(TypedDict):
     attributes: NotRequired[dict[str, str]]
     body: str
@@ -1330,6 +1358,16 @@ SplitState: TypeAlias = Literal["pending", "running", "done"]
 class Spread(TypedDict):
     avg: int
     max: int
+
+
+StandbyState: TypeAlias = Literal["loading", "following", "failing"]
+
+
+class StandbyStatus(TypedDict):
+    appliedPointAt: NotRequired[str | None]
+    lastError: NotRequired[str | None]
+    newestPointAt: NotRequired[str | None]
+    state: StandbyState
 
 
 class StateOperationResult1(TypedDict):

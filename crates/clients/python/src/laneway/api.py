@@ -9,6 +9,21 @@ from ._request import Request as Request
 from ._wire import *
 
 
+def get_admin_v1_archive() -> Request[ArchiveStatus]:
+    """Get the state of the archive and its newest point"""
+    return Request("GET", "/admin/v1/archive", [], {})
+
+
+def post_admin_v1_archive_hand_over() -> Request[ArchiveStatus]:
+    """Stop serving and write a last point, so that a promotion loses nothing"""
+    return Request("POST", "/admin/v1/archive/hand-over", [], {})
+
+
+def post_admin_v1_archive_resume() -> Request[ArchiveStatus]:
+    """Undo a hand-over, unless a standby was promoted"""
+    return Request("POST", "/admin/v1/archive/resume", [], {})
+
+
 def get_admin_v1_cluster() -> Request[ClusterResponse]:
     """Get nodes, groups and replicas"""
     return Request("GET", "/admin/v1/cluster", [], {})
@@ -54,6 +69,16 @@ def get_admin_v1_journal(*, partition: int | None = None, from_: int | None = No
     return Request("GET", "/admin/v1/journal", [], {"partition": partition, "from": from_}, is_text=True)
 
 
+def get_admin_v1_standby() -> Request[StandbyStatus]:
+    """Get how far a standby has followed the archive"""
+    return Request("GET", "/admin/v1/standby", [], {})
+
+
+def post_admin_v1_standby_promote(*, body: PromoteRequest) -> Request[PromoteResponse]:
+    """Make a standby the serving cluster and fence the old one, which can lose data"""
+    return Request("POST", "/admin/v1/standby/promote", [], {}, body)
+
+
 def get_admin_v1_status() -> Request[StatusResponse]:
     """Get the node's Raft and storage status"""
     return Request("GET", "/admin/v1/status", [], {})
@@ -81,6 +106,11 @@ def get_api_v1_analytics_worker_metrics(
 ) -> Request[WorkerMetrics]:
     """Get message rates over time"""
     return Request("GET", "/api/v1/analytics/worker-metrics", [], {"from": from_, "to": to})
+
+
+def get_api_v1_cluster_archive() -> Request[ArchiveStatus]:
+    """Get the state of the archive, for monitoring"""
+    return Request("GET", "/api/v1/cluster/archive", [], {})
 
 
 def get_api_v1_cluster_features() -> Request[FeaturesResponse]:
