@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, its helpers too")]
 
 mod access;
+mod archive;
 mod backup;
 mod broker;
 mod clients_page;

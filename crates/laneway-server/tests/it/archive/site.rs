@@ -1,0 +1,228 @@
+//! The nodes of one site, and the commands that its operator runs.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::time::{Instant, SystemTime};
+
+use laneway_rig::{Process, Signal, free_port, write_cluster};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::bucket::Bucket;
+use crate::broker::{WAIT_MAX, laneway};
+use crate::http::Http;
+
+pub(super) const PUSH: &str = r#"POST /api/v1/push {"items":[{"queue":"probe","payload":1}]}"#;
+
+/// A directory with the files `1.toml`, `2.toml`, ... whose data is in `1/`, `2/`, ...
+pub(super) struct Site(TempDir);
+
+/// Killed when dropped.
+pub(super) struct Node {
+    process: Process,
+    pub(super) http: Http,
+}
+
+impl Site {
+    pub(super) fn new(nodes: u16, bucket: &Bucket, more: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = format!("limits.leader_wait_ms = '20s'\n{}{more}", bucket.settings());
+        write_cluster(
+            dir.path(),
+            &Vec::from_iter(1..=nodes),
+            "partitions = 2",
+            &settings,
+        )
+        .unwrap();
+        if nodes == 1 {
+            // A standalone node has no `[[nodes]]`.
+            fs::write(dir.path().join("cluster.toml"), "partitions = 2").unwrap();
+        }
+        Self(dir)
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Runs `serve` or `standby`, with any flags, and waits until it listens.
+    #[track_caller]
+    pub(super) fn start(&self, line: &str, node: u16) -> Node {
+        let address = format!("127.0.0.1:{}", free_port().unwrap());
+        let mut command = laneway();
+        command.current_dir(&self.0).args(line.split(' '));
+        command.args(["--config", &format!("{node}.toml"), "--listen", &address]);
+        let mut process = Process::spawn(&mut command, &self.path(&format!("{node}.log"))).unwrap();
+        process
+            .wait_until("the node to listen", |_| TcpStream::connect(&address).ok())
+            .unwrap();
+        Node {
+            process,
+            http: Http::new(&format!("http://{address}"), ""),
+        }
+    }
+
+    /// Starts the first `count` nodes, and waits until they are ready.
+    pub(super) async fn serve(&self, count: u16) -> Vec<Node> {
+        let nodes: Vec<_> = (1..=count).map(|node| self.start("serve", node)).collect();
+        for node in &nodes {
+            node.http.until(200, "", "GET /readyz").await;
+        }
+        nodes
+    }
+
+    /// Returns the exit code and all output of a command line.
+    pub(super) fn try_run(&self, line: &str) -> (Option<i32>, String) {
+        let mut command = laneway();
+        let output = command
+            .current_dir(&self.0)
+            .args(line.split(' '))
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code(), text)
+    }
+
+    /// Runs a command line, which must exit with `code` and print `expected`.
+    #[track_caller]
+    pub(super) fn run(&self, line: &str, code: i32, expected: &str) -> String {
+        let (found, text) = self.try_run(line);
+        assert!(found == Some(code) && text.contains(expected), "{line}: {text}");
+        text
+    }
+
+    #[track_caller]
+    pub(super) fn ctl(&self, node: &Node, line: &str, code: i32, expected: &str) -> String {
+        self.run(&format!("ctl --url {} {line}", node.http.url), code, expected)
+    }
+
+    /// Restores node 1 of a new site to `at`, and starts it. Also returns the time of the point that was taken.
+    pub(super) async fn restored(bucket: &Bucket, at: SystemTime) -> (Self, Node, SystemTime) {
+        let site = Self::new(1, bucket, "");
+        let line = format!("restore --archive --config 1.toml --at {}", format_time(at));
+        let point = times_in(&site.run(&line, 0, "delivered again"))[0];
+        assert!(point <= at, "{} is after {}", format_time(point), format_time(at));
+        let node = site.serve(1).await.remove(0);
+        (site, node, point)
+    }
+
+    /// The first and last time of each range that `archive list` shows.
+    #[track_caller]
+    pub(super) fn ranges(&self) -> Vec<(SystemTime, SystemTime)> {
+        let list = self.run("archive list --json --config 1.toml", 0, "");
+        let list: Value = serde_json::from_str(&list).unwrap();
+        let ranges = list["ranges"].as_array().unwrap().iter();
+        ranges
+            .map(|range| (time(&range["from"]).unwrap(), time(&range["to"]).unwrap()))
+            .collect()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for node in 1..=3 {
+                let log = fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default();
+                let lines: Vec<_> = log.lines().collect();
+                let tail = lines[lines.len().saturating_sub(15)..].join("\n");
+                eprintln!("{}/{node}.log:\n{tail}", self.0.path().display());
+            }
+        }
+    }
+}
+
+impl Node {
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.process.signal(signal).unwrap();
+    }
+
+    /// Waits until the archive holds all that was acknowledged before this call. Returns the newest point's time.
+    pub(super) async fn archived(&self) -> SystemTime {
+        let now = SystemTime::now();
+        self.reaches("/admin/v1/archive", "ok", "newestPointAt", now)
+            .await
+    }
+
+    /// Waits until this standby has applied all that was acknowledged before this call.
+    pub(super) async fn applied(&self) -> SystemTime {
+        let now = SystemTime::now();
+        self.reaches("/admin/v1/standby", "following", "appliedPointAt", now)
+            .await
+    }
+
+    pub(super) async fn reaches(&self, path: &str, state: &str, field: &str, at: SystemTime) -> SystemTime {
+        let started = Instant::now();
+        loop {
+            let (_, status) = self.http.send(&format!("GET {path}")).await;
+            if let Some(found) = time(&status[field]).filter(|found| *found > at && status["state"] == state)
+            {
+                return found;
+            }
+            assert!(
+                started.elapsed() < WAIT_MAX,
+                "{path} after {}: {status}",
+                format_time(at)
+            );
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Every API must refuse reads and writes with this code.
+    pub(super) async fn assert_refuses(&self, code: &str) {
+        for line in [
+            PUSH,
+            "GET /api/v1/pop/queue/probe",
+            "GET /api/v1/kv/a/b",
+            r#"POST /v1/queues {"name":"late"}"#,
+        ] {
+            let body = self.http.expect(503, line).await;
+            assert!(
+                body["code"] == code || body["error"]["code"] == code,
+                "{line}: {body}"
+            );
+        }
+        self.http.expect(503, "GET /readyz").await;
+        self.http.expect(200, "GET /livez").await;
+    }
+
+    pub(super) async fn page(&self, path: &str) -> String {
+        let client = reqwest::Client::builder()
+            .no_proxy()
+            .tls_built_in_root_certs(false);
+        let request = client.build().unwrap().get(format!("{}{path}", self.http.url));
+        request.send().await.unwrap().text().await.unwrap()
+    }
+
+    pub(super) async fn metric(&self, name: &str) -> f64 {
+        let page = self.page("/metrics/prometheus").await;
+        let value = page
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value
+            .unwrap_or_else(|| panic!("no {name} in {page}"))
+            .parse()
+            .unwrap()
+    }
+}
+
+pub(super) fn time(value: &Value) -> Option<SystemTime> {
+    humantime::parse_rfc3339(value.as_str()?).ok()
+}
+
+pub(super) fn format_time(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+/// The times that a command's output names.
+pub(super) fn times_in(text: &str) -> Vec<SystemTime> {
+    let lines = text
+        .lines()
+        .filter(|line| !line.starts_with(|first: char| first.is_ascii_digit()));
+    lines
+        .flat_map(str::split_whitespace)
+        .filter_map(|word| {
+            humantime::parse_rfc3339(word.trim_matches(|c: char| c.is_ascii_punctuation())).ok()
+        })
+        .collect()
+}
