@@ -1,5 +1,6 @@
 //! Benchmarks on local nodes with default settings: `cargo xtask bench --help`. Results are Markdown tables.
 
+mod archive;
 mod broker;
 mod cluster;
 #[cfg(feature = "compare")]
@@ -31,7 +32,7 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `tls` and `topics`, which report the median.
+    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `tls` and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -84,6 +85,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u64).range(8_000..))]
         messages: u64,
     },
+    /// Throughput with and without the archive, memory with its store down, a standby under load, and the time of a promotion.
+    Archive(archive::Options),
     /// Pushes at twice the sustainable rate, then at half of it.
     Overload,
     /// The cost of an HTTP request that does nothing, and of one sync.
@@ -119,6 +122,7 @@ async fn main() -> Result<()> {
             Benchmark::Jobs { messages } => jobs::run(&args, *messages).await,
             Benchmark::Topics { publishes } => topics::run(&args, *publishes).await,
             Benchmark::Backlog { messages } => resources::backlog(&args, *messages).await,
+            Benchmark::Archive(options) => archive::run(&args, options).await,
             Benchmark::Overload => resources::overload(&args).await,
             Benchmark::Floor => resources::floor(&args).await,
             Benchmark::Tls { batch } => tls::run(&args, *batch).await,
