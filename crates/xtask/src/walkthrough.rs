@@ -14,12 +14,13 @@ use crate::broker::scratch;
 use crate::repo::{self, say};
 
 /// The pages.
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 6] = [
     "README.md",
     "docs/message-queues.md",
     "docs/jobs.md",
     "docs/topics.md",
     "docs/state.md",
+    "docs/backup.md",
 ];
 
 /// Ports that their commands need: of one node, of three, and of three for each other.
