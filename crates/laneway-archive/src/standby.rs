@@ -166,7 +166,7 @@ impl Runner {
             let round = self.round().await;
             let pause = match &round {
                 Ok(Round::Lagging) => Duration::ZERO,
-                Err(_) => self.interval,
+                Ok(Round::Gap(_) | Round::Stuck(_)) | Err(_) => self.interval,
                 Ok(_) => self.interval / 4,
             };
             match round {
@@ -234,7 +234,7 @@ impl Runner {
         let point = self.head.point().map(|(record, _)| record.time);
         let applied = self.follower.progress().map(|progress| progress.at);
         point
-            .or(self.head.base().map(|(record, _)| record.time))
+            .or_else(|| self.head.base().map(|(record, _)| record.time))
             .map(|time| time.max(applied.unwrap_or(time)))
     }
 

@@ -42,7 +42,7 @@ A write that was never acknowledged may take effect.";
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// The file from `ctl backup create`, or - for standard input.
-    #[arg(value_parser = flags::path(), required_unless_present = "archive", conflicts_with_all = ["archive", "at"])]
+    #[arg(value_parser = flags::path(), required_unless_present_any = ["archive", "at"], conflicts_with_all = ["archive", "at"])]
     backup: Option<PathBuf>,
     /// Restore from the archive that the settings name. This only reads it.
     #[arg(long)]
@@ -112,6 +112,9 @@ pub(crate) fn restore(args: RestoreArgs) -> Result<()> {
 }
 
 fn restore_archive(mut setup: Setup, at: Option<WallTime>, without_authentication: bool) -> Result<()> {
+    // Each replica would log its start.
+    let is_default = setup.log_level.is_empty() && std::env::var_os("LANEWAY_LOG").is_none();
+    logging::set_level(if is_default { "warn" } else { &setup.log_level })?;
     // The replicas run here, with their caches and files.
     crate::memory::fit_defaults(&mut setup);
     crate::run::raise_open_files(crate::run::OPEN_FILES_WANTED);

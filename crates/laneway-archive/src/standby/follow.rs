@@ -92,17 +92,9 @@ impl Runner {
         if self.loading.is_some() {
             return Ok(Round::Loading);
         }
-        let (
-            Self {
-                chain,
-                head,
-                follower,
-                inbox,
-                request,
-                ..
-            },
-            mut fault,
-        ) = (&mut *self, None);
+        let (chain, head, follower) = (&self.chain, &self.head, &mut self.follower);
+        let (inbox, request) = (&mut self.inbox, &mut self.request);
+        let mut fault = None;
         let mut interrupt = Box::pin(async {
             if is_interruptible {
                 receive(inbox, request).await

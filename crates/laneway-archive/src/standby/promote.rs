@@ -52,7 +52,7 @@ impl Runner {
         response.handed_over = self.head.handed_over();
         if request.dry_run {
             let newest = self.newest_point().filter(|_| is_lagging);
-            response.last_point_at = newest.or(self.applied_point()).map(format_time);
+            response.last_point_at = newest.or_else(|| self.applied_point()).map(format_time);
             return Ok(response);
         }
         let cluster = self.follower.begin_promotion().await.map_err(internal)?;

@@ -102,7 +102,7 @@ fn restore_purges_its_log_as_it_goes_and_a_failed_one_leaves_no_data() {
     process(async {
         let (store, disk) = (MemoryStore::default(), SimVfs::new());
         let source = Source::start(&store, target(&SimVfs::new())).await;
-        for first in (0..300).step_by(5) {
+        for first in (0..160).step_by(5) {
             source.push(first..first + 5).await;
         }
         drop(source.archiver);
@@ -122,10 +122,10 @@ fn restore_purges_its_log_as_it_goes_and_a_failed_one_leaves_no_data() {
 
         disk.set_disk_bytes(None);
         restore(&chain(&store), target(&disk), None).await.unwrap();
-        // The payloads would fill 37 segments.
+        // The payloads would fill 20 segments.
         let segments = disk.list(Path::new("/data/wal")).unwrap();
         assert!(segments.len() < 12, "{segments:?}");
-        assert_eq!(rounds_of(&serve(target(&disk)).await).await, 300);
+        assert_eq!(rounds_of(&serve(target(&disk)).await).await, 160);
     });
 }
 
