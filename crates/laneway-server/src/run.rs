@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use laneway_archive::{ArchiveSettings, Archiver, Chain};
 use laneway_node::access::MasterKey;
 use laneway_node::{Node, NodeOptions, StartError};
 use tokio::net::TcpListener;
@@ -122,7 +123,14 @@ async fn serve(
     // The port comes first: when it is taken nothing on disk is touched.
     let listener = bind(setup.config.listen).await?;
     let address = listener.local_addr().context("the listener has no address")?;
+    if !crate::standby::follow(&mut setup, &listener, &mut signals, &mut hangups).await? {
+        return Ok(());
+    }
+    options
+        .encryption_keys
+        .clone_from(&setup.config.node.encryption_keys);
     let tyo = TyoListener::bind(setup.tyo.clone()).await?;
+    let chain = setup.archive.as_ref().map(ArchiveSettings::open).transpose()?;
     let dev_keys = prepare_dev(&mut setup, &mut options)?;
     let (node, recovered) = tokio::select! {
         started = Node::start_with(options, setup.node.clone()) => started.map_err(|refusal| told(&refusal))?,
@@ -137,6 +145,8 @@ async fn serve(
         node.shutdown().await;
         return Err(error.into());
     }
+    // Before any client is served or webhook is called, because a standby may have been promoted meanwhile.
+    let archiver = start_archiver(chain, &setup, &node).await;
     let governing = governor.start(node.wal().clone());
     let mut reloader = Reloader::start(setup.clone(), node.clone());
     let deliveries = Deliveries::start(&mut setup, &node, address, webhook_requests);
@@ -149,21 +159,7 @@ async fn serve(
     let serving = tokio::spawn(gateway);
     info!(%address, authentication, tls = %setup.tls, "listening");
     listening(address);
-    let failure = loop {
-        tokio::select! {
-            _ = hangups.recv() => reloader.reload().await,
-            signal = signals.next() => {
-                info!(signal, "stopping");
-                // While requests are still taken: they go to the new leaders.
-                node.hand_over().await;
-                break None;
-            }
-            failure = wait_for_failure(&node) => {
-                node.sever();
-                break Some(failure);
-            }
-        }
-    };
+    let failure = until_stopped(&node, &mut signals, &mut hangups, &mut reloader).await;
     drop(governing);
     let _ = stop.send(());
     // A failed node could not store the results of its deliveries.
@@ -174,6 +170,7 @@ async fn serve(
         }
     };
     let (served, (), ()) = tokio::join!(serving, stop_tyo, stop_deliveries);
+    drop(archiver);
     node.shutdown().await;
     served
         .context("the gateway panicked")?
@@ -183,6 +180,35 @@ async fn serve(
     }
     info!("stopped");
     Ok(())
+}
+
+async fn start_archiver(chain: Option<Chain>, setup: &Setup, node: &Node) -> Option<Archiver> {
+    let is_authenticated = setup.http.api_keys || setup.config.http.auth.is_some();
+    Some(Archiver::start(node.clone(), chain?, setup.archive.as_ref()?, is_authenticated).await)
+}
+
+/// Reloads at each SIGHUP. Returns after a signal to stop, or with the reason for which the node has failed.
+async fn until_stopped(
+    node: &Node,
+    signals: &mut Signals,
+    hangups: &mut Signal,
+    reloader: &mut Reloader,
+) -> Option<String> {
+    loop {
+        tokio::select! {
+            _ = hangups.recv() => reloader.reload().await,
+            signal = signals.next() => {
+                info!(signal, "stopping");
+                // While requests are still taken: they go to the new leaders.
+                node.hand_over().await;
+                return None;
+            }
+            failure = wait_for_failure(node) => {
+                node.sever();
+                return Some(failure);
+            }
+        }
+    }
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.
