@@ -50,6 +50,27 @@ outbox:
   extraVolumes: []
   extraVolumeMounts: []
 
+archive:
+  # Such as s3://backups/prod. Empty turns the archive off. See docs/backup.md.
+  url: ""
+  # For a store other than Amazon S3.
+  endpoint: ""
+  region: ""
+  # Empty keeps the defaults: 5s, 24h and 7d.
+  interval: ""
+  baseEvery: ""
+  retain: ""
+  # A secret with the file `credentials`, in the format of ~/.aws/credentials. Or give the AWS_* variables in envFrom.
+  credentialsSecret: ""
+  # A secret with archive.key, 64 hexadecimal digits, which encrypts every object.
+  keySecret: ""
+  # A secret with the store's ca.crt.
+  caSecret: ""
+
+# Run only pod 1, as a standby that follows the archive. It needs the other site's keys in keys.existingSecret, and is unready until
+# it is promoted. After the promotion, upgrade with `standby: false`, which adds the other nodes.
+standby: false
+
 # Run the pods without the broker, for `laneway restore` and `laneway recover`.
 maintenance: false
 

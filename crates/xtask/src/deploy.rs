@@ -7,6 +7,7 @@ mod image;
 mod kubernetes;
 mod monitoring;
 mod sandbox;
+mod standby;
 mod unit;
 
 use std::fs;
@@ -63,6 +64,8 @@ pub(crate) fn check(args: &DeployArgs) -> Result<()> {
     let binary = repo::release_binary()?;
     unit::check(&binary, &dir.join("unit")).context("the systemd unit")?;
     say("unit: started a node from `laneway init` in its state directory, and reloaded it");
+    standby::check(&binary, &dir.join("standby"), &image).context("the chart's standby")?;
+    say("standby: followed the chart's archive, and kept a message through a hand-over");
     let mut metrics = String::new();
     for (name, containers) in deployments {
         let dir = dir.join(name);

@@ -38,6 +38,24 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ include "laneway.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The archive's secrets by kind. An upgrade with --reuse-values has no `archive` at all. */}}
+{{- define "laneway.archiveSecrets" -}}
+{{- $archive := .Values.archive | default dict }}
+{{- if $archive.url }}
+{{- range $kind, $file := dict "credentials" "credentials" "key" "archive.key" "ca" "ca.crt" }}
+{{- with get $archive (printf "%sSecret" $kind) }}
+{{ $kind }}: { name: {{ quote . }}, file: {{ $file }} }
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "laneway.checkStandby" -}}
+{{- if and .Values.standby (not (and (.Values.archive | default dict).url .Values.keys.existingSecret)) }}
+{{- fail "a standby needs archive.url, and the keys of the cluster that it follows in keys.existingSecret" }}
+{{- end }}
+{{- end }}
+
 {{/* The variables that are the same on every node. */}}
 {{- define "laneway.env" -}}
 {{- $name := include "laneway.name" . }}
@@ -55,6 +73,17 @@ LANEWAY_ENCRYPTION_KEY_FILE: /etc/laneway/keys/encryption.key
 LANEWAY_HTTP_API_KEYS: {{ .Values.keys.apiKeys }}
 {{- if .Values.tyo.enabled }}
 LANEWAY_TYO_LISTEN: 0.0.0.0:17352
+{{- end }}
+{{- $archive := .Values.archive | default dict }}
+{{- if $archive.url }}
+{{- range $key := list "url" "endpoint" "region" "interval" "baseEvery" "retain" }}
+{{- with get $archive $key }}
+LANEWAY_ARCHIVE_{{ snakecase $key | upper }}: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- range $kind, $secret := include "laneway.archiveSecrets" . | fromYaml }}
+LANEWAY_ARCHIVE_{{ upper $kind }}_FILE: /etc/laneway/archive-{{ $kind }}/{{ $secret.file }}
 {{- end }}
 {{- if .Values.tls.enabled }}
 LANEWAY_TLS_CERT_FILE: /etc/laneway/tls/tls.crt

@@ -1,6 +1,8 @@
 {{- $name := include "laneway.name" . }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
 {{- include "laneway.checkStorageSize" . }}
+{{- include "laneway.checkStandby" . }}
+{{- $archiveSecrets := include "laneway.archiveSecrets" . | fromYaml }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -11,7 +13,7 @@ metadata:
     laneway/storage-size: {{ .Values.storage.size | quote }}
 spec:
   serviceName: {{ $name }}-peers
-  replicas: {{ .Values.nodes }}
+  replicas: {{ if .Values.standby }}1{{ else }}{{ .Values.nodes }}{{ end }}
   # Pod N is node N.
   ordinals:
     start: 1
@@ -59,7 +61,7 @@ spec:
           {{- if .Values.maintenance }}
           command: [sleep, infinity]
           {{- else }}
-          args: [serve, --log-format, json]
+          args: [{{ if .Values.standby }}standby{{ else }}serve{{ end }}, --log-format, json]
           # Replaying a large log can take minutes.
           startupProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
@@ -110,6 +112,9 @@ spec:
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /etc/laneway/tls, readOnly: true }
             {{- end }}
+            {{- range $kind, $_ := $archiveSecrets }}
+            - { name: archive-{{ $kind }}, mountPath: /etc/laneway/archive-{{ $kind }}, readOnly: true }
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -122,6 +127,12 @@ spec:
         - name: tls
           secret:
             secretName: {{ .Values.tls.existingSecret | default (printf "%s-tls" $name) }}
+            defaultMode: 0440
+        {{- end }}
+        {{- range $kind, $secret := $archiveSecrets }}
+        - name: archive-{{ $kind }}
+          secret:
+            secretName: {{ $secret.name | quote }}
             defaultMode: 0440
         {{- end }}
         {{- range .Values.extraVolumes }}

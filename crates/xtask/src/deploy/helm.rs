@@ -39,7 +39,7 @@ pub(super) fn lint(values: &str) -> Result<()> {
     helm(&["lint", "--strict"], values).map(drop)
 }
 
-fn template(release: &str, values: &str) -> Result<Vec<Value>> {
+pub(super) fn template(release: &str, values: &str) -> Result<Vec<Value>> {
     let yaml = helm(&["template", release], values)?;
     let documents = serde_norway::Deserializer::from_str(&yaml);
     Ok(documents.map(Value::deserialize).collect::<Result<_, _>>()?)

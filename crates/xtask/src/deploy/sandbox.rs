@@ -68,6 +68,11 @@ impl Sandbox {
 
     /// Returns when every probe has passed.
     pub(super) fn start(&mut self) -> Result<()> {
+        self.spawn()?;
+        self.wait_for_probes()
+    }
+
+    pub(super) fn spawn(&mut self) -> Result<()> {
         for container in &self.containers {
             let checked = self.laneway(container).arg("check-config").output()?;
             let complaints = String::from_utf8_lossy(&checked.stderr);
@@ -79,6 +84,10 @@ impl Sandbox {
             let process = Process::spawn(self.laneway(container).args(&container.args), &log)?;
             self.children.push(process);
         }
+        Ok(())
+    }
+
+    pub(super) fn wait_for_probes(&self) -> Result<()> {
         for container in &self.containers {
             for probe in &container.probes {
                 match probe {
