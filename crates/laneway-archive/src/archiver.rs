@@ -48,6 +48,8 @@ enum Failure {
     Archive(#[from] Error),
     #[error(transparent)]
     Cluster(#[from] RequestError),
+    #[error("no moment in all logs was found, which needs commits well under 250 ms: {0}")]
+    Cut(RequestError),
     #[error("{0}")]
     Base(String),
 }
@@ -73,6 +75,7 @@ impl Archiver {
 
 async fn run(context: Arc<Context>) {
     let archive = context.node.archive();
+    context.wait_for_feature_level().await;
     let mut checked = Instant::now();
     loop {
         if archive.leads() {
@@ -90,6 +93,21 @@ async fn run(context: Arc<Context>) {
 }
 
 impl Context {
+    /// Holds no log meanwhile, because an upgrade may stay unfinalized for days.
+    async fn wait_for_feature_level(&self) {
+        let archive = self.node.archive();
+        if archive.has_feature_level() {
+            return;
+        }
+        let level = "feature level 4: upgrade every node, then run laneway ctl cluster finalize";
+        archive
+            .update(|report| (report.waiting_for, report.shipped) = (Some(level.to_owned()), Shipped::Never));
+        while !archive.has_feature_level() {
+            sleep(COPY_INTERVAL).await;
+        }
+        archive.update(|report| (report.waiting_for, report.shipped) = (None, Shipped::Unknown));
+    }
+
     async fn check_for_promotion(&self) -> Result<(), Error> {
         let archive = self.node.archive();
         if archive.cluster_id() == 0 || archive.fence() == Some(Fence::Superseded) {

@@ -165,21 +165,7 @@ async fn serve(
     let serving = tokio::spawn(gateway);
     info!(%address, authentication, tls = %setup.tls, "listening");
     listening(address);
-    let failure = loop {
-        tokio::select! {
-            _ = hangups.recv() => reloader.reload().await,
-            signal = signals.next() => {
-                info!(signal, "stopping");
-                // While requests are still taken: they go to the new leaders.
-                node.hand_over().await;
-                break None;
-            }
-            failure = wait_for_failure(&node) => {
-                node.sever();
-                break Some(failure);
-            }
-        }
-    };
+    let failure = until_stopped(&node, &mut signals, &mut hangups, &mut reloader).await;
     let _ = stop.send(());
     // A failed node could not store the results of its deliveries.
     let deliveries = failure.is_none().then_some(deliveries);
@@ -199,6 +185,30 @@ async fn serve(
     }
     info!("stopped");
     Ok(())
+}
+
+/// Reloads at each SIGHUP until a signal asks for a stop or the node fails. Returns the failure.
+async fn until_stopped(
+    node: &Node,
+    signals: &mut Signals,
+    hangups: &mut Signal,
+    reloader: &mut Reloader,
+) -> Option<String> {
+    loop {
+        tokio::select! {
+            _ = hangups.recv() => reloader.reload().await,
+            signal = signals.next() => {
+                info!(signal, "stopping");
+                // While requests are still taken: they go to the new leaders.
+                node.hand_over().await;
+                break None;
+            }
+            failure = wait_for_failure(node) => {
+                node.sever();
+                break Some(failure);
+            }
+        }
+    }
 }
 
 /// Gives `laneway dev` its keys and local webhooks. The caller saves the keys once the node has started.

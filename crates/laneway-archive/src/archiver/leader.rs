@@ -23,6 +23,9 @@ const HURRIED_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause after a failed base. Each attempt makes a snapshot of every partition.
 const BASE_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
+/// After this many failed cuts in a row the archive is failing, as when commits take longer than a cut may pause writes.
+const FAILED_CUTS_MAX: u32 = 3;
+
 /// How a round ended, if nothing failed.
 #[derive(Debug)]
 enum Outcome {
@@ -39,6 +42,8 @@ pub(super) struct Leader {
     context: Arc<Context>,
     head: Head,
     is_probed: bool,
+    /// Since the last cut that succeeded.
+    failed_cuts: u32,
     /// A series that has no record yet, and the head's number when it began.
     unrecorded: Option<(Series, u64)>,
     /// A series that cannot be continued.
@@ -61,6 +66,7 @@ impl Leader {
             context,
             head: Head::default(),
             is_probed: false,
+            failed_cuts: 0,
             unrecorded: None,
             broken: None,
             base: None,
@@ -109,11 +115,6 @@ impl Leader {
     async fn round(&mut self) -> Result<Outcome, Failure> {
         let context = Arc::clone(&self.context);
         let archive = context.node.archive();
-        if !archive.has_feature_level() {
-            archive.update(|report| report.shipped = Shipped::Never);
-            let level = "feature level 4: upgrade every node, then run laneway ctl cluster finalize";
-            return Ok(Outcome::WaitingFor(level.to_owned()));
-        }
         if archive.fence() != Some(Fence::Superseded) {
             context.chain.refresh(&mut self.head).await?;
             context.fence_if_promoted(&self.head).await?;
@@ -202,8 +203,15 @@ impl Leader {
     }
 
     async fn ship_point(&mut self, series: &Series) -> Result<Outcome, Failure> {
-        let Moment { at, indexes } = match self.archive().cut().await {
+        let cut = self.archive().cut().await;
+        self.failed_cuts = if cut.is_ok() {
+            0
+        } else {
+            self.failed_cuts.saturating_add(1)
+        };
+        let Moment { at, indexes } = match cut {
             Ok(moment) => moment,
+            Err(error) if self.failed_cuts >= FAILED_CUTS_MAX => return Err(Failure::Cut(error)),
             Err(error) => return Ok(Outcome::WaitingFor(format!("a moment in all logs: {error}"))),
         };
         if !series.leads_to(&indexes, &series::note(self.archive().recoveries())) {

@@ -288,7 +288,10 @@ impl Foundation {
             }
             close_wal(&*self.seams.vfs, &self.wal).await;
         }
-        started
+        started.inspect(|replicas| {
+            replicas.catalog.set_cluster_id(self.identity.cluster_id);
+            background.pause_while(replicas.catalog.watch_fence());
+        })
     }
 
     /// Returns `None` if the node has discarded its restored data, and must be opened again.
@@ -310,8 +313,6 @@ impl Foundation {
         let replicas = self
             .start_replicas(settings, peers.as_ref(), Arc::clone(&feed), &background)
             .await?;
-        replicas.catalog.set_cluster_id(self.identity.cluster_id);
-        background.pause_while(replicas.catalog.watch_fence());
         let recovered = self.recovered(started);
         let quorum_lost_after = self.options.raft.quorum_lost_after();
         let router = new_router(&replicas, local, peers, quorum_lost_after);
@@ -337,11 +338,8 @@ impl Foundation {
         ));
         let state = Arc::new(State::new(Arc::clone(&lanes), Arc::clone(&messages)));
         let inspector = Inspector::new(Arc::clone(&router), Arc::clone(&lanes), Arc::clone(&messages));
-        let cluster = Arc::new(Cluster::new(
-            Arc::clone(&router),
-            self.options.peers,
-            self.clock_guard,
-        ));
+        let cluster = Cluster::new(Arc::clone(&router), self.options.peers, self.clock_guard);
+        let cluster = Arc::new(cluster);
         let inner = Inner {
             access: Access::new(Arc::clone(&router), master_key, quotas, background.clone()),
             growth: Arc::new(crate::growth::Growth::new(Arc::clone(&router))),

@@ -4,12 +4,12 @@ use std::net::TcpListener;
 use std::time::{Duration, SystemTime};
 
 use laneway_node::internal::archive::Fence;
-use laneway_rig::free_port;
+use laneway_rig::{free_port, wait_for};
 use serde_json::json;
 
 use super::bucket::{Bucket, files_under};
 use super::site::{Node, Site};
-use crate::broker::eventually;
+use crate::broker::{eventually, occurrences};
 use crate::tyo::socket::Socket;
 
 const MIB: f64 = 1_048_576.0;
@@ -91,6 +91,37 @@ async fn outage_beyond_the_hold_leaves_a_gap_and_then_a_new_base() {
 }
 
 #[tokio::test]
+async fn only_replica_that_moves_during_an_outage_leaves_no_gap() {
+    let bucket = Bucket::directory();
+    let site = Site::new(2, &bucket, SHORT_LOG);
+    let nodes = site.serve(2).await;
+    let change = |line| site.ctl(&nodes[0], &format!("--yes --timeout 60 cluster {line}"), 0, "");
+    change("configure --replicas 1");
+    change("remove-node 2");
+    // Once the start of each log is purged, a new replica begins with a snapshot.
+    fill(&nodes[0], "first").await;
+    nodes[0].archived().await;
+    wait_for_short_log(&site, 1);
+    bucket.break_down();
+    fill(&nodes[0], "second").await;
+    let deletions = || occurrences(&site.path("1.log"), "deleted a replica");
+    let deleted_before = deletions();
+    change("add-node 2");
+    let placement = "GET /api/v1/cluster/placement";
+    nodes[0].http.until(200, "\"voters\":[2]", placement).await;
+    // The old replica would be deleted within a second or two.
+    let is_deleted = || deletions() > deleted_before;
+    assert!(wait_for(Duration::from_secs(3), || is_deleted().then_some(())).is_none());
+
+    bucket.repair();
+    let point = nodes[0].archived().await;
+    assert_eq!(site.ranges().len(), 1, "the archive has a gap");
+    eventually(|| is_deleted().then_some(()));
+    let (_site, copy, _) = Site::restored(&bucket, point).await;
+    assert_has_lane_of(&copy, 16).await;
+}
+
+#[tokio::test]
 async fn hand_over_ends_polls_sockets_and_deliveries_until_a_resume() {
     let (bucket, tyo) = (Bucket::new(), format!("127.0.0.1:{}", free_port().unwrap()));
     let settings = format!("webhooks.allow = '127.0.0.1'\ntyo.listen = '{tyo}'");
@@ -139,7 +170,7 @@ async fn hand_over_ends_polls_sockets_and_deliveries_until_a_resume() {
     let http = &node.http;
     http.until(200, "\"handedOver\":true", "GET /admin/v1/archive")
         .await;
-    assert!(laneway_rig::wait_for(Duration::from_secs(3), || (calls() > 0).then_some(())).is_none());
+    assert!(wait_for(Duration::from_secs(3), || (calls() > 0).then_some(())).is_none());
     assert!(Socket::try_connect(&tyo).is_err());
 
     http.expect(200, "POST /admin/v1/archive/resume").await;
@@ -147,6 +178,24 @@ async fn hand_over_ends_polls_sockets_and_deliveries_until_a_resume() {
     eventually(|| Socket::try_connect(&tyo).ok());
     node.archived().await;
     assert_eq!(site.ranges().len(), 1, "the archive has a gap");
+}
+
+#[tokio::test]
+async fn no_node_archives_or_holds_below_feature_level_4() {
+    let bucket = Bucket::directory();
+    let site = Site::new(2, &bucket, "feature_level_max = 3");
+    for node in &site.serve(2).await {
+        let status = node
+            .http
+            .until(200, "feature level 4", "GET /admin/v1/archive")
+            .await;
+        assert!(
+            status["state"] == "starting" && status["heldBytes"] == 0,
+            "{status}"
+        );
+        site.ctl(node, "archive hand-over", 1, "feature level");
+    }
+    assert!(bucket.objects().is_empty());
 }
 
 #[test]
