@@ -1,6 +1,6 @@
 //! Disaster recovery on real processes: the archive, restores to a time, standbys and the fence.
 //!
-//! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `LANEWAY_TEST_STORE=s3` runs all on MinIO.
+//! The loss of a site is tested on MinIO if that is installed, and the rest on `file://`. `ARCHIVE_TEST_STORE=s3` moves all that can to MinIO.
 
 mod bucket;
 mod failover;

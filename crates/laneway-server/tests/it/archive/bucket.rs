@@ -32,7 +32,7 @@ struct Faults {
 
 impl Bucket {
     pub(super) fn new() -> Self {
-        if std::env::var("LANEWAY_TEST_STORE").is_ok_and(|store| store == "s3") {
+        if std::env::var("ARCHIVE_TEST_STORE").is_ok_and(|store| store == "s3") {
             let bucket = Self::s3_if_installed();
             assert!(bucket.s3.is_some(), "MinIO is not installed");
             return bucket;
