@@ -49,7 +49,7 @@ impl Runner {
         let mut response = PromoteResponse::default();
         response.dry_run = request.dry_run;
         response.fenced = !request.without_fence || self.has_fenced();
-        response.handed_over = self.head.handed_over();
+        response.handed_over = self.is_handed_over();
         if request.dry_run {
             let newest = self.newest_point().filter(|_| is_lagging);
             response.last_point_at = newest.or_else(|| self.applied_point()).map(format_time);
@@ -57,7 +57,8 @@ impl Runner {
         }
         let cluster = self.follower.begin_promotion().await.map_err(internal)?;
         if !request.without_fence {
-            response.handed_over = self.fence(request, old_cluster, cluster).await?;
+            self.fence(request, old_cluster, cluster).await?;
+            response.handed_over = self.is_handed_over();
         }
         if is_lagging || !request.without_fence {
             self.apply_for_promotion(request, Duration::MAX).await?;
@@ -95,6 +96,14 @@ impl Runner {
         self.follower
             .promotion()
             .is_some_and(|own| self.head.owner() == Some(own))
+    }
+
+    /// Whether the old cluster's last record is a hand-over.
+    fn is_handed_over(&self) -> bool {
+        match self.head.record() {
+            Some(promotion) if self.has_fenced() => promotion.before.handed_over,
+            _ => self.head.handed_over(),
+        }
     }
 
     /// Fails if another standby was promoted, or the old cluster still writes.
@@ -165,20 +174,13 @@ impl Runner {
         }
     }
 
-    /// Writes the promotion, unless it is there. Returns whether it followed a hand-over.
-    async fn fence(
-        &mut self,
-        request: &PromoteRequest,
-        ends: u64,
-        cluster: u64,
-    ) -> Result<bool, RequestError> {
-        let mut handed_over = false;
+    /// Writes the promotion, unless it is there.
+    async fn fence(&mut self, request: &PromoteRequest, ends: u64, cluster: u64) -> Result<(), RequestError> {
         for _ in 0..FENCE_ATTEMPTS {
             if self.has_fenced() {
-                return Ok(handed_over);
+                return Ok(());
             }
             self.check_source(request)?;
-            handed_over = self.head.handed_over();
             let (mut head, now) = (self.head.clone(), WallTime(self.clock.wall_us()));
             match self
                 .chain

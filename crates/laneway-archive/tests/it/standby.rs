@@ -129,6 +129,36 @@ fn restore_purges_its_log_as_it_goes_and_a_failed_one_leaves_no_data() {
     });
 }
 
+/// The write is stored, but its response is lost, and every later request is refused.
+fn fail_after_next_write(store: &MemoryStore) {
+    let mut is_written = false;
+    store.set_faults(move |operation, _| match operation {
+        _ if is_written => Some(Fault::Refused),
+        Operation::Create => {
+            is_written = true;
+            Some(Fault::LostResponse)
+        }
+        _ => None,
+    });
+}
+
+#[test]
+fn repeated_promotion_still_reports_the_hand_over() {
+    process(async {
+        let store = MemoryStore::default();
+        let source = Source::start(&store, target(&SimVfs::new())).await;
+        let own = store.handle();
+        let (standby, _running) = follow(&own, target(&SimVfs::new())).await;
+        applied(&standby, source.push(0..2).await).await;
+        source.node.archive().hand_over().await.unwrap();
+        fail_after_next_write(&own);
+        let interrupted = standby.promote(promotion("{}")).await.unwrap_err();
+        assert_eq!(interrupted.code, "archive_unreachable");
+        own.set_faults(|_, _| None);
+        assert!(standby.promote(promotion("{}")).await.unwrap().handed_over);
+    });
+}
+
 #[test]
 fn interrupted_promotion_is_continued_after_a_restart_and_another_standby_loses() {
     process(async {
@@ -145,15 +175,7 @@ fn interrupted_promotion_is_continued_after_a_restart_and_another_standby_loses(
             "source_alive"
         );
 
-        let mut is_written = false;
-        own.set_faults(move |operation, _| match operation {
-            _ if is_written => Some(Fault::Refused),
-            Operation::Create => {
-                is_written = true;
-                Some(Fault::LostResponse)
-            }
-            _ => None,
-        });
+        fail_after_next_write(&own);
         drop(source.archiver);
         assert_eq!(
             standby.promote(promotion(FORCE)).await.unwrap_err().code,

@@ -314,16 +314,13 @@ impl Foundation {
             .start_replicas(settings, peers.as_ref(), Arc::clone(&feed), &background)
             .await?;
         let recovered = self.recovered(started);
-        let quorum_lost_after = self.options.raft.quorum_lost_after();
-        let router = new_router(&replicas, local, peers, quorum_lost_after);
+        let router = new_router(&replicas, local, peers, self.options.raft.quorum_lost_after());
         let waiters = Arc::new(Waiters::new(Arc::clone(&router), feed));
         let master_key = replicas.settings.master_key.clone();
         let keyring =
             Arc::new(Keyring::new(&self.options.encryption_keys).with_master_key(master_key.as_ref()));
-        let quotas = Arc::new(crate::quotas::Quotas::new(
-            Arc::clone(&router),
-            crate::schedules::rates::of_entry,
-        ));
+        let quotas = crate::quotas::Quotas::new(Arc::clone(&router), crate::schedules::rates::of_entry);
+        let quotas = Arc::new(quotas);
         let messages = Arc::new(Messages::new(
             Arc::clone(&router),
             Arc::clone(&waiters),
