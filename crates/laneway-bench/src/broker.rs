@@ -60,7 +60,6 @@ pub(crate) trait Broker: Clone + Send + Sync + 'static {
     }
 }
 
-#[cfg(feature = "compare")]
 pub(crate) fn payload(due: Instant) -> String {
     stamp(due) + filler()
 }

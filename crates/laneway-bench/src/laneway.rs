@@ -65,7 +65,6 @@ impl Laneway {
         }
     }
 
-    #[cfg(feature = "compare")]
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }
