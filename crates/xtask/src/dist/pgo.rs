@@ -5,20 +5,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::broker;
 use crate::repo::{self, cargo, command};
-
-/// Builds the optimized binary and copies it to `out`.
-pub(crate) fn write(out: &Path) -> Result<()> {
-    let copied = fs::copy(build()?, out);
-    copied
-        .map(drop)
-        .with_context(|| format!("cannot write {}", out.display()))
-}
+use crate::{bench, broker};
 
 /// Returns the optimized binary.
 pub(super) fn build() -> Result<PathBuf> {
-    let profdata = find_profdata()?;
+    let profdata = std::env::var_os("LLVM_PROFDATA").unwrap_or_else(|| "llvm-profdata".into());
+    repo::output(command(&profdata).args(["merge", "--help"])).context(
+        "--pgo needs llvm-profdata of the LLVM version that `rustc -vV` names: put it on the PATH, or set LLVM_PROFDATA",
+    )?;
     let work = broker::scratch("pgo")?;
     let (counts, profile) = (work.join("counts"), work.join("laneway.profdata"));
 
@@ -37,25 +32,9 @@ pub(super) fn build() -> Result<PathBuf> {
     Ok(optimized)
 }
 
-/// The one that `LLVM_PROFDATA` names, or else that of the toolchain, or else the one on the path.
-fn find_profdata() -> Result<PathBuf> {
-    let libraries = repo::output(command("rustc").args(["--print", "target-libdir"]))?;
-    let of_toolchain = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
-    let profdata = match std::env::var_os("LLVM_PROFDATA") {
-        Some(path) => path.into(),
-        None if of_toolchain.exists() => of_toolchain,
-        None => PathBuf::from("llvm-profdata"),
-    };
-    repo::output(command(&profdata).args(["merge", "--help"])).context(
-        "a profile-guided build needs llvm-profdata of the LLVM version that `rustc -vV` names: \
-         run `rustup component add llvm-tools`, or set LLVM_PROFDATA, or use `dist --no-pgo`",
-    )?;
-    Ok(profdata)
-}
-
 /// Runs every workload on lane queues and on message queues.
 fn train(binary: &Path, counts: &Path) -> Result<()> {
-    let mut bench = command(repo::binary("laneway-bench", "laneway-bench", &[])?);
+    let mut bench = bench::program()?;
     bench.env("LLVM_PROFILE_FILE", counts.join("%m.profraw"));
     bench.args(["messages", "--rounds", "1", "--seconds", "1", "--binary"]);
     repo::run(bench.arg(binary))
@@ -70,7 +49,6 @@ fn build_with(flags: &str, link_flags: &[&str]) -> Result<PathBuf> {
     build.args([
         "rustc",
         "--release",
-        "--locked",
         "--package",
         "laneway-server",
         "--bin",
