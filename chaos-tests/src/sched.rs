@@ -24,12 +24,14 @@ impl SchedulingDelay {
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut overslept = Latencies::default();
-            while !stopped.load(Ordering::Relaxed) {
+            loop {
                 let started = Instant::now();
                 std::thread::sleep(SLEEP);
                 overslept.add(started.elapsed().saturating_sub(SLEEP));
+                if stopped.load(Ordering::Relaxed) {
+                    return overslept;
+                }
             }
-            overslept
         });
         Self {
             stop,
@@ -37,7 +39,7 @@ impl SchedulingDelay {
         }
     }
 
-    /// What it noted.
+    /// What it noted: at least one sleep, however late the thread started.
     pub fn finish(mut self) -> Latencies {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take();
@@ -57,8 +59,6 @@ mod tests {
 
     #[test]
     fn sleeps_are_noted() {
-        let delay = SchedulingDelay::start();
-        std::thread::sleep(Duration::from_millis(20));
-        assert!(delay.finish().count() > 0);
+        assert!(SchedulingDelay::start().finish().count() > 0);
     }
 }
