@@ -47,6 +47,6 @@ pub use self::plan::{Plan, Points, Position};
 pub use self::record::{Base, Body, Point, Record};
 pub use self::retention::Retention;
 pub use self::settings::ArchiveSettings;
-pub use self::store::{Created, Fault, MemoryStore, Operation, Store};
+pub use self::store::{Created, Fault, MemoryStore, Operation, RetryingStore, Store};
 pub use self::time::{format_time, parse_time};
 pub use self::verify::Verified;

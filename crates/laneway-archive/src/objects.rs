@@ -1,26 +1,22 @@
 //! A store whose objects are in envelopes, and whose requests are retried.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::envelope::{self, Key};
 use crate::error::Error;
-use crate::store::{Created, Store};
-
-/// Few and short: they save a long upload from one lost request. The callers deal with an outage.
-const RETRY_DELAYS_MS: [u64; 2] = [50, 250];
+use crate::store::{Created, RetryingStore, Store};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Objects {
-    store: Arc<dyn Store>,
+    store: RetryingStore,
     key: Option<Arc<Key>>,
 }
 
 impl Objects {
     pub(crate) fn new(store: Arc<dyn Store>, key: Option<Key>) -> Self {
-        let key = key.map(Arc::new);
+        let (store, key) = (RetryingStore(store), key.map(Arc::new));
         Self { store, key }
     }
 
@@ -29,11 +25,11 @@ impl Objects {
         let (key, owned) = (self.key.clone(), name.to_owned());
         let seal = move || envelope::seal(key.as_deref(), &owned, &content);
         let object = self.compute(seal).await?;
-        retry(|| self.store.create(name, object.clone())).await
+        self.store.create(name, object).await
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Bytes, Error> {
-        let object = retry(|| self.store.get(name)).await?;
+        let object = self.store.get(name).await?;
         let (key, name) = (self.key.clone(), name.to_owned());
         let Some(object) = object else {
             return Err(Error::Missing { name });
@@ -43,11 +39,11 @@ impl Objects {
     }
 
     pub(crate) async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>, Error> {
-        retry(|| self.store.list(prefix, after, limit)).await
+        self.store.list(prefix, after, limit).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        retry(|| self.store.delete(name)).await
+        self.store.delete(name).await
     }
 
     /// Compressing megabytes on the runtime's threads would delay requests.
@@ -61,15 +57,4 @@ impl Objects {
         let done = tokio::task::spawn_blocking(work).await;
         done.map_err(|error| Error::Store(error.to_string()))
     }
-}
-
-async fn retry<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
-    for delay in RETRY_DELAYS_MS {
-        match request().await {
-            Err(Error::Store(_)) => {}
-            result => return result,
-        }
-        tokio::time::sleep(Duration::from_millis(delay)).await;
-    }
-    request().await
 }

@@ -2,6 +2,7 @@
 
 mod file;
 mod memory;
+mod retrying;
 mod s3;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 
 pub(crate) use self::file::FileStore;
 pub use self::memory::{Fault, MemoryStore, Operation};
+pub use self::retrying::RetryingStore;
 pub(crate) use self::s3::{S3Store, fuzz_s3};
 use crate::error::Error;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use laneway_archive::{ArchiveSettings, Chain, Created, Error};
+use laneway_archive::{ArchiveSettings, Chain, Created, Error, RetryingStore, Store};
 use laneway_rig::Minio;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -79,6 +79,7 @@ async fn wrong_bucket_and_credentials_are_named_and_new_credentials_apply() {
     }
     .store()
     .unwrap();
+    let absent = RetryingStore(absent);
     for error in [
         absent.get("x").await.unwrap_err(),
         absent.list("", "", 1).await.unwrap_err(),

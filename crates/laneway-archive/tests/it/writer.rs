@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use laneway_archive::{
-    Appended, ArchiveSettings, Base, Body, Chain, Error, Head, MemoryStore, Point, Retention, Store,
+    Appended, ArchiveSettings, Base, Body, Chain, Error, Head, MemoryStore, Point, Retention, RetryingStore,
+    Store,
 };
 use laneway_core::ids::PartitionId;
 use laneway_core::time::WallTime;
@@ -55,12 +56,8 @@ pub(crate) async fn on_every_store(test: impl AsyncFn(Arc<dyn Store>)) {
     test(ArchiveSettings::new(url).store().unwrap()).await;
     if let Some(minio) = Minio::start().unwrap() {
         println!("in MinIO");
-        test(
-            s3_settings(&minio, minio.endpoint(), "prod/a b+ü&=")
-                .store()
-                .unwrap(),
-        )
-        .await;
+        let settings = s3_settings(&minio, minio.endpoint(), "prod/a b+ü&=");
+        test(Arc::new(RetryingStore(settings.store().unwrap()))).await;
     }
 }
 
