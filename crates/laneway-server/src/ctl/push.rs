@@ -1,6 +1,7 @@
 //! `laneway ctl push`
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
@@ -11,7 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::input::Lines;
 use super::queues::reject_message_queue;
-use super::retry::{is_transient, random_id, retrying};
+use super::retry::{random_id, retrying};
 use super::terminal::{Exit, note, progress};
 use super::{fail_after_printing, shown};
 
@@ -132,8 +133,15 @@ impl Pushed {
         let client = client.with_request_id(&random_id());
         let before = self.queued + self.duplicates;
         let mut failure = None;
-        let results = retrying(|| client.push(batch)).await.inspect_err(|error| {
-            if error.outcome_unknown() || is_transient(error) {
+        // A rejection of the last attempt says nothing about the earlier ones.
+        let is_unknown = AtomicBool::new(false);
+        let attempt = || async {
+            client.push(batch).await.inspect_err(|error| {
+                is_unknown.fetch_or(error.outcome_unknown(), Ordering::Relaxed);
+            })
+        };
+        let results = retrying(attempt).await.inspect_err(|_| {
+            if is_unknown.load(Ordering::Relaxed) {
                 note(&format!(
                     "messages {} to {} may or may not be stored",
                     before + 1,

@@ -59,6 +59,39 @@ fn node_that_does_not_answer_is_told_after_the_timeout() {
 }
 
 #[test]
+fn push_warns_of_an_unknown_outcome_if_any_attempt_had_one() {
+    use std::io::{Read, Write};
+
+    for (first, warns) in [("outcome_unknown", true), ("superseded", false)] {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            let mut pushes = [(503, first), (403, "forbidden")].into_iter();
+            for mut caller in listener.incoming().flatten() {
+                let mut method = [0; 4];
+                caller.read_exact(&mut method).unwrap();
+                let (status, code) = if &method == b"POST" {
+                    pushes.next().unwrap()
+                } else {
+                    (404, "not_found")
+                };
+                let body = serde_json::json!({"error": "no", "code": code}).to_string();
+                let head = format!(
+                    "HTTP/1.1 {status} No\r\nconnection: close\r\ncontent-length: {}",
+                    body.len()
+                );
+                write!(caller, "{head}\r\n\r\n{body}").unwrap();
+                drop(caller.read_to_end(&mut Vec::new()));
+            }
+        });
+        let output = output(&["ctl", "--url", &address, "push", "orders", "1"]);
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(told.contains("forbidden"), "{told}");
+        assert_eq!(told.contains("may or may not be stored"), warns, "{told}");
+    }
+}
+
+#[test]
 fn addresses_that_are_no_node_s_are_told() {
     // It hangs up on what is no handshake, as a peer port does.
     let peer_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
