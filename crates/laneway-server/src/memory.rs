@@ -151,6 +151,40 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
+    #[global_allocator]
+    static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+    /// Notices if a newer mimalloc no longer collects before it fails an allocation.
+    #[test]
+    #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+    fn pages_that_another_thread_freed_are_released() {
+        use std::os::unix::fs::FileExt;
+
+        const PAGE: usize = 4096;
+        // Some sandboxes do not offer this file.
+        let Ok(pagemap) = std::fs::File::open("/proc/self/pagemap") else {
+            return;
+        };
+        let is_resident = |address: &&usize| {
+            let mut entry = [0; 8];
+            pagemap
+                .read_exact_at(&mut entry, (**address / PAGE * 8) as u64)
+                .unwrap();
+            u64::from_ne_bytes(entry) >> 63 == 1
+        };
+        // Only one thread at a time returns pages, and it may be that of another test.
+        let is_released = |_| {
+            let blocks = vec![vec![1_u8; PAGE]; 32_768];
+            let addresses: Vec<_> = blocks.iter().map(|block| block.as_ptr().addr()).collect();
+            let is_mostly_resident = || addresses.iter().filter(is_resident).count() > addresses.len() / 2;
+            std::thread::spawn(move || drop(blocks)).join().unwrap();
+            let was_kept = is_mostly_resident();
+            release_free_pages();
+            was_kept && !is_mostly_resident()
+        };
+        assert!((0..10).any(is_released));
+    }
+
     #[test]
     fn the_lowest_limit_of_a_cgroup_and_its_ancestors_counts() {
         let root = tempfile::tempdir().unwrap();
