@@ -13,6 +13,8 @@ use crate::vfs::{RealVfs, Vfs};
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A sled database, empty whenever it is opened. One per node; each partition has keys of its own.
+///
+/// The first write creates the database. Only a large backlog needs it, and even an empty one allocates 27 MiB.
 #[derive(Debug)]
 pub struct SledRowStore {
     dir: PathBuf,
@@ -23,31 +25,28 @@ pub struct SledRowStore {
 #[derive(Debug)]
 struct State {
     generation: u64,
+    /// `None` until this generation has rows.
     db: Option<Db>,
 }
 
 impl SledRowStore {
-    /// Opens an empty database in a folder of its own below `dir`, made if missing. Everything else in `dir` is deleted.
+    /// Opens an empty store. Everything in `dir` is deleted.
     ///
     /// `dir` belongs to the store. Nothing an earlier process left there is read, so no damage of it can matter.
-    /// A database that cannot be opened, say on a full disk, is one that failed: [`RowStore::clear`] tries again.
+    /// If the database cannot be created, say on a full disk, that write fails and the next tries again.
     /// Errors: `dir` could not be emptied.
     pub fn open(dir: &Path) -> Result<Self, RowStoreError> {
         match std::fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
-        let store = Self {
+        Ok(Self {
             dir: dir.to_owned(),
             state: Mutex::new(State {
-                generation: 0,
+                generation: 1,
                 db: None,
             }),
-        };
-        if let Err(error) = store.clear() {
-            tracing::warn!(file = %dir.display(), %error, "the row store cannot be opened yet");
-        }
-        Ok(store)
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -55,15 +54,11 @@ impl SledRowStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin_anew(&self, state: &mut State) -> Result<(), RowStoreError> {
-        let old = self.dir.join(state.generation.to_string());
-        state.db = None;
-        if let Err(error) = std::fs::remove_dir_all(&old)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(file = %old.display(), %error, "could not remove an old row store");
+    fn db_for_writing(&self) -> Result<Db, RowStoreError> {
+        let mut state = self.lock();
+        if let Some(db) = &state.db {
+            return Ok(db.clone());
         }
-        state.generation += 1;
         let path = self.dir.join(state.generation.to_string());
         // sled has no setting for file modes. The private directory protects the files that it creates later.
         RealVfs.create_dir_all(&path)?;
@@ -71,18 +66,15 @@ impl SledRowStore {
             .path(&path)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
-        state.db = Some(config.open().map_err(io::Error::from)?);
+        let db = config.open().map_err(failed)?;
         if let Err(error) = RealVfs.make_private(&path, true) {
             tracing::debug!(file = %path.display(), %error, "cannot make the row store's files private");
         }
-        Ok(())
+        Ok(state.db.insert(db).clone())
     }
 
-    fn db(&self) -> Result<Db, RowStoreError> {
-        self.lock()
-            .db
-            .clone()
-            .ok_or_else(|| io::Error::other("the database could not be opened").into())
+    fn db(&self) -> Option<Db> {
+        self.lock().db.clone()
     }
 }
 
@@ -96,7 +88,10 @@ fn owned((key, value): (sled::IVec, sled::IVec)) -> StoredRow {
 
 impl RowStore for SledRowStore {
     fn put_batch(&self, changes: &[RowChange]) -> Result<(), RowStoreError> {
-        let db = self.db()?;
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let db = self.db_for_writing()?;
         for part in changes.chunks(ROW_BATCH_MAX) {
             let mut batch = sled::Batch::default();
             for (key, value) in part {
@@ -111,33 +106,32 @@ impl RowStore for SledRowStore {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RowStoreError> {
-        Ok(self.db()?.get(key).map_err(failed)?.map(|value| value.to_vec()))
+        let Some(db) = self.db() else { return Ok(None) };
+        Ok(db.get(key).map_err(failed)?.map(|value| value.to_vec()))
     }
 
     fn range(&self, from: &[u8], to: &[u8], rows_max: usize) -> Result<Vec<StoredRow>, RowStoreError> {
-        if from >= to {
+        let Some(db) = self.db().filter(|_| from < to) else {
             return Ok(Vec::new());
-        }
-        self.db()?
-            .range(from..to)
+        };
+        db.range(from..to)
             .take(rows_max)
             .map(|row| row.map(owned).map_err(failed))
             .collect()
     }
 
     fn last_at_or_before(&self, lowest: &[u8], key: &[u8]) -> Result<Option<StoredRow>, RowStoreError> {
-        if lowest > key {
+        let Some(db) = self.db().filter(|_| lowest <= key) else {
             return Ok(None);
-        }
-        self.db()?
-            .range(lowest..=key)
+        };
+        db.range(lowest..=key)
             .next_back()
             .map(|row| row.map(owned).map_err(failed))
             .transpose()
     }
 
     fn remove_prefix(&self, prefix: &[u8]) -> Result<(), RowStoreError> {
-        let db = self.db()?;
+        let Some(db) = self.db() else { return Ok(()) };
         loop {
             let keys: Vec<sled::IVec> = db
                 .scan_prefix(prefix)
@@ -155,7 +149,16 @@ impl RowStore for SledRowStore {
     }
 
     fn clear(&self) -> Result<(), RowStoreError> {
-        self.begin_anew(&mut self.lock())
+        let mut state = self.lock();
+        let old = self.dir.join(state.generation.to_string());
+        state.db = None;
+        if let Err(error) = std::fs::remove_dir_all(&old)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(file = %old.display(), %error, "could not remove an old row store");
+        }
+        state.generation += 1;
+        Ok(())
     }
 
     fn generation(&self) -> u64 {
@@ -163,6 +166,6 @@ impl RowStore for SledRowStore {
     }
 
     fn bytes(&self) -> u64 {
-        self.db().ok().and_then(|db| db.size_on_disk().ok()).unwrap_or(0)
+        self.db().and_then(|db| db.size_on_disk().ok()).unwrap_or(0)
     }
 }

@@ -106,9 +106,22 @@ fn damaged_database_is_replaced_by_an_empty_one() {
 }
 
 #[test]
-fn absent_database_is_made() {
+fn first_row_creates_the_database() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("deep/down/rows");
     let store = SledRowStore::open(&dir).unwrap();
     assert_eq!(store.get(b"key").unwrap(), None);
+    assert!(store.range(b"a", b"z", 1).unwrap().is_empty());
+    assert_eq!(store.last_at_or_before(b"a", b"z").unwrap(), None);
+    store.remove_prefix(b"k").unwrap();
+    store.put_batch(&[]).unwrap();
+    assert!(!dir.exists());
+
+    let row = [(b"key".to_vec(), Some(vec![1]))];
+    let obstacle = temporary.path().join("deep");
+    std::fs::write(&obstacle, "").unwrap();
+    assert!(store.put_batch(&row).is_err());
+    std::fs::remove_file(obstacle).unwrap();
+    store.put_batch(&row).unwrap();
+    assert_eq!(store.get(b"key").unwrap(), Some(vec![1]));
 }
