@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use laneway_client::Client;
-use laneway_rig::{DevCluster, Process, Signal, Usage, free_port, port_is_free};
+use laneway_rig::{DevCluster, Process, Signal, Usage, WAIT_MAX, free_port, port_is_free};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -134,6 +134,11 @@ impl Cluster {
             );
             sleep(Duration::from_millis(200)).await;
         }
+    }
+
+    /// Lets the spawned nodes exit, where dropping would kill them. An instrumented binary writes its profile at exit.
+    pub(crate) fn stop(mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(|node| node.stop(WAIT_MAX))
     }
 
     /// Signals a node of a `dev` cluster.

@@ -11,11 +11,13 @@ mod library;
 mod messages;
 mod nodes;
 mod resources;
+mod single;
 mod sizing;
 mod state;
 mod table;
 mod tls;
 mod topics;
+mod train;
 mod workload;
 
 use std::io::Write;
@@ -33,7 +35,7 @@ struct Args {
     /// The `laneway` binary.
     #[arg(long, global = true, default_value = "target/release/laneway")]
     binary: PathBuf,
-    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `tls` and `topics`, which report the median.
+    /// Rounds of `archive`, `compare`, `failover`, `jobs`, `messages`, `nodes`, `partitions`, `single`, `tls` and `topics`, which report the median.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Measured time of each workload.
@@ -50,6 +52,10 @@ enum Benchmark {
     Compare(compare::Options),
     /// The workloads of `compare` on a message queue (`/v1`) and on a lane queue.
     Messages,
+    /// Time, CPU and context switches of one push at a time, on one node and on three.
+    Single,
+    /// The load for a profile-guided build. It reports no figures, and tolerates some failures.
+    Train,
     /// The capacity of nine nodes over that of three, over HTTP and through the Rust library. Clients, lanes and partitions grow with the nodes.
     Nodes,
     /// The slowest push while a node is killed, and while it hangs.
@@ -114,6 +120,8 @@ async fn main() -> Result<()> {
             #[cfg(feature = "compare")]
             Benchmark::Compare(options) => compare::run(&args, options).await,
             Benchmark::Messages => messages::run(&args).await,
+            Benchmark::Single => single::run(&args).await,
+            Benchmark::Train => train::run(&args).await,
             Benchmark::Nodes => nodes::capacity(&args).await,
             Benchmark::Failover => nodes::failover(&args).await,
             Benchmark::Partitions => resources::partitions(&args).await,

@@ -7,7 +7,7 @@ use crate::broker::Broker;
 use crate::cluster::Cluster;
 use crate::workload::{PACED, Sample, Workload, median};
 
-const WORKLOADS: [(&str, Workload); 7] = [
+pub(crate) const WORKLOADS: [(&str, Workload); 7] = [
     (
         "push, batches of 100",
         Workload::Push {

@@ -1,0 +1,76 @@
+//! The load from which `cargo xtask pgo` learns which code is hot. The compiler optimizes all other code for size.
+
+use anyhow::{Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::messages::MessageQueues;
+use crate::table::WORKLOADS;
+use crate::{Args, single, state, tls, topics};
+
+pub(crate) async fn run(args: &Args) -> Result<String> {
+    let mut training = Training::default();
+    let (cluster, lanes) = Cluster::dev(&args.binary, 3, None).await?;
+    let messages = MessageQueues(lanes.clone());
+    for (name, workload) in WORKLOADS {
+        training.record(name, workload.run(&cluster, &lanes, args.window()).await);
+        training.record(name, workload.run(&cluster, &messages, args.window()).await);
+    }
+    drop(cluster);
+    training.record("one push at a time", single::run(args).await);
+    training.record("TLS and authentication", tls::run(args, 10).await);
+    training.record("topics", topics::run(args, 2_000).await);
+    training.record("KV and timers", state::run(args, 10_000).await);
+    training.finish()
+}
+
+/// A busy build machine fails some requests. That ends a workload early, and what it ran until then is still in the profile.
+#[derive(Default)]
+struct Training {
+    completed: usize,
+    failed: usize,
+}
+
+impl Training {
+    fn record<T>(&mut self, name: &str, result: Result<T>) {
+        match result {
+            Ok(_) => self.completed += 1,
+            Err(error) => {
+                eprintln!("warning: the workload \"{name}\" ended early: {error:#}");
+                self.failed += 1;
+            }
+        }
+    }
+
+    fn finish(self) -> Result<String> {
+        let total = self.completed + self.failed;
+        let summary = format!("{} of {total} workloads completed", self.completed);
+        ensure!(
+            self.completed > self.failed,
+            "only {summary}, which is too few for a profile"
+        );
+        Ok(summary + "\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+
+    use super::*;
+
+    #[test]
+    fn most_workloads_must_complete() {
+        let finish = |outcomes: &[bool]| {
+            let mut training = Training::default();
+            for completed in outcomes {
+                training.record("push", completed.then_some(()).ok_or_else(|| anyhow!("429")));
+            }
+            training.finish()
+        };
+        assert_eq!(
+            finish(&[true, false, true]).unwrap(),
+            "2 of 3 workloads completed\n"
+        );
+        assert!(finish(&[true, false]).is_err());
+    }
+}
