@@ -13,13 +13,12 @@ pub(crate) struct BenchArgs {
     options: Vec<String>,
 }
 
-/// Builds the benchmark, and returns the command that runs it.
-pub(crate) fn program() -> Result<Command> {
-    binary("laneway-bench", "laneway-bench", &["--features", "compare"]).map(Command::new)
-}
-
 pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
-    let mut bench = program()?;
+    let mut bench = Command::new(binary(
+        "laneway-bench",
+        "laneway-bench",
+        &["--features", "compare"],
+    )?);
     let skips_build = |option: &String| {
         option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
     };

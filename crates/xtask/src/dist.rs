@@ -1,6 +1,6 @@
 //! The release archive and the Debian package.
 
-mod pgo;
+pub(crate) mod pgo;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -30,8 +30,11 @@ pub(crate) struct DistArgs {
     /// Also unpack both and run their binaries, and package the published crates.
     #[arg(long)]
     check: bool,
-    /// Build with profile-guided and link-time optimization. It needs `llvm-profdata` of rustc's LLVM version.
+    /// Package a plain release build, which is quicker to build and takes more CPU to run.
     #[arg(long)]
+    no_pgo: bool,
+    /// The default.
+    #[arg(long, hide = true, conflicts_with = "no_pgo")]
     pgo: bool,
 }
 
@@ -41,10 +44,10 @@ pub(crate) fn run(args: &DistArgs) -> Result<()> {
     fs::create_dir_all(&out)?;
     let name = format!("laneway-{VERSION}-linux-{}", std::env::consts::ARCH);
     let prefix = work.join(&name);
-    let binary = if args.pgo {
-        pgo::build()?
-    } else {
+    let binary = if args.no_pgo || (!args.pgo && repo::prebuilt("laneway").is_some()) {
         repo::release_binary()?
+    } else {
+        pgo::build()?
     };
     install(&binary, &prefix)?;
     let archive = format!("{name}.tar.gz");

@@ -54,8 +54,13 @@ enum Task {
     Upgrade(release::UpgradeArgs),
     /// Checks the licence of every crate that the broker is built from.
     Licenses,
-    /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip` and `dpkg-dev`.
+    /// Builds an archive and a Debian package in `target/dist/`. Needs `tar`, `strip`, `dpkg-dev`, and what `pgo` needs.
     Dist(dist::DistArgs),
+    /// Builds the profile-guided binary of the packages and the image. Needs `llvm-profdata`.
+    Pgo {
+        /// Where to write it.
+        out: PathBuf,
+    },
     /// Lints and renders the Compose file, Helm chart and alert rules, and runs their commands as processes on loopback.
     ///
     /// Needs helm, docker-compose 2 or later, promtool and curl.
@@ -119,6 +124,7 @@ fn main() -> ExitCode {
         Task::Upgrade(args) => release::test_upgrade(args),
         Task::Licenses => licenses::check(),
         Task::Dist(args) => dist::run(&args),
+        Task::Pgo { out } => dist::pgo::write(&out),
         Task::DeployCheck(args) => deploy::check(&args),
         Task::Fuzz(args) => fuzz::run(&args),
         Task::Clients(args) => clients::run_all(&args),

@@ -79,6 +79,7 @@ impl Buildah<'_> {
         let mut build = self.command(&["build", "--pull-never", "--tag", "laneway", "--file", DOCKERFILE]);
         // Docker finds this file by its name.
         build.args(["--ignorefile", &format!("{DOCKERFILE}.dockerignore")]);
+        build.args(["--build-arg", "PGO=0"]);
         build.args(["--volume", &format!("{}:/toolchain:ro", toolchain.trim())]);
         build.args(["--volume", &format!("{cargo_home}/registry:/cargo/registry")]);
         run(build.arg("."))
