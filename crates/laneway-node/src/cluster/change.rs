@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use laneway_core::ids::PartitionId;
 use laneway_raft::{ChangeError, Group, Members, TransferError, node_number};
 use laneway_replica::caller::outcome_unknown;
@@ -70,7 +71,7 @@ impl AtLeader<Cluster> for ChangeMember {
             let outcome = match self {
                 Self::Add(member) => change.add(member).await,
                 Self::Remove(member) => change.remove(member).await,
-                Self::MayRemove(member) => change.may_remove(member),
+                Self::MayRemove(member) => change.may_remove(member).await,
                 Self::Lead(member) => change.lead(member).await,
             };
             match outcome {
@@ -179,7 +180,7 @@ impl Change<'_> {
             return Ok(changed);
         }
         let left: BTreeSet<u64> = members.voters.into_iter().filter(|id| !of_member(id)).collect();
-        self.check_quorum(member, &left)?;
+        self.check_quorum(member, &left).await?;
         if self.cluster.is_node(member) {
             // Whoever leads next carries the change out.
             self.hand_over(&left).await.map_err(to_be_repeated)?;
@@ -190,24 +191,25 @@ impl Change<'_> {
         Ok(true)
     }
 
-    fn may_remove(&self, member: u16) -> Result<bool, RequestError> {
+    async fn may_remove(&self, member: u16) -> Result<bool, RequestError> {
         let voters = self.group.members().voters;
         let (leaving, left): (BTreeSet<u64>, BTreeSet<u64>) =
             voters.into_iter().partition(|id| node_number(*id) == member);
         if !leaving.is_empty() {
-            self.check_quorum(member, &left)?;
+            self.check_quorum(member, &left).await?;
         }
         Ok(!leaving.is_empty())
     }
 
-    /// The voters that stay must have a quorum among those that are there.
-    fn check_quorum(&self, member: u16, left: &BTreeSet<u64>) -> Result<(), RequestError> {
-        let there = left
-            .iter()
-            .filter(|id| self.cluster.router.raft_id_of(node_number(**id)) == Some(**id))
-            .count();
-        if !left.is_empty() && there > left.len() / 2 {
-            return Ok(());
+    /// A quorum of the voters that stay must respond. Once the change is in the log, nothing commits without one.
+    async fn check_quorum(&self, member: u16, left: &BTreeSet<u64>) -> Result<(), RequestError> {
+        let mut pings: FuturesUnordered<_> = left.iter().map(|id| self.cluster.responds_now(*id)).collect();
+        let mut there = 0;
+        while let Some(responds) = pings.next().await {
+            there += usize::from(responds);
+            if there > left.len() / 2 {
+                return Ok(());
+            }
         }
         Err(conflict(&format!(
             "without node {member} partition {} would have {} voters, of which {there} can be reached: that is no quorum, and nothing could be written any more; start or add nodes first",
@@ -312,7 +314,7 @@ impl Cluster {
     }
 
     /// Whether this node is `member`.
-    fn is_node(&self, member: u16) -> bool {
+    pub(super) fn is_node(&self, member: u16) -> bool {
         self.router.local.identity().node == member
     }
 }

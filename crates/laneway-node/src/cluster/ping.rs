@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use laneway_raft::{PeerCallError, Peers};
+use laneway_raft::{PeerCallError, Peers, node_number};
 use laneway_replica::clock::Clock;
 use laneway_storage::codec;
 
@@ -33,9 +33,8 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     let clock = &cluster.replicas.clock;
     let mut unanswered = 0;
     loop {
-        let question = vec![Bytes::from_static(&[Pong::NUMBER])];
         let asked = clock.monotonic_us();
-        let answered = peers.call_small(peer, SILENT_AFTER, question).await;
+        let answered = send(&peers, peer).await;
         unanswered = match answered {
             Err(PeerCallError::NoAnswer { .. }) => unanswered + 1,
             _ => 0,
@@ -60,6 +59,11 @@ pub(super) async fn ask(cluster: Arc<Cluster>, peers: Peers, peer: u16) {
     }
 }
 
+async fn send(peers: &Peers, peer: u16) -> Result<Bytes, PeerCallError> {
+    let question = vec![Bytes::from_static(&[Pong::NUMBER])];
+    peers.call_small(peer, SILENT_AFTER, question).await
+}
+
 /// The answer to a ping: `health u8 ‖ wall clock in µs, u64 LE ‖ encoded layout revision and led partitions`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pong {
@@ -71,6 +75,16 @@ pub(crate) struct Pong {
 }
 
 impl Cluster {
+    /// Whether the process with this Raft id responds to a new ping. The periodic ones reveal a failure only after a while.
+    pub(super) async fn responds_now(&self, raft_id: u64) -> bool {
+        let node = node_number(raft_id);
+        let responds = match &self.router.peers {
+            Some(peers) if !self.is_node(node) => send(peers, node).await.is_ok(),
+            _ => true,
+        };
+        responds && self.router.raft_id_of(node) == Some(raft_id)
+    }
+
     pub(crate) async fn ping(&self, _from: u16, _body: &[u8]) -> Result<Vec<Bytes>, String> {
         let pong = Pong {
             health: self.health(),

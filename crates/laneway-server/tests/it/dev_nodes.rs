@@ -267,3 +267,24 @@ fn check_config_shows_the_other_nodes() {
     );
     assert_eq!(lines[2], "  node 1 at a:7632");
 }
+
+#[test]
+fn hung_node_does_not_count_for_the_quorum_after_a_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let parent = Parent::start(&dir.path().join("data"), 3);
+    let ctl = |node, args: &[&str]| output(&[&["ctl", "--url", &parent.urls()[&node]], args].concat());
+    let await_ready = |node| eventually(|| ctl(node, &["status"]).status.success().then_some(()));
+    (1..=3).for_each(await_ready);
+    parent.freeze(3);
+    // Other errors are possible while the hung node's partitions elect new leaders.
+    eventually(|| {
+        let removal = ctl(1, &["cluster", "remove-node", "2"]);
+        assert!(!removal.status.success());
+        String::from_utf8_lossy(&removal.stderr)
+            .contains("that is no quorum")
+            .then_some(())
+    });
+    await_ready(1);
+    parent.thaw(3);
+    parent.stop();
+}
