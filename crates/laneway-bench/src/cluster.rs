@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     dev: Option<DevCluster>,
     /// The nodes, unless `dev` started them.
     nodes: Vec<Process>,
+    /// Whether `nodes` get time to exit, which is when an instrumented binary writes its profile. Otherwise they are killed.
+    stops_gracefully: bool,
     dir: TempDir,
 }
 
@@ -32,6 +34,7 @@ impl Cluster {
         Ok(Self {
             dev: None,
             nodes: Vec::new(),
+            stops_gracefully: false,
             dir: tempfile::tempdir()?,
         })
     }
@@ -66,6 +69,7 @@ impl Cluster {
     /// A cluster from `laneway init`, with TLS on all ports or on none, and a client for each node.
     pub(crate) async fn initialized(binary: &Path, tls: bool) -> Result<(Self, Vec<Client>)> {
         let mut cluster = Self::new()?;
+        cluster.stops_gracefully = true;
         // `init` gives the nodes consecutive ports, and peer ports 1,000 above them.
         let mut port = free_port()?;
         while ![1, 2, 1000, 1001, 1002]
@@ -136,11 +140,6 @@ impl Cluster {
         }
     }
 
-    /// Lets the spawned nodes exit, where dropping would kill them. An instrumented binary writes its profile at exit.
-    pub(crate) fn stop(mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(|node| node.stop(WAIT_MAX))
-    }
-
     /// Signals a node of a `dev` cluster.
     pub(crate) fn signal(&self, node: u64, signal: Signal) -> Result<()> {
         self.dev
@@ -176,5 +175,18 @@ impl Cluster {
 
     pub(crate) fn resident_mib(&self) -> Result<f64> {
         Ok(self.usage()?.rss_bytes as f64 / f64::from(1 << 20))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !self.stops_gracefully {
+            return;
+        }
+        for node in &mut self.nodes {
+            if let Err(error) = node.stop(WAIT_MAX) {
+                eprintln!("warning: {error:#}");
+            }
+        }
     }
 }

@@ -37,7 +37,6 @@ pub(crate) async fn run(args: &Args, batch: u32) -> Result<String> {
         table += &format!("| {round} | {plain:.0} | {plain_cpu:.1} | {tls:.0} | {tls_cpu:.1} |\n");
         costs.push((1.0 - tls / plain) * 100.0);
     }
-    sides.into_iter().try_for_each(|(cluster, _)| cluster.stop())?;
     costs.sort_by(f64::total_cmp);
     let (best, worst, median) = (costs[0], costs[costs.len() - 1], median(costs));
     Ok(format!(

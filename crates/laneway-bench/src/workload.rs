@@ -46,6 +46,7 @@ pub(crate) struct Sample {
     pub(crate) latency_ms: f64,
     /// Of all nodes, per message.
     pub(crate) cpu_us: f64,
+    pub(crate) context_switches: f64,
     pub(crate) resident_mib: f64,
     /// Of the node that used the most, per message.
     pub(crate) busiest_cpu_us: f64,
@@ -150,9 +151,13 @@ impl Workload {
         let written = nodes
             .iter()
             .map(|(now, then)| (now.written_bytes - then.written_bytes) as f64 / done);
+        let switches = nodes
+            .iter()
+            .map(|(now, then)| now.context_switches.saturating_sub(then.context_switches) as f64 / done);
         Ok(Sample {
             per_second: done / started.elapsed().as_secs_f64(),
             cpu_us: cpu_us.clone().sum(),
+            context_switches: switches.sum(),
             busiest_cpu_us: cpu_us.fold(0.0, f64::max),
             busiest_written_bytes: written.fold(0.0, f64::max),
             resident_mib: cluster.resident_mib()?,
