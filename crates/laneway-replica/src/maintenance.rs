@@ -7,7 +7,7 @@ mod purge;
 mod scrub;
 mod snapshot;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -43,8 +43,8 @@ const RETAIN_EVERY: Duration = Duration::from_secs(1);
 /// Bytes of entries after which a partition gets a checkpoint before its time.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Counted from a replica's last checkpoint.
-const CACHE_IDLE_MAX: Duration = Duration::from_secs(5);
+/// An applied entry stays cached for at least this many times [`RETAIN_EVERY`]. Consumers and followers that keep up have read it by then.
+const CACHE_PERIODS: usize = 2;
 
 /// An actor that does not answer for so long is being restarted; the checkpoint is given up.
 const ROWS_WAIT: Duration = Duration::from_secs(30);
@@ -196,6 +196,8 @@ struct Round {
     full_wanted: HashMap<PartitionId, bool>,
     checkpoint_bytes: HashMap<PartitionId, u64>,
     last_retain: Instant,
+    /// Each replica's applied index in the last periods, oldest first.
+    applied_indexes: VecDeque<Vec<(PartitionId, u64)>>,
     scrubs: Scrubs,
     /// Segments that cannot be copied from because they are damaged.
     damaged_segments: HashSet<u64>,
@@ -244,6 +246,7 @@ impl Round {
             full_wanted: HashMap::new(),
             checkpoint_bytes: HashMap::new(),
             last_retain: Instant::now(),
+            applied_indexes: VecDeque::new(),
             scrubs: Scrubs::default(),
             damaged_segments: HashSet::new(),
             hindrances: HashMap::new(),
@@ -296,7 +299,7 @@ impl Round {
             }
             self.purge_kept().await;
             self.work.wal.trim_spares();
-            self.evict_idle();
+            self.evict_old_entries();
         }
         let is_low = self.work.disk.is_low();
         self.snapshots()
@@ -355,17 +358,16 @@ impl Round {
         }
     }
 
-    /// Gives back the cached entries of replicas that have applied nothing for a while.
-    fn evict_idle(&self) {
-        for handle in self.replicas.iter().map(AnyReplica::handle) {
-            let applied = handle.applied_index.load(Ordering::Acquire);
-            let last = self.last_checkpoint.get(&handle.id);
-            if applied == handle.checkpoint_index.load(Ordering::Acquire)
-                && last.is_some_and(|last| last.elapsed() >= CACHE_IDLE_MAX)
-            {
-                self.work.wal.evict_before(handle.id, applied + 1);
+    /// Keeps the log's cache in proportion to the load, and empties it when the load ends.
+    fn evict_old_entries(&mut self) {
+        if self.applied_indexes.len() == CACHE_PERIODS {
+            for (id, applied) in self.applied_indexes.pop_front().unwrap_or_default() {
+                self.work.wal.evict_before(id, applied + 1);
             }
         }
+        let handles = self.replicas.iter().map(AnyReplica::handle);
+        let applied = handles.map(|handle| (handle.id, handle.applied_index.load(Ordering::Acquire)));
+        self.applied_indexes.push_back(applied.collect());
     }
 
     fn replica(&self, id: PartitionId) -> Option<&AnyReplica> {

@@ -532,19 +532,24 @@ async fn node_without_peers_is_ready_when_it_has_started() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_partition_frees_its_cache_and_still_delivers() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = options(dir.path());
-    options.storage.checkpoint_ms_max = 100;
-    let (node, _) = Node::start(options).await.unwrap();
-    let payload = "1".repeat(50_000);
-    push(&node, vec![item("q", "a", "t", &payload)]).await;
-    assert!(node.wal().stats().cached_bytes >= 50_000);
-    let deadline = tokio::time::Instant::now() + 3 * SOON;
-    while node.wal().stats().cached_bytes >= 50_000 {
-        assert!(tokio::time::Instant::now() < deadline, "the cache stays");
-        tokio::time::sleep(Duration::from_millis(100)).await;
+async fn old_entries_leave_the_cache_and_are_still_delivered() {
+    for stays_busy in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, _) = Node::start(options(dir.path())).await.unwrap();
+        let payload = "1".repeat(500_000);
+        push(&node, vec![item("q", "a", "t", &payload)]).await;
+        assert!(node.wal().stats().cached_bytes >= 500_000);
+        let deadline = tokio::time::Instant::now() + 3 * SOON;
+        let mut later = 0;
+        while node.wal().stats().cached_bytes >= 500_000 {
+            assert!(tokio::time::Instant::now() < deadline, "the cache stays");
+            if stays_busy {
+                later += 1;
+                push(&node, vec![item("q", "a", &format!("t{later}"), "2")]).await;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(payloads(&pop(&node, "q").await)[0], payload);
+        node.shutdown().await;
     }
-    assert_eq!(payloads(&pop(&node, "q").await), [payload]);
-    node.shutdown().await;
 }

@@ -214,7 +214,7 @@ pub struct RawStorage {
     ///
     /// Unit: segments, from 2 to 4294967295. Default: `8`.
     pub wal_segments_max: u32,
-    /// Cache of recent log entries on a partition's leader.
+    /// The most that a partition's leader caches of the log entries of the last three seconds.
     ///
     /// Unit: bytes per partition, from 0. Default: `8388608`.
     pub tail_cache_bytes: u64,
