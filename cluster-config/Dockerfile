@@ -2,6 +2,7 @@
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo .cargo
 COPY crates crates
 COPY chaos-tests chaos-tests
 # With --build-arg PGO=0 the build is quicker, and the broker takes more CPU.

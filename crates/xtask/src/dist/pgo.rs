@@ -8,6 +8,9 @@ use anyhow::{Context, Result};
 use crate::broker;
 use crate::repo::{self, cargo, command};
 
+/// The flags of `.cargo/config.toml`, which cargo ignores when a variable gives others.
+const DIRECT_CALLS: &str = "-Crelro-level=partial\x1f-Clink-arg=-Wl,-z,now";
+
 const LINK_FLAGS: [&str; 2] = [
     "-Clto=thin",
     // Puts cold functions on pages of their own, which then stay out of memory.
@@ -71,7 +74,7 @@ fn build_with(flags: &str, link_flags: &[&str]) -> Result<PathBuf> {
     // Naming the target keeps the flags away from build scripts and macros, whose counts would join the profile.
     let host = repo::output(command("rustc").args(["--print", "host-tuple"]))?;
     let mut build = cargo();
-    build.env("CARGO_ENCODED_RUSTFLAGS", flags);
+    build.env("CARGO_ENCODED_RUSTFLAGS", format!("{DIRECT_CALLS}\x1f{flags}"));
     build.args([
         "rustc",
         "--release",
