@@ -1,11 +1,13 @@
 //! Builds and runs `laneway-bench`.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
 use clap::Args;
 
-use crate::repo::{binary, release_binary, run};
+use crate::link_order;
+use crate::repo::{self, release_binary, run};
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
@@ -14,16 +16,18 @@ pub(crate) struct BenchArgs {
 }
 
 pub(crate) fn run_all(BenchArgs { options }: &BenchArgs) -> Result<()> {
-    let mut bench = Command::new(binary(
-        "laneway-bench",
-        "laneway-bench",
-        &["--features", "compare"],
-    )?);
+    let mut bench = Command::new(binary()?);
     let skips_build = |option: &String| {
         option.starts_with("--binary") || ["help", "--help", "-h"].contains(&option.as_str())
     };
     if !options.is_empty() && !options.iter().any(skips_build) {
-        bench.arg("--binary").arg(release_binary()?);
+        let broker = release_binary()?;
+        link_order::warn_if_outdated(&broker)?;
+        bench.arg("--binary").arg(broker);
     }
     run(bench.args(options))
+}
+
+pub(crate) fn binary() -> Result<PathBuf> {
+    repo::binary("laneway-bench", "laneway-bench", &["--features", "compare"])
 }
