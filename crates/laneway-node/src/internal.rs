@@ -2,6 +2,7 @@
 
 pub use laneway_core::internal::jobs::{Due, Flag, Limit, Once, Rate, Unchanged};
 pub use laneway_replica::internal::PipelineFaults;
+pub use laneway_storage::release_free_pages;
 pub use laneway_storage::wal::Wal;
 
 pub use crate::api::unsettled::Unsettled;

@@ -46,17 +46,6 @@ pub(crate) fn fit_defaults(setup: &mut Setup) {
     tracing::debug!(limit, "sized caches from the memory limit");
 }
 
-/// Returns the free pages of this thread's heap to the system. An idle thread would keep them for good.
-///
-/// mimalloc has no safe call for that, but does it before it fails an allocation. This size exceeds the address space, and is
-/// just small enough for mimalloc to try.
-pub(crate) fn release_free_pages() {
-    let bytes = usize::try_from((1_u64 << 48) - (1 << 32)).unwrap_or(usize::MAX);
-    let mut never_touched = Vec::<u8>::new();
-    drop(never_touched.try_reserve_exact(bytes));
-    std::hint::black_box(never_touched);
-}
-
 /// Sets the account's total unless the operator has. Returns the size of the process that goes with it.
 fn fit_account(settings: &mut NodeSettings, available: Option<u64>) -> Option<u64> {
     let total = settings.memory_bytes_max;
@@ -179,7 +168,7 @@ mod tests {
             let is_mostly_resident = || addresses.iter().filter(is_resident).count() > addresses.len() / 2;
             std::thread::spawn(move || drop(blocks)).join().unwrap();
             let was_kept = is_mostly_resident();
-            release_free_pages();
+            laneway_node::internal::release_free_pages();
             was_kept && !is_mostly_resident()
         };
         assert!((0..10).any(is_released));

@@ -10,6 +10,7 @@
 //!
 //! **Deliberately absent**: Raft's rules (the log stores what it is told), clocks that decide anything, and retries.
 
+mod allocator;
 mod backlog;
 pub mod backup;
 pub mod checkpoint;
@@ -28,6 +29,8 @@ mod version;
 pub mod vfs;
 pub mod wal;
 
+#[doc(hidden)]
+pub use allocator::release_free_pages;
 pub use backlog::check_backlog_bytes;
 pub use damage::{DamagedFile, ScrubCursor};
 pub use log_limit::LogLimit;

@@ -11,6 +11,7 @@
 //!
 //! The view that readers get runs ahead of the disk: a queued entry can be read at once.
 
+mod buffer;
 mod drain;
 mod error;
 mod format;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use laneway_node::internal::Wal;
+use laneway_node::internal::{Wal, release_free_pages};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -172,7 +172,7 @@ impl Shared {
         thread_local!(static LOADS_ENDED: Cell<u64> = const { Cell::new(0) });
         let loads_ended = self.loads_ended.load(Ordering::Relaxed);
         if LOADS_ENDED.replace(loads_ended) != loads_ended {
-            crate::memory::release_free_pages();
+            release_free_pages();
         }
         let mut state = self.state();
         state.count_awake(-1);

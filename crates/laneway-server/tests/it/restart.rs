@@ -188,3 +188,42 @@ async fn clock_jump_is_shown_until_ctl_confirms_it() {
         assert!(!is_shown().await);
     }
 }
+
+/// Recovery reads each segment of the log whole, and a full-sized one has 64 MiB.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn restarted_node_does_not_keep_the_memory_of_its_recovery() {
+    let heap_mib = |broker: &Broker| -> u64 {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", broker.pid().as_raw_nonzero())).unwrap();
+        let (_, rest) = status.split_once("RssAnon:").unwrap();
+        rest.split_whitespace().next().unwrap().parse::<u64>().unwrap() / 1024
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path());
+    let (fresh, client) = (heap_mib(&broker), Client::new(&broker.url).unwrap());
+    let has_full_segment = || {
+        let mut files = std::fs::read_dir(dir.path().join("wal")).unwrap().flatten();
+        files.any(|file| {
+            file.path().extension().is_some_and(|kind| kind == "wal")
+                && file.metadata().unwrap().len() >= 64 << 20
+        })
+    };
+    for _ in 0..64 {
+        if !has_full_segment() {
+            client
+                .push(&[Push::new("q", &"x".repeat(500_000)).unwrap()])
+                .await
+                .unwrap();
+        }
+    }
+    assert!(has_full_segment());
+    broker.kill();
+    let broker = Broker::start(dir.path());
+    let restarted = heap_mib(&broker);
+    assert!(
+        restarted < fresh + 32,
+        "{fresh} MiB when new, and {restarted} MiB after a restart"
+    );
+    broker.stop();
+}

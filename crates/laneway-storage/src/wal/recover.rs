@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, RwLock};
 
 use laneway_core::ids::PartitionId;
 
+use super::buffer::SegmentBuffer;
 use super::format::{Facts, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::log::{LogState, PartitionLog, Segment};
 use super::newest::{Named, Newest};
@@ -388,11 +389,9 @@ fn first_segment(shared: &Shared) -> Result<(Arc<Segment>, usize, u64), WalOpenE
     Ok((segment, at, 2))
 }
 
-fn read_all(file: &dyn VfsFile) -> io::Result<Vec<u8>> {
+fn read_all(file: &dyn VfsFile) -> io::Result<SegmentBuffer> {
     let bytes = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    let mut buffer = vec![0; bytes];
-    file.read_exact_at(&mut buffer, 0)?;
-    Ok(buffer)
+    SegmentBuffer::read(file, bytes)
 }
 
 fn io_error(path: &Path, source: io::Error) -> WalOpenError {

@@ -14,6 +14,7 @@ use std::sync::{
 use bytes::Bytes;
 use laneway_core::ids::PartitionId;
 
+use super::buffer::SegmentBuffer;
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use super::inline::{INLINE_BYTES_MAX, TakesWrite};
 use super::log::{LogState, ReadPart, Row, Segment, entry_of};
@@ -251,10 +252,7 @@ impl Shared {
             (state.segment.clone(), state.bytes_used)
         };
         let used = usize::try_from(used).expect("segments are at most 1 GiB");
-        let mut buffer = vec![0; used];
-        file.file
-            .read_exact_at(&mut buffer, 0)
-            .map_err(|error| io_error(id, &error))?;
+        let buffer = SegmentBuffer::read(&*file.file, used).map_err(|error| io_error(id, &error))?;
         let corrupt = |at: usize| WalError::Corrupt {
             segment,
             at: u64::from(position(at)),

@@ -1,0 +1,34 @@
+//! A whole segment in memory, for as long as it is checked.
+
+use std::io;
+use std::ops::Deref;
+
+use crate::vfs::VfsFile;
+
+/// Dropping it returns its pages to the system at once. Otherwise the next thread that starts inherits them from the
+/// allocator, and keeps them resident for good.
+pub(super) struct SegmentBuffer(Vec<u8>);
+
+impl SegmentBuffer {
+    /// Reads the first `bytes` of the file.
+    pub(super) fn read(file: &dyn VfsFile, bytes: usize) -> io::Result<Self> {
+        let mut buffer = Self(vec![0; bytes]);
+        file.read_exact_at(&mut buffer.0, 0)?;
+        Ok(buffer)
+    }
+}
+
+impl Deref for SegmentBuffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for SegmentBuffer {
+    fn drop(&mut self) {
+        self.0 = Vec::new();
+        crate::release_free_pages();
+    }
+}
