@@ -200,10 +200,13 @@ async fn restarted_node_does_not_keep_the_memory_of_its_recovery() {
         rest.split_whitespace().next().unwrap().parse::<u64>().unwrap() / 1024
     };
     let dir = tempfile::tempdir().unwrap();
-    let broker = Broker::start(dir.path());
+    let (data, file) = (dir.path().join("data"), dir.path().join("node.toml"));
+    std::fs::write(&file, format!("listen = \"127.0.0.1:0\"\ndata_dir = {data:?}\n")).unwrap();
+    std::fs::write(dir.path().join("cluster.toml"), "name = \"dev\"\n").unwrap();
+    let broker = Broker::serve(&file, &data, &[]);
     let (fresh, client) = (heap_mib(&broker), Client::new(&broker.url).unwrap());
     let has_full_segment = || {
-        let mut files = std::fs::read_dir(dir.path().join("wal")).unwrap().flatten();
+        let mut files = std::fs::read_dir(data.join("wal")).unwrap().flatten();
         files.any(|file| {
             file.path().extension().is_some_and(|kind| kind == "wal")
                 && file.metadata().unwrap().len() >= 64 << 20
@@ -219,11 +222,11 @@ async fn restarted_node_does_not_keep_the_memory_of_its_recovery() {
     }
     assert!(has_full_segment());
     broker.kill();
-    let broker = Broker::start(dir.path());
+    let broker = Broker::serve(&file, &data, &[]);
     let restarted = heap_mib(&broker);
     assert!(
         restarted < fresh + 32,
         "{fresh} MiB when new, and {restarted} MiB after a restart"
     );
-    broker.stop();
+    broker.kill();
 }
