@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
+use laneway_rig::Usage;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -144,17 +145,29 @@ impl Workload {
         }
         let done = (tally.done.load(Relaxed) - before) as f64;
         ensure!(done > 0.0, "{self:?} made no progress");
-        let nodes: Vec<_> = cluster.usage_by_node()?.into_iter().zip(usage).collect();
-        let cpu_us = nodes
-            .iter()
-            .map(|(now, then)| (now.cpu_seconds - then.cpu_seconds) * 1e6 / done);
-        let written = nodes
-            .iter()
-            .map(|(now, then)| (now.written_bytes - then.written_bytes) as f64 / done);
-        let switches = nodes
-            .iter()
-            .map(|(now, then)| now.context_switches.saturating_sub(then.context_switches) as f64 / done);
-        Ok(Sample {
+        Sample::since(cluster, started, &usage, done, &tally)
+    }
+}
+
+impl Sample {
+    /// `before` is what each node had used at `started`, and `done` counts the messages since then.
+    fn since(
+        cluster: &Cluster,
+        started: Instant,
+        before: &[Usage],
+        done: f64,
+        tally: &Tally,
+    ) -> Result<Self> {
+        let nodes: Vec<_> = cluster.usage_by_node()?.into_iter().zip(before).collect();
+        let per_message = |used: fn(&Usage) -> f64| {
+            nodes
+                .iter()
+                .map(move |(now, then)| (used(now) - used(then)).max(0.0) / done)
+        };
+        let cpu_us = per_message(|usage| usage.cpu_seconds * 1e6);
+        let written = per_message(|usage| usage.written_bytes as f64);
+        let switches = per_message(|usage| usage.context_switches as f64);
+        Ok(Self {
             per_second: done / started.elapsed().as_secs_f64(),
             cpu_us: cpu_us.clone().sum(),
             context_switches: switches.sum(),
