@@ -1,5 +1,6 @@
 //! Restores and standbys that follow a real node through an archive in memory.
 
+mod payloads;
 mod site;
 
 use std::path::Path;

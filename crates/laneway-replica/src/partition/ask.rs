@@ -31,8 +31,10 @@ use crate::position::At;
 
 type Look = Box<dyn FnOnce(&Running) -> Box<dyn Any + Send> + Send>;
 
-/// How long a start waits for a leader when it needs the whole log applied.
-const ELECTION_AT_START_MAX: Duration = Duration::from_secs(30);
+/// How long a start waits when it needs the whole log applied, which may take an election.
+const APPLY_AT_START_MAX: Duration = Duration::from_secs(30);
+
+const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// Something to be planned by the leader and proposed.
 #[expect(
@@ -201,16 +203,22 @@ impl PartitionHandle {
 
     /// The first retained message whose payload is still missing after the whole log is applied. A backlog file may be deleted
     /// before the next checkpoint records that its messages are gone, so a gap that the log closes is not corruption.
-    pub(crate) async fn missing_message(&self) -> Result<Option<(LaneId, Offset)>, RequestError> {
+    /// The same holds for payloads that were deleted while a snapshot was made.
+    pub(crate) async fn missing_message(
+        &self,
+        log_end: u64,
+    ) -> Result<Option<(LaneId, Offset)>, RequestError> {
         let gaps = self.take_gaps();
         if gaps.is_empty() {
             return Ok(None);
         }
-        let deadline = Instant::now() + ELECTION_AT_START_MAX;
-        while let Err(error) = self.read_index().await {
+        let deadline = Instant::now() + APPLY_AT_START_MAX;
+        // Not a read index, because the replicas of a standby or a restore never have a leader.
+        while self.applied_index.load(Ordering::Acquire) < log_end {
             if self.stopped().is_some() || Instant::now() >= deadline {
-                return Err(error);
+                return Err(self.not_taken_up());
             }
+            tokio::time::sleep(APPLY_POLL).await;
         }
         self.first_missing(gaps).await
     }

@@ -186,7 +186,8 @@ async fn check_messages(replicas: &[AnyReplica]) -> Result<(), StartError> {
         let AnyReplica::Partition(handle, context) = replica else {
             continue;
         };
-        let missing = handle.missing_message().await;
+        let log_end = context.wal.last(handle.id).map_or(0, |(index, ..)| index);
+        let missing = handle.missing_message(log_end).await;
         let missing = missing
             .map_err(|error| StartError::Open(handle.id, OpenError::Start(handle.id, error.to_string())))?;
         if let Some((lane, offset)) = missing {

@@ -98,14 +98,26 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) async fn start(store: &MemoryStore, mut target: Target) -> Self {
+    pub(super) async fn start(store: &MemoryStore, target: Target) -> Self {
+        Self::start_with(store, target, async |_| {}, async |_| {}).await
+    }
+
+    /// Runs `before` ahead of the archiver, and `during` while the first base is taken.
+    pub(super) async fn start_with(
+        store: &MemoryStore,
+        mut target: Target,
+        before: impl AsyncFnOnce(&Node),
+        during: impl AsyncFnOnce(&Node),
+    ) -> Self {
         let mut settings = ArchiveSettings::new("file:///unused");
         settings.interval = INTERVAL;
         target.settings.archive_hold_bytes_max = Some(settings.hold_bytes_max);
         let (clock, chain) = (Arc::clone(&target.seams.clock), chain(store));
         let is_authenticated = target.settings.master_key.is_some();
         let node = serve(target).await;
+        before(&node).await;
         let archiver = Archiver::start(node.clone(), chain.clone(), &settings, is_authenticated).await;
+        during(&node).await;
         let source = Self {
             node,
             archiver,
@@ -118,24 +130,7 @@ impl Source {
 
     /// Pushes one message to every lane for each round. Returns the time of the first point that has them.
     pub(super) async fn push(&self, rounds: Range<u64>) -> WallTime {
-        for round in rounds {
-            let item = |lane: usize| PushItem {
-                queue: "q".into(),
-                lane: lane.to_string().into(),
-                transaction_id: round.to_string().into(),
-                trace_id: None,
-                producer: None,
-                payload: format!("{round:<1000}").into(),
-            };
-            let items = (0..LANES).map(item).collect();
-            self.node
-                .push(PushRequest {
-                    request_id: None,
-                    items,
-                })
-                .await
-                .unwrap();
-        }
+        push(&self.node, "q", rounds).await;
         self.archived().await
     }
 
@@ -150,6 +145,25 @@ impl Source {
                 .filter(|newest| *newest > now)
         })
         .await
+    }
+}
+
+/// Pushes one message to every lane of `queue` for each round.
+pub(super) async fn push(node: &Node, queue: &str, rounds: Range<u64>) {
+    for round in rounds {
+        let item = |lane: usize| PushItem {
+            queue: queue.into(),
+            lane: lane.to_string().into(),
+            transaction_id: round.to_string().into(),
+            trace_id: None,
+            producer: None,
+            payload: format!("{round:<1000}").into(),
+        };
+        let request = PushRequest {
+            request_id: None,
+            items: (0..LANES).map(item).collect(),
+        };
+        node.push(request).await.unwrap();
     }
 }
 

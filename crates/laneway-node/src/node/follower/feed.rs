@@ -13,7 +13,7 @@ use laneway_core::registry::tables;
 use laneway_raft::internal::{proposal_in, rewind};
 use laneway_raft::{FeatureLevel, GENERATION_MAX, Group, GroupState, node_id};
 use laneway_replica::seams::Seams;
-use laneway_replica::{Replicas, Setup};
+use laneway_replica::{Replicas, Setup, StartError};
 use laneway_storage::codec::{self, Envelope};
 use laneway_storage::wal::WalEntry;
 use tokio::time::{Instant, sleep};
@@ -83,7 +83,7 @@ impl Feed {
             }),
             Err(error) => {
                 close_wal(&*seams.vfs, &wal).await;
-                Err(io::Error::other(replica_error(error)).into())
+                Err(start_error(error).into())
             }
         }
     }
@@ -195,6 +195,17 @@ impl Feed {
     pub(super) async fn close(self) {
         self.stop().await;
         close_wal(&*self.replicas.vfs, &self.replicas.wal).await;
+    }
+}
+
+/// A serving node's advice for missing messages is a backup, but here the archive still has them.
+fn start_error(error: StartError) -> io::Error {
+    match error {
+        StartError::MessagesMissing { dir, partition, .. } => io::Error::other(format!(
+            "messages of partition {partition} are missing from {}: empty the data directory to load the archive again",
+            dir.display()
+        )),
+        error => io::Error::other(replica_error(error)),
     }
 }
 
