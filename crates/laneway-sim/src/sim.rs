@@ -109,6 +109,9 @@ fn run_seed(options: &RunOptions, mode: Mode) -> Result<Report, RunError> {
         if options.seed % 5 == 1 {
             machine.spill_locations();
         }
+        if mode == Mode::Archive {
+            machine.pipelines.delay_exports();
+        }
     }
     let (phase, phase_seen) = watch::channel(Phase::Setup);
     let shared = Rc::new(Shared {

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use laneway_archive::{Appended, Body, Chain};
 use laneway_core::time::WallTime;
 use laneway_node::internal::archive::{Fence, HandOverError};
@@ -48,7 +48,11 @@ pub(super) async fn run(
     .await?;
     loaded.set(true);
     let writers = join_all((0..ledger::WRITERS).map(|writer| ledger.write(writer, connect())));
-    let disturbances = join(bucket.disturb(connect()), grow(connect().broker, bucket.duration));
+    let disturbances = join3(
+        bucket.disturb(connect()),
+        grow(connect().broker, bucket.duration),
+        ledger.churn(connect()),
+    );
     let operator = async {
         let ended = Box::pin(end_cluster(bucket, &ledger, &mut client.broker)).await;
         ledger.stop();

@@ -35,6 +35,8 @@ const QUEUE: QueuePlan = QueuePlan {
     ..QueuePlan::BASE
 };
 
+const SCRATCH_QUEUE: &str = "scratch";
+
 /// A writer and one of its numbers.
 type Id = (u64, u64);
 
@@ -68,6 +70,21 @@ impl Ledger {
             client
                 .pause(if is_acknowledged { 0..=40 } else { 50..=100 })
                 .await;
+        }
+    }
+
+    /// Fills and deletes another queue again and again, so that a base lacks payloads that its checkpoint refers to.
+    pub(super) async fn churn(&self, mut client: Client) {
+        while !self.is_stopped.get() {
+            let lanes: Vec<_> = (0..LANES).map(|lane| one_message(lane, None)).collect();
+            let (request_id, items) = (None, convert::push_items(SCRATCH_QUEUE, &lanes));
+            let fill = async move |node: Node| node.push(PushRequest { request_id, items }).await;
+            client.broker.call(fill).await;
+            client.pause(100..=400).await;
+            let delete = async |node: Node| node.delete_queue(SCRATCH_QUEUE).await;
+            if client.broker.call(delete).await.result.is_ok() {
+                client.broker.shared.count("queue deleted");
+            }
         }
     }
 
@@ -142,15 +159,19 @@ fn copies(writer: u64) -> u64 {
     if writer == TRANSACTING_WRITER { 2 } else { 1 }
 }
 
-/// Returns whether the number is stored.
-async fn send(node: Node, (writer, number): Id) -> Result<bool, laneway_node::RequestError> {
-    let to_lane = |copy: u64| LaneDrafts {
-        lane: ((number + copy) % LANES).to_string(),
+fn one_message(lane: u64, transaction_id: Option<String>) -> LaneDrafts {
+    LaneDrafts {
+        lane: lane.to_string(),
         drafts: vec![Draft {
-            transaction_id: Some(format!("{writer}-{number}")),
+            transaction_id,
             payload: format!("\"{}\"", "x".repeat(1_000)),
         }],
-    };
+    }
+}
+
+/// Returns whether the number is stored.
+async fn send(node: Node, (writer, number): Id) -> Result<bool, laneway_node::RequestError> {
+    let to_lane = |copy: u64| one_message((number + copy) % LANES, Some(format!("{writer}-{number}")));
     let lanes: Vec<_> = (0..copies(writer)).map(to_lane).collect();
     let items = convert::push_items(QUEUE.name, &lanes);
     if writer == TRANSACTING_WRITER {
