@@ -35,6 +35,7 @@ mod reclaim;
 mod recovery;
 mod scan;
 mod seek;
+mod settled;
 mod split;
 pub(crate) mod state;
 mod sweep;

@@ -101,7 +101,7 @@ impl PartitionMachine {
             Ok(judgement) => judgement,
             Err(Unjudged::Held) => return Outcome::refused(Refusal::BundlePending),
             Err(Unjudged::All(AckedItem::LeaseInvalid)) => {
-                let kept = self.settled_answer(ack).cloned();
+                let kept = self.settled_answer(ack);
                 return kept.map_or_else(|| all(ack, AckedItem::LeaseInvalid), Outcome::reply);
             }
             Err(Unjudged::All(item)) => return all(ack, item),

@@ -236,13 +236,11 @@ impl PartitionMachine {
             self.index.requests.insert((request_hash(&row.request), number));
         }
         for (&number, row) in &self.tables.settled {
-            let older = self
-                .index
-                .settled
-                .insert((row.lease, row.lane, row.items_hash), number);
-            if older.is_some() {
+            let key = row.key();
+            if self.settled_number(&key).is_some() {
                 return Err(LoadError::KeptAnswer { number });
             }
+            self.index.settled.insert((key.short_hash(), number));
         }
         Ok(())
     }

@@ -48,8 +48,8 @@ pub(super) struct Index {
     pub(super) pins: BTreeSet<(LaneId, Offset, DeadLetterId)>,
     /// Kept answers by hash of the request's id and part.
     pub(super) requests: BTreeSet<(u64, u64)>,
-    /// Kept answers of settled leases.
-    pub(super) settled: BTreeMap<(LeaseId, LaneId, u128), u64>,
+    /// Kept answers of settled leases, by the hash of lease and lane.
+    pub(super) settled: BTreeSet<(u64, u64)>,
     /// Dedup keys of undecided transactions.
     pub(super) reserved: BTreeSet<u128>,
     /// What the prepared parts of undecided transactions take.

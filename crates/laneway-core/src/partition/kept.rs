@@ -2,9 +2,10 @@
 
 use super::PartitionMachine;
 use super::index::request_hash;
+use super::settled::{AckKey, Settled};
 use crate::command::{Ack, RequestKey};
 use crate::reply::{Outcome, Refusal, Reply};
-use crate::rows::{RequestRow, RowKey, SettledRow};
+use crate::rows::{RequestRow, RowKey};
 
 /// A request id that comes back with other content.
 const REUSED: Reply = Reply::Refused(Refusal::RequestIdReused);
@@ -60,31 +61,30 @@ impl PartitionMachine {
         }
     }
 
-    pub(super) fn settled_answer(&self, ack: &Ack) -> Option<&Reply> {
-        let key = (ack.lease_id?, ack.lane, ack.items_hash);
-        self.index
-            .settled
-            .get(&key)
-            .map(|number| &self.tables.settled[number].reply)
+    pub(super) fn settled_answer(&self, ack: &Ack) -> Option<Reply> {
+        let number = self.settled_number(&key_of(ack)?)?;
+        Some(self.tables.settled[&number].reply())
+    }
+
+    pub(super) fn settled_number(&self, key: &AckKey) -> Option<u64> {
+        let hash = key.short_hash();
+        let same_hash = self.index.settled.range((hash, 0)..=(hash, u64::MAX));
+        same_hash
+            .map(|(_, number)| *number)
+            .find(|number| self.tables.settled[number].key() == *key)
     }
 
     /// Keeps the answer of an ack that ended the lease that it named.
     pub(super) fn keep_settled(&mut self, ack: &Ack, reply: &Reply) {
-        let Some(lease) = ack.lease_id else { return };
-        let number = self.next_kept();
-        let (lane, items_hash) = (ack.lane, ack.items_hash);
-        self.touch(RowKey::Settled(number));
-        let row = SettledRow {
-            lease,
-            lane,
-            items_hash,
-            kept: self.now(),
-            reply: reply.clone(),
-        };
-        self.tables.settled.insert(number, row);
-        if let Some(older) = self.index.settled.insert((lease, lane, items_hash), number) {
-            self.remove_row(RowKey::Settled(older));
+        let Some(key) = key_of(ack) else { return };
+        if let Some(older) = self.settled_number(&key) {
+            self.drop_settled(older);
         }
+        let number = self.next_kept();
+        self.touch(RowKey::Settled(number));
+        let row = Settled::new(key, self.now(), reply);
+        self.tables.settled.insert(number, row);
+        self.index.settled.insert((key.short_hash(), number));
         if self.tables.settled.len() > self.kept_answers_max() {
             self.drop_oldest_settled();
         }
@@ -121,11 +121,14 @@ impl PartitionMachine {
     }
 
     fn drop_oldest_settled(&mut self) {
-        let Some((number, row)) = self.tables.settled.first_key_value() else {
-            return;
-        };
-        let number = *number;
-        self.index.settled.remove(&(row.lease, row.lane, row.items_hash));
+        if let Some((&number, _)) = self.tables.settled.first_key_value() {
+            self.drop_settled(number);
+        }
+    }
+
+    fn drop_settled(&mut self, number: u64) {
+        let hash = self.tables.settled[&number].key().short_hash();
+        self.index.settled.remove(&(hash, number));
         self.remove_row(RowKey::Settled(number));
     }
 
@@ -139,4 +142,12 @@ impl PartitionMachine {
     fn kept_answers_max(&self) -> usize {
         usize::try_from(self.limits.kept_answers_max).unwrap_or(usize::MAX)
     }
+}
+
+fn key_of(ack: &Ack) -> Option<AckKey> {
+    Some(AckKey {
+        lease: ack.lease_id?,
+        lane: ack.lane,
+        items_hash: ack.items_hash,
+    })
 }

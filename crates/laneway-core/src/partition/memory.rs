@@ -41,7 +41,10 @@ impl Tables {
                 row_bytes(row) + row.map_or(0, |_| 2 * ROW_BYTES)
             }
             RowKey::Request(number) => row_bytes(self.requests.get(&number)),
-            RowKey::Settled(number) => row_bytes(self.settled.get(&number)),
+            RowKey::Settled(number) => {
+                let row = self.settled.get(&number);
+                row_bytes(row) + row.map_or(0, |row| count(row.boxed_bytes()))
+            }
             RowKey::Bundle(id) => row_bytes(self.bundles.get(&id)),
             RowKey::NackContexts(id) => row_bytes(self.nack_contexts.get(&id)),
             RowKey::OffsetFloor(queue, slot) => row_bytes(self.offset_floors.get(&(queue, slot))),

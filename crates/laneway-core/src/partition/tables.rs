@@ -5,11 +5,12 @@ use std::ops::Bound;
 
 use super::MessageTables;
 use super::controls::ControlTable;
+use super::settled::Settled;
 use super::state::StateTable;
 use crate::command::NackContext;
 use crate::ids::{BundleId, DeadLetterId, LaneId, Offset, QueueId, Slot};
 use crate::reply::DeadLetter;
-use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SettledRow, SlotRow, TombstoneRow};
+use crate::rows::{BundleRow, LaneRow, MetaRow, RequestRow, Row, RowKey, SlotRow, TombstoneRow};
 use crate::settings::{GroupRow, QueueRow};
 use crate::slots::Split;
 
@@ -27,7 +28,7 @@ pub(super) struct Tables {
     pub(super) lanes: BTreeMap<LaneId, LaneRow>,
     pub(super) dead_letters: BTreeMap<DeadLetterId, DeadLetter>,
     pub(super) requests: BTreeMap<u64, RequestRow>,
-    pub(super) settled: BTreeMap<u64, SettledRow>,
+    pub(super) settled: BTreeMap<u64, Settled>,
     pub(super) bundles: BTreeMap<BundleId, BundleRow>,
     pub(super) nack_contexts: BTreeMap<BundleId, Vec<NackContext>>,
     pub(super) offset_floors: BTreeMap<(QueueId, Slot), Offset>,
@@ -112,8 +113,7 @@ impl Tables {
             RowKey::Settled(number) => self
                 .settled
                 .get(&number)
-                .cloned()
-                .map(|row| Row::Settled(Box::new(row))),
+                .map(|row| Row::Settled(Box::new(row.to_row()))),
             RowKey::Bundle(id) => self
                 .bundles
                 .get(&id)
@@ -165,7 +165,7 @@ impl Tables {
                 self.requests.insert(number, *row);
             }
             (RowKey::Settled(number), Row::Settled(row)) => {
-                self.settled.insert(number, *row);
+                self.settled.insert(number, Settled::from_row(&row));
             }
             (RowKey::Bundle(id), Row::Bundle(row)) => {
                 self.bundles.insert(id, *row);
