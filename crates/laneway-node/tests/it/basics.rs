@@ -549,7 +549,9 @@ async fn old_entries_leave_the_cache_and_are_still_delivered() {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(payloads(&pop(&node, "q").await)[0], payload);
+        let mut expected = vec![payload];
+        expected.resize(1 + later, "2".to_owned());
+        assert_eq!(payloads(&pop(&node, "q").await), expected);
         node.shutdown().await;
     }
 }
