@@ -46,7 +46,11 @@ pub(crate) fn write() -> Result<()> {
 
 /// A symbol's name has a hash, which changes with the toolchain and with the versions and features of its crate and dependencies.
 pub(crate) fn warn_if_outdated(binary: &Path) -> Result<()> {
-    let percent = current_percent(&repo::read(Path::new(FILE))?, &symbols(binary)?);
+    // A benchmark needs no `nm`.
+    let Ok(defined) = symbols(binary) else {
+        return Ok(());
+    };
+    let percent = current_percent(&repo::read(Path::new(FILE))?, &defined);
     if percent < CURRENT_PERCENT_MIN {
         eprintln!("warning: only {percent} % of {FILE} fits this build: run `cargo xtask link-order`");
     }
