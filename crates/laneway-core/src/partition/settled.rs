@@ -42,11 +42,13 @@ enum ShortReply {
 impl Settled {
     pub(super) fn new(key: AckKey, kept: LeaseTime, reply: &Reply) -> Self {
         let is_done = |item: &AckedItem| *item == AckedItem::Done;
-        let reply = match reply {
-            Reply::Acked(acked) if acked.lease_released && acked.items.iter().all(is_done) => {
-                ShortReply::Done(acked.items.len())
-            }
-            other => ShortReply::Other(Box::new(other.clone())),
+        let reply = if let Reply::Acked(acked) = reply
+            && acked.lease_released
+            && acked.items.iter().all(is_done)
+        {
+            ShortReply::Done(acked.items.len())
+        } else {
+            ShortReply::Other(Box::new(reply.clone()))
         };
         Self {
             lease: key.lease,

@@ -200,13 +200,13 @@ impl Feed {
 
 /// A serving node's advice for missing messages is a backup, but here the archive still has them.
 fn start_error(error: StartError) -> io::Error {
-    match error {
-        StartError::MessagesMissing { dir, partition, .. } => io::Error::other(format!(
-            "messages of partition {partition} are missing from {}: empty the data directory to load the archive again",
-            dir.display()
-        )),
-        error => io::Error::other(replica_error(error)),
-    }
+    let StartError::MessagesMissing { dir, partition, .. } = error else {
+        return io::Error::other(replica_error(error));
+    };
+    io::Error::other(format!(
+        "messages of partition {partition} are missing from {}: empty the data directory to load the archive again",
+        dir.display()
+    ))
 }
 
 pub(super) fn missing(group: PartitionId, index: u64) -> io::Error {
