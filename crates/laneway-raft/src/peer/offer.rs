@@ -25,8 +25,11 @@ impl FeatureLevel {
     /// Every stored form and peer call that release 0.4 adds.
     #[doc(hidden)]
     pub const RELEASE_0_4: Self = Self(4);
+    /// Every stored form and peer call that release 0.5 adds.
+    #[doc(hidden)]
+    pub const RELEASE_0_5: Self = Self(5);
     /// The highest level of this build.
-    pub const LATEST: Self = Self::RELEASE_0_4;
+    pub const LATEST: Self = Self::RELEASE_0_5;
 }
 
 impl fmt::Display for FeatureLevel {
