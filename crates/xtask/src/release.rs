@@ -12,8 +12,8 @@ pub(crate) use self::upgrade::{UpgradeArgs, test_upgrade};
 use crate::repo::{self, run};
 
 /// The commit of the previous release.
-pub(crate) const PREVIOUS: &str = "199637ab";
-const PREVIOUS_VERSION: &str = "0.3.0";
+pub(crate) const PREVIOUS: &str = "ff4ff3ac";
+const PREVIOUS_VERSION: &str = "0.4.0";
 
 /// Unpacks the previous release under the target directory, once, and returns its root.
 pub(crate) fn source() -> Result<PathBuf> {

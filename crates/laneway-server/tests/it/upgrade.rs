@@ -3,6 +3,7 @@
 mod fixture;
 mod v0_2;
 mod v0_3;
+mod v0_4;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

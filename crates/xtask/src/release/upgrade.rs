@@ -22,13 +22,14 @@ use crate::walkthrough;
 const CORRECTIONS: &[(Check, &str, &str)] = &[];
 
 /// The pages of the previous release whose `sh` blocks are a whole example.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
     "README.md",
     "docs/message-queues.md",
     "docs/jobs.md",
     "docs/topics.md",
     "docs/state.md",
     "docs/stuck-lanes.md",
+    "docs/backup.md",
 ];
 
 #[derive(Debug, Args)]

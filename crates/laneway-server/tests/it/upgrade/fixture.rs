@@ -27,7 +27,7 @@ pub(super) struct Fixture<'a> {
     _broker: Broker,
 }
 
-/// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup.
+/// Runs `check` on the data of release 0.`minor` before and after finalizing, and on its restored backup and archive.
 pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixture<'_>)) {
     let (release, host) = (format!("v0.{minor}"), format!("127.0.2.{minor}"));
     let receiver = TcpListener::bind((host.as_str(), RECEIVER_PORT)).unwrap();
@@ -60,15 +60,34 @@ pub(super) async fn check_data_and_backup(minor: u16, check: impl AsyncFn(&Fixtu
         check(&fixture).await;
     }
 
-    let dir = unpack(&release);
-    std::fs::remove_dir_all(dir.path().join("data")).unwrap();
-    let mut restore = command(&host);
-    restore.current_dir(&dir);
-    run(restore.args(["restore", "saved/backup", "--config", "node.toml"])).unwrap();
-    check(&Fixture::start(dir.path(), &host, &receiver).await).await;
+    let has_archive = minor >= 4;
+    for source in ["saved/backup"]
+        .into_iter()
+        .chain(has_archive.then_some("--archive"))
+    {
+        let dir = unpack(&release);
+        std::fs::remove_dir_all(dir.path().join("data")).unwrap();
+        let mut restore = command(&host);
+        restore.current_dir(&dir).envs(archive_settings(dir.path()));
+        run(restore.args(["restore", source, "--config", "node.toml"])).unwrap();
+        check(&Fixture::start(dir.path(), &host, &receiver).await).await;
+    }
 }
 
-fn command(host: &str) -> Command {
+/// The variables that name a fixture's archive. Nothing if it has none.
+pub(super) fn archive_settings(dir: &Path) -> Vec<(&'static str, String)> {
+    if !dir.join("saved/archive").exists() {
+        return Vec::new();
+    }
+    let dir = dir.display();
+    vec![
+        ("LANEWAY_ARCHIVE_URL", format!("file://{dir}/saved/archive")),
+        ("LANEWAY_ARCHIVE_KEY_FILE", format!("{dir}/archive.key")),
+        ("LANEWAY_ARCHIVE_INTERVAL", "1s".to_owned()),
+    ]
+}
+
+pub(super) fn command(host: &str) -> Command {
     let mut command = laneway();
     command
         .env("LANEWAY_LISTEN", "127.0.0.1:0")
@@ -99,6 +118,31 @@ impl<'a> Fixture<'a> {
 
     pub(super) fn saved_json(&self, file: &str) -> Value {
         serde_json::from_str(&self.saved(file)).unwrap()
+    }
+
+    pub(super) async fn post(&self, status: u16, path: &str, body: Value) -> Value {
+        self.admin.expect(status, &format!("POST {path} {body}")).await
+    }
+
+    pub(super) async fn drain_bodies(&self, queue: &str, count: usize) -> Vec<String> {
+        column(&self.drain(queue, count).await.into(), "body")
+    }
+
+    /// Waits for messages of a lane queue, and settles them.
+    pub(super) async fn pop(&self, path: &str, group: &str) -> Value {
+        let query = format!("consumerGroup={group}&subscriptionMode=all&batch=100&autoAck=true");
+        let line = format!("GET /api/v1/pop/queue/{path}?{query}");
+        self.admin.until(200, "messages", &line).await["messages"].take()
+    }
+
+    /// Reads return what the release returned. This must come before any change.
+    pub(super) async fn check_responses(&self) {
+        for line in self.saved("responses.jsonl").lines() {
+            let saved: Value = serde_json::from_str(line).unwrap();
+            let path = saved["path"].as_str().unwrap();
+            let found = self.admin.until(200, "", &format!("GET {path}")).await;
+            assert_kept(&saved["body"], &found, path);
+        }
     }
 
     /// A client with a saved API key.
@@ -179,4 +223,22 @@ fn saved(dir: &Path, file: &str) -> String {
 pub(super) fn column(rows: &Value, field: &str) -> Vec<String> {
     let rows = rows.as_array().unwrap().iter();
     rows.map(|row| row[field].as_str().unwrap().to_owned()).collect()
+}
+
+/// Asserts that `found` has every field of `saved`, with the same value. It may have more.
+pub(super) fn assert_kept(saved: &Value, found: &Value, path: &str) {
+    match (saved, found) {
+        (Value::Object(saved), Value::Object(found)) => {
+            for (name, saved) in saved {
+                let found = found.get(name).unwrap_or_else(|| panic!("{path} has no {name}"));
+                assert_kept(saved, found, &format!("{path}.{name}"));
+            }
+        }
+        (Value::Array(saved), Value::Array(found)) if saved.len() == found.len() => {
+            for (at, (saved, found)) in saved.iter().zip(found).enumerate() {
+                assert_kept(saved, found, &format!("{path}[{at}]"));
+            }
+        }
+        _ => assert_eq!(found, saved, "{path}"),
+    }
 }

@@ -1,55 +1,12 @@
 //! Data and a backup written by version 0.3 open whole. `fixtures/write-v0.3.sh` wrote them.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::PREFIXES;
-use super::fixture::{Fixture, check_data_and_backup, column};
+use super::fixture::{Fixture, assert_kept, check_data_and_backup, column};
 use crate::http::Http;
 
-/// Asserts that `found` has every field of `saved`, with the same value. It may have more.
-fn assert_kept(saved: &Value, found: &Value, path: &str) {
-    match (saved, found) {
-        (Value::Object(saved), Value::Object(found)) => {
-            for (name, saved) in saved {
-                let found = found.get(name).unwrap_or_else(|| panic!("{path} has no {name}"));
-                assert_kept(saved, found, &format!("{path}.{name}"));
-            }
-        }
-        (Value::Array(saved), Value::Array(found)) if saved.len() == found.len() => {
-            for (at, (saved, found)) in saved.iter().zip(found).enumerate() {
-                assert_kept(saved, found, &format!("{path}[{at}]"));
-            }
-        }
-        _ => assert_eq!(found, saved, "{path}"),
-    }
-}
-
 impl Fixture<'_> {
-    async fn post(&self, status: u16, path: &str, body: Value) -> Value {
-        self.admin.expect(status, &format!("POST {path} {body}")).await
-    }
-
-    async fn drain_bodies(&self, queue: &str, count: usize) -> Vec<String> {
-        column(&self.drain(queue, count).await.into(), "body")
-    }
-
-    /// Waits for messages of a lane queue, and settles them.
-    async fn pop(&self, path: &str, group: &str) -> Value {
-        let query = format!("consumerGroup={group}&subscriptionMode=all&batch=100&autoAck=true");
-        let line = format!("GET /api/v1/pop/queue/{path}?{query}");
-        self.admin.until(200, "messages", &line).await["messages"].take()
-    }
-
-    /// Reads return what version 0.3 returned. This must come before any change.
-    async fn check_responses(&self) {
-        for line in self.saved("responses.jsonl").lines() {
-            let saved: Value = serde_json::from_str(line).unwrap();
-            let path = saved["path"].as_str().unwrap();
-            let found = self.admin.until(200, "", &format!("GET {path}")).await;
-            assert_kept(&saved["body"], &found, path);
-        }
-    }
-
     async fn check_access(&self, prefix: &str) {
         let triage = self.holder(&format!("{prefix}-triage"));
         triage.expect(200, "GET /v1/queues").await;
