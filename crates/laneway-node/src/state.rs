@@ -6,6 +6,7 @@ pub(crate) mod leader;
 pub(crate) mod listing;
 mod overdue;
 pub(crate) mod part;
+pub(crate) mod running;
 mod sizes;
 pub(crate) mod streams;
 pub(crate) mod traces;
@@ -55,6 +56,7 @@ pub(crate) struct State {
     pub(crate) lanes: Arc<Lanes>,
     messages: Arc<Messages>,
     turns: turns::Turns,
+    running: running::RunningTransactions,
     timers_fired: AtomicU64,
     timers_postponed: AtomicU64,
 }
@@ -65,6 +67,7 @@ impl State {
             lanes,
             messages,
             turns: turns::Turns::default(),
+            running: running::RunningTransactions::default(),
             timers_fired: AtomicU64::new(0),
             timers_postponed: AtomicU64::new(0),
         }

@@ -198,6 +198,7 @@ verbs! {
         203: cluster::requests::ListBackups => cluster.serve_backups,
         211: cluster::replica_views::ReplicaView => cluster.send_replica_views,
         216: crate::inspect::history::ReadHistory => inspector.send_history,
+        217: state::running::IsRunning => state.serve_is_running,
     }
 }
 

@@ -26,7 +26,7 @@ use crate::state::State;
 /// How long a participant waits for a held key. It holds keys elsewhere meanwhile, so this is what ends a deadlock.
 const PARTICIPANT_WAIT: Duration = Duration::from_millis(100);
 
-/// The same if the transaction takes its partitions in order. After a second, its coordinator would abort it anyway.
+/// The same if the transaction takes its partitions in order, and so cannot deadlock.
 const IN_ORDER_WAIT: Duration = Duration::from_secs(1);
 
 /// How often the first in line checks whether its key is free.

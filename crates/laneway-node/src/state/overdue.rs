@@ -16,7 +16,7 @@ use crate::lanes::plain::PlainCommand;
 use crate::state::State;
 use crate::state::transact::end_bundle;
 
-/// The age, in lease time, at which a prepared or committed part counts as abandoned.
+/// The age, in lease time, from which a prepared or committed part may have been abandoned.
 const OVERDUE_US: u64 = 1_000_000;
 
 /// How often a partition with unfinished transactions checks for overdue ones.
@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 enum Overdue {
     Prepared {
         coordinator: PartitionId,
+        age: Duration,
     },
     /// This partition is the coordinator and has committed. The participants may not have.
     Committed {
@@ -54,15 +55,16 @@ pub(in crate::state) async fn finish_overdue_transactions(
 
 fn find_overdue(running: &Running) -> Vec<(BundleId, Overdue)> {
     let now = running.now().lease;
-    let is_overdue = |since: u64| now.0.saturating_sub(since) >= OVERDUE_US;
+    let age_us = |since: u64| now.0.saturating_sub(since);
     running
         .machine
         .bundles()
-        .filter(|(_, row)| is_overdue(row.since.0))
+        .filter(|(_, row)| age_us(row.since.0) >= OVERDUE_US)
         .map(|(id, row)| {
             let state = match &row.state {
                 BundleState::Prepared(prepared) => Overdue::Prepared {
                     coordinator: prepared.decider,
+                    age: Duration::from_micros(age_us(row.since.0)),
                 },
                 BundleState::Committed(participants) => Overdue::Committed {
                     participants: participants.clone(),
@@ -81,7 +83,11 @@ impl State {
         state: Overdue,
     ) -> Result<(), RequestError> {
         match state {
-            Overdue::Prepared { coordinator } => {
+            Overdue::Prepared { coordinator, age } => {
+                let age_max = Duration::from_millis(self.lanes.replicas.limits.outcome_wait_ms);
+                if age < age_max && self.is_running(id).await {
+                    return Ok(());
+                }
                 let is_participant = coordinator != partition;
                 // A participant asks by telling the coordinator to abort, which has no effect if that has committed. The
                 // coordinator itself aborts what it has not committed.

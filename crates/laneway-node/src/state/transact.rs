@@ -179,7 +179,7 @@ impl State {
         request: &TransactRequest,
         state: &StateRequest,
     ) -> Result<Transacted, RouteError> {
-        let mut id = BundleId(rand::random());
+        let mut id = self.new_transaction_id();
         let aborted = |id, why| Transacted {
             id,
             outcome: Err(why),
@@ -234,7 +234,7 @@ impl State {
                 // The queue was deleted meanwhile, and a push creates it again.
                 self.lanes.router.catalog_up_to_date().await?;
             }
-            id = BundleId(rand::random());
+            id = self.new_transaction_id();
         }
     }
 
@@ -290,6 +290,7 @@ impl State {
         let Some(&coordinator) = partitions.first() else {
             return Ok(Vec::new());
         };
+        let _running = self.running.enter(id);
         let prepared = self.prepare(id, grouped, queues, shares).await;
         let mut replies = prepared.inspect_err(|_| self.abort_in_background(id, partitions.clone()))?;
         let participants: Vec<PartitionId> = partitions[1..].to_vec();

@@ -46,6 +46,7 @@ mod refusals;
 mod restart;
 mod rolling;
 mod security;
+mod slow_links;
 mod stuck;
 mod stuck_lanes;
 mod tls;
