@@ -128,10 +128,12 @@ impl Topics {
         }
         let (Receiver::Queue(project) | Receiver::Url(project)) = receiver;
         let version = self.signature_version(&TopicRef::new(project, &record.topic));
-        let is_wanted =
-            matches!(receiver, Receiver::Url(_)) || version.is_some() || !record.origin.is_empty();
+        // A queue gets copies only from the topics of its own project.
+        let named_project = matches!(receiver, Receiver::Url(_)).then_some(project);
+        let is_wanted = named_project.is_some() || version.is_some() || !record.origin.is_empty();
         if is_wanted && self.0.node.feature_level() >= FeatureLevel::RELEASE_0_4 {
-            return self.sign(fields, version.as_deref() == Some("2"), origin).await;
+            let is_version_2 = version.as_deref() == Some("2");
+            return self.sign(fields, named_project, is_version_2, origin).await;
         }
         fields["SignatureVersion"] = "1".into();
         fields["Signature"] = NO_SIGNATURE.into();

@@ -12,8 +12,9 @@ use laneway_node::registry::{Table, Write, tables};
 use laneway_storage::codec;
 use laneway_webhook::internal::SecretCipher;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use ring::rand::SystemRandom;
+use ring::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use rsa::pkcs8::{DecodePrivateKey, EncodePrivateKey};
-use rsa::sha2::Sha256;
 use rsa::sha2::digest::common::getrandom::SysRng;
 use rsa::{Pkcs1v15Sign, PrivateKey};
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ impl StoredKey {
 
 pub(crate) struct Signer {
     /// The key, and the name of its certificate.
-    key: OnceCell<(Arc<PrivateKey>, String)>,
+    key: OnceCell<(Arc<SigningKey>, String)>,
     /// Keeps signing to half of the cores.
     threads: Semaphore,
 }
@@ -91,9 +92,13 @@ impl Topics {
     }
 
     /// Sets the envelope's three signature fields. Version 1 uses SHA-1, and version 2 SHA-256.
+    ///
+    /// Topics of two projects can have one ARN, and SNS's signature covers no other field that could name the project. So a
+    /// `project` gets a second signature.
     pub(crate) async fn sign(
         &self,
         fields: &mut Value,
+        project: Option<&str>,
         is_version_2: bool,
         origin: &str,
     ) -> Result<(), Error> {
@@ -104,16 +109,24 @@ impl Topics {
             .iter()
             .filter_map(|name| Some([*name, "\n", fields[*name].as_str()?, "\n"]));
         let (key, text) = (Arc::clone(key), String::from_iter(lines.flatten()));
-        let sign = move || signature(&key, text.as_bytes(), is_version_2);
-        let signed = tokio::task::spawn_blocking(sign).await.map_err(failed)?;
+        let project_text = project.map(|project| format!("Project\n{project}\n{text}"));
+        let sign = move || {
+            let second = project_text.map(|text| key.sign_sha256(text.as_bytes()));
+            (key.sign(text.as_bytes(), is_version_2), second)
+        };
+        let (signed, second) = tokio::task::spawn_blocking(sign).await.map_err(failed)?;
+        if let Some((project, signed)) = project.zip(second) {
+            fields["Project"] = project.into();
+            fields["ProjectSignature"] = STANDARD.encode(signed?).into();
+        }
         fields["SignatureVersion"] = if is_version_2 { "2" } else { "1" }.into();
-        fields["Signature"] = STANDARD.encode(signed.map_err(failed)?).into();
+        fields["Signature"] = STANDARD.encode(signed?).into();
         fields["SigningCertURL"] = format!("{origin}/v1/signing-certificates/{name}").into();
         Ok(())
     }
 
     /// Creates the key if the cluster has none. Of several nodes that do so at once, the first write wins.
-    async fn load_key(&self) -> Result<(Arc<PrivateKey>, String), Error> {
+    async fn load_key(&self) -> Result<(Arc<SigningKey>, String), Error> {
         let (node, registry) = (&self.0.node, &self.0.registry);
         let derived = node.access().derive_key("topic signing key id");
         let id = derived.as_ref().and_then(|bytes| bytes.first_chunk());
@@ -142,22 +155,43 @@ impl Topics {
             None => Some(stored.private_key.to_vec()),
         };
         let der = der.ok_or_else(|| failed("master_key_file does not decrypt the key"))?;
-        Ok((
-            Arc::new(PrivateKey::from_pkcs8_der(&der).map_err(failed)?),
-            stored.name(),
-        ))
+        Ok((Arc::new(SigningKey::from_pkcs8(&der)?), stored.name()))
     }
 }
 
-fn signature(key: &PrivateKey, text: &[u8], is_version_2: bool) -> rsa::Result<Vec<u8>> {
-    if is_version_2 {
-        return key.pkcs1v15_sign::<Sha256>(text);
+/// One key in two libraries: `ring` is the faster, but does not sign with SHA-1.
+struct SigningKey {
+    sha1: PrivateKey,
+    sha256: RsaKeyPair,
+}
+
+impl SigningKey {
+    fn from_pkcs8(der: &[u8]) -> Result<Self, Error> {
+        Ok(Self {
+            sha1: PrivateKey::from_pkcs8_der(der).map_err(failed)?,
+            sha256: RsaKeyPair::from_pkcs8(der).map_err(failed)?,
+        })
     }
-    let scheme = Pkcs1v15Sign {
-        hash_len: None,
-        prefix: SHA1_PREFIX.into(),
-    };
-    key.sign(scheme, digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref())
+
+    fn sign(&self, text: &[u8], is_version_2: bool) -> Result<Vec<u8>, Error> {
+        if is_version_2 {
+            return self.sign_sha256(text);
+        }
+        let scheme = Pkcs1v15Sign {
+            hash_len: None,
+            prefix: SHA1_PREFIX.into(),
+        };
+        let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
+        self.sha1.sign(scheme, hash.as_ref()).map_err(failed)
+    }
+
+    fn sign_sha256(&self, text: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut signature = vec![0; self.sha256.public().modulus_len()];
+        self.sha256
+            .sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature)
+            .map_err(failed)?;
+        Ok(signature)
+    }
 }
 
 fn create_key(cipher: Option<&SecretCipher>) -> Result<StoredKey, Error> {
@@ -179,25 +213,21 @@ fn failed(cause: impl std::fmt::Display) -> Error {
 #[cfg(test)]
 mod tests {
     use ring::signature::{
-        RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, RSA_PKCS1_2048_8192_SHA256, RsaKeyPair,
-        UnparsedPublicKey,
+        RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
     };
 
     use super::*;
 
     #[test]
-    fn another_library_verifies_both_versions() {
+    fn both_versions_verify() {
         let der = create_key(None).unwrap().private_key;
-        let (key, pair) = (
-            PrivateKey::from_pkcs8_der(&der).unwrap(),
-            RsaKeyPair::from_pkcs8(&der).unwrap(),
-        );
+        let key = SigningKey::from_pkcs8(&der).unwrap();
         for (is_version_2, algorithm) in [
             (false, &RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY),
             (true, &RSA_PKCS1_2048_8192_SHA256),
         ] {
-            let signed = signature(&key, b"text", is_version_2).unwrap();
-            let public = UnparsedPublicKey::new(algorithm, pair.public().as_ref());
+            let signed = key.sign(b"text", is_version_2).unwrap();
+            let public = UnparsedPublicKey::new(algorithm, key.sha256.public().as_ref());
             public.verify(b"text", &signed).unwrap();
             public.verify(b"other", &signed).unwrap_err();
         }

@@ -16,9 +16,9 @@ use crate::broker::Broker;
 const KEY_START: &[u8] = b"\x30\x82\x01\x0a\x02\x82\x01\x01\x00";
 const KEY_BYTES: usize = 270;
 
-/// Verifies as Amazon's guide says, with another library than the broker's. Returns the public key.
+/// Verifies as Amazon's guide says. Returns the public key.
 ///
-/// That library has no SHA-1, so version 1 only must not pass for version 2. A unit test of topics verifies it.
+/// The library here has no SHA-1, so version 1 only must not pass for version 2. A unit test of topics verifies it.
 async fn verify(broker: &Broker, envelope: &str, version: &str) -> Vec<u8> {
     let envelope: Value = serde_json::from_str(envelope).unwrap();
     let field = |name: &str| envelope[name].as_str().unwrap();
@@ -42,14 +42,18 @@ async fn verify(broker: &Broker, envelope: &str, version: &str) -> Vec<u8> {
     };
     let present = names.split(' ').filter(|name| !envelope[*name].is_null());
     let text = String::from_iter(present.flat_map(|name| [name, "\n", field(name), "\n"]));
-    let signature = URL_SAFE_NO_PAD.encode(STANDARD.decode(field("Signature")).unwrap());
-    let is_valid = crypto::verify(
-        &signature,
-        text.as_bytes(),
-        &DecodingKey::from_rsa_der(key),
-        Algorithm::RS256,
-    );
-    assert_eq!(is_valid.unwrap(), version == "2");
+    let is_valid = |name: &str, text: &str| {
+        let signature = URL_SAFE_NO_PAD.encode(STANDARD.decode(field(name)).unwrap());
+        let key = DecodingKey::from_rsa_der(key);
+        crypto::verify(&signature, text.as_bytes(), &key, Algorithm::RS256).unwrap()
+    };
+    assert_eq!(is_valid("Signature", &text), version == "2");
+    if let Some(named) = envelope["Project"].as_str() {
+        for project in [named, "other"] {
+            let text = format!("Project\n{project}\n{text}");
+            assert_eq!(is_valid("ProjectSignature", &text), project == named);
+        }
+    }
     key.to_vec()
 }
 
@@ -91,6 +95,7 @@ async fn queues_and_urls_get_signatures_and_the_key_is_stored_encrypted() {
     let confirmation = posts.recv().await.unwrap().1;
     let key = verify(broker, &confirmation, "1").await;
     let confirmation: Value = serde_json::from_str(&confirmation).unwrap();
+    assert_eq!(confirmation["Project"], "default");
     let confirmation = json!({"TopicArn": confirmation["TopicArn"], "Token": confirmation["Token"]});
     sns.send("sns", "ConfirmSubscription", &confirmation)
         .await

@@ -273,3 +273,31 @@ async fn message_for_an_encrypted_queue_is_never_stored_in_plain_text() {
     assert!(occurrences(cluster.dir.path(), "a public text") > 0);
     assert_eq!(occurrences(cluster.dir.path(), "a secret text"), 0);
 }
+
+#[tokio::test]
+async fn envelope_for_a_url_names_the_project_of_its_topic() {
+    let cluster = Cluster::start(1, "t", &[]).await;
+    let key = r#"POST /v1/keys {"name":"k","roles":["admin"],"project":"shop"}"#;
+    let key = cluster.admins[0].expect(201, key).await;
+    let shop = Http::new(&cluster.admins[0].url, key["token"].as_str().unwrap());
+    shop.expect(201, r#"POST /v1/topics {"name":"t"}"#).await;
+    for (admin, project) in [(&cluster.admins[0], "default"), (&shop, "shop")] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let url = json!({"url": format!("http://{}/", listener.local_addr().unwrap())});
+        admin
+            .expect(201, &format!("POST /v1/topics/t/subscriptions {url}"))
+            .await;
+        admin
+            .expect(201, r#"POST /v1/topics/t/messages {"messages":[{"body":"x"}]}"#)
+            .await;
+        let (stream, _) = eventually(|| listener.accept().ok());
+        stream.set_nonblocking(false).unwrap();
+        let mut request = Vec::new();
+        BufReader::new(&stream).read_until(b'}', &mut request).unwrap();
+        let request = String::from_utf8(request).unwrap();
+        let envelope: Value = serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap();
+        assert_eq!(envelope["Project"], project);
+        assert!(envelope["ProjectSignature"].is_string(), "{envelope}");
+    }
+}
