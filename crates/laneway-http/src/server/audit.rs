@@ -76,8 +76,12 @@ impl Audited {
         let task = tokio::spawn(async move {
             // The handler may delete what the URI names.
             let mut target = self.queue_name().await.unwrap_or_default();
+            let revision = self.gateway.node.settings_revision();
             let response = handler.await;
-            if !may_have_taken_effect(&response) {
+            let is_unchanged = self.only_changes_settings()
+                && response.status().is_success()
+                && self.gateway.node.settings_revision() == revision;
+            if is_unchanged || !may_have_taken_effect(&response) {
                 return Ok(response);
             }
             let mut detail = self.detail(response.status());
@@ -118,6 +122,13 @@ impl Audited {
         record_receive(&gateway, &source, move || async move {
             (self.queue_name().await.unwrap_or_default(), self.detail(status))
         });
+    }
+
+    /// Applications repeat these requests at every start, so they are recorded only if they change something.
+    fn only_changes_settings(&self) -> bool {
+        use AuditAction::{ChangeRate, ChangeSubscription, Configure};
+        matches!(self.action, Configure | ChangeRate | ChangeSubscription)
+            && (self.route.operation.method != "post" || self.route.label == "configure")
     }
 
     /// The part of the URI that says where a receive or pop reads.

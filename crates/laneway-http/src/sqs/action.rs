@@ -113,8 +113,14 @@ impl Action {
     ) -> Result<Value> {
         // A task of its own, so that disconnecting does not evade the record.
         let task = tokio::spawn(async move {
+            let revision = call.gateway.node.settings_revision();
             let result = (self.handler)(&call, params).await;
+            let is_setting = matches!(
+                audited_as,
+                AuditAction::Configure | AuditAction::ChangeSubscription
+            );
             let status = match &result {
+                Ok(_) if is_setting && call.gateway.node.settings_revision() == revision => return result,
                 Ok(_) => 200,
                 Err(error) if error.may_have_taken_effect() => error.code.status().as_u16(),
                 Err(_) => return result,

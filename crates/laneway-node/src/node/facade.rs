@@ -4,6 +4,7 @@
 
 use futures_util::future::BoxFuture;
 use laneway_core::ids::{LaneId, LeaseId};
+use laneway_core::registry::tables;
 use laneway_core::settings::QueueRow;
 use laneway_core::time::WallTime;
 use laneway_replica::spans::SpanSink;
@@ -148,6 +149,16 @@ impl Node {
     /// A lane queue as this node's catalog replica has it, which may lag.
     pub fn known_queue(&self, name: &str) -> Option<QueueRow> {
         self.inner.lanes.known_queue(name)
+    }
+
+    /// Rises with every change of the settings of queues, groups, topics and subscriptions that this node has applied. A
+    /// change through this node returns only after that.
+    #[doc(hidden)]
+    pub fn settings_revision(&self) -> u64 {
+        let catalog = self.inner.replicas.catalog.machine();
+        let revisions = [tables::TOPICS, tables::GROUP_RATES, tables::RENEWED_MAX_WAITS]
+            .map(|table| catalog.registry_header(table).revision);
+        catalog.version().0 + revisions.iter().sum::<u64>()
     }
 
     /// Creates or changes a queue, and returns once every partition has applied that. Idempotent.

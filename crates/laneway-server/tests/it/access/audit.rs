@@ -120,3 +120,38 @@ async fn each_change_leaves_one_event_and_everyday_traffic_none() {
         "{events}"
     );
 }
+
+#[tokio::test]
+async fn repeated_setting_writes_nothing() {
+    let cluster = Cluster::start_with(3, "", "webhooks.allow = '127.0.0.1'").await;
+    let admin = &cluster.admin;
+    admin.until(201, "", r#"POST /v1/queues {"name":"q"}"#).await;
+    admin.expect(201, r#"POST /v1/topics {"name":"t"}"#).await;
+    let subscribe = async |path: &str, body: &str| {
+        let created = admin.expect(201, &format!("POST {path} {body}")).await;
+        format!("{path}/{}", created["id"].as_str().unwrap())
+    };
+    let copies = subscribe("/v1/topics/t/subscriptions", r#"{"queue":"q"}"#).await;
+    let hook = subscribe("/v1/queues/q/subscriptions", r#"{"url":"http://127.0.0.1:9/"}"#).await;
+    let events = async || {
+        let trail = admin.expect(200, "GET /v1/audit?category=management&limit=100");
+        column(&trail.await["events"], "action").len()
+    };
+    for line in [
+        r#"POST /api/v1/configure {"queue":"a","options":{"leaseTime":7}}"#,
+        r#"PATCH /api/v1/resources/queues/a/controls {"retryBackoffMs":5}"#,
+        r#"PATCH /api/v1/resources/queues/a/controls {"onExhausted":"park"}"#,
+        "POST /api/v1/resources/queues/a/pause",
+        r#"PUT /api/v1/consumer-groups/g/queues/a/rate {"count":5,"per":1}"#,
+        r#"PATCH /v1/queues/q {"visibilityTimeout":9}"#,
+        r#"PATCH /v1/topics/t {"maxMessageBytes":2048}"#,
+        &format!(r#"PATCH {copies} {{"raw":true}}"#),
+        &format!(r#"PATCH {hook} {{"paused":true}}"#),
+    ] {
+        let before = events().await;
+        for _ in 0..3 {
+            admin.expect(200, line).await;
+        }
+        assert_eq!(events().await, before + 1, "{line}");
+    }
+}

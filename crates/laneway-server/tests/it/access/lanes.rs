@@ -12,7 +12,7 @@ const ACK: &str = r#""partitionId":"$LANE","transactionId":"live","status":"comp
 const REQUESTS: &[&str] = &[
     r#"POST /api/v1/push {"items":[{"queue":"mine.b","payload":1},{"queue":"$Q","payload":1}]}"#,
     r#"POST /api/v1/transaction {"operations":[{"type":"push","queue":"$Q","payload":1}]}"#,
-    r#"POST /api/v1/configure {"queue":"$Q","mode":"merge","options":{}}"#,
+    r#"POST /api/v1/configure {"queue":"$Q","mode":"merge","options":{"ttl":5}}"#,
     r#"POST /api/v1/fetch {"entries":[{"queue":"$Q","partition":"Default","offset":0}]}"#,
     r#"POST /api/v1/partitions/changed {"entries":[{"queue":"$Q"}]}"#,
     r#"POST /api/v1/traces {"partitionId":"$LANE","transactionId":"live","data":{}}"#,
