@@ -61,7 +61,10 @@ class LaneQueueSettings(TypedDict, total=False):
     retry_limit: int
     """Failures allowed before the next makes a dead letter."""
     retry_delay: float | timedelta
-    """Seconds after the first failure. It doubles with each further one."""
+    """Seconds after the first failure. It doubles with each further one.
+
+    With 0, this client's workers retry at once, unless they have a `retry_delay` of their own.
+    """
     lease_expiry_limit: int
     """How often a message's lease may expire, as when it kills its worker. 0 allows any number."""
     on_exhausted: Literal["deadLetter", "park"]
@@ -203,6 +206,8 @@ class AsyncClient:
             headers=headers,
             seconds=None if timeout is None else _durations.seconds(timeout),
             is_text=request.is_text,
+            # It may be a long poll, which would hold up the other calls.
+            takes_turn=False,
         )
         return cast(T, response)
 
@@ -285,6 +290,10 @@ class AsyncLaneQueue(BaseLaneQueue):
             controls["retryBackoffMs"] = math.ceil(_durations.seconds(settings["retry_delay"]) * 1000)
         if controls:
             await self._transport.call("PATCH", f"{self._path()}/controls", controls)
+        if controls.get("retryBackoffMs") == 0:
+            self._transport.settings.retried_at_once.add(self.name)
+        elif "retry_delay" in settings:
+            self._transport.settings.retried_at_once.discard(self.name)
 
     async def info(self) -> dict[str, Any]:
         """The broker's description of the queue, with its lanes and counts."""

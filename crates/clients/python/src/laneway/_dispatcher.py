@@ -32,10 +32,13 @@ _PREFETCH_MAX = 1000
 _WAIT_SECONDS_MAX = 5.0
 # They all go back if no handler finishes in this time plus twice the usual time.
 _STALL_SECONDS = 0.025
+# The broker fills a receive from one FIFO group if it can. After it has, so many ask for one message each.
+_SINGLE_RECEIVES = 100
 # Receiving pauses while this many messages wait in lanes whose retry is delayed.
 _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
 _SMOOTHING = 0.2
+_RETRY_SECONDS_DEFAULT = 1.0
 _RETRY_SECONDS_MAX = 60.0
 _ERROR_CHARS_MAX = 1024
 
@@ -71,7 +74,7 @@ class Dispatcher:
         start: StartHandler,
         concurrency: int,
         prefetch: int | None,
-        retry_delay: float,
+        retry_delay: float | None,
         timeout: float | None,
         settle: Callable[[Settlement], None],
         has_room: asyncio.Event,
@@ -90,6 +93,7 @@ class Dispatcher:
         self._review: asyncio.TimerHandle | None = None
         # Unknown until the first message.
         self._is_ordered: bool | None = None
+        self._single_receives = 0
         self._is_stopping = False
 
     def wanted(self) -> int:
@@ -99,21 +103,39 @@ class Dispatcher:
         idle = max(0, self._concurrency - len(self.running) - len(self._ready))
         if self._prefetch:
             per_handler, capacity = self._prefetch + 1, self._concurrency + self._prefetch
-        elif self._prefetch is None and self._source.hints["mayPrefetch"]:
+        elif self._may_prefetch():
             horizon = _ORDERED_PREFETCH_SECONDS if self._is_ordered else _PREFETCH_SECONDS
             # It grows with the number of samples, so that one quick handler does not fetch a backlog.
             per_handler = min(self._handled + 1, int(horizon / max(self._mean_seconds, 1e-6)))
             capacity = min(per_handler * self._concurrency, _PREFETCH_MAX)
         else:
-            # A second message might be of the same lane, and would then wait.
-            return min(idle, self._source.batch_max if self._is_ordered is False else 1)
+            # A second message might be of the same lane, and would then wait, unless it can go back.
+            fills = self._is_ordered is False or (self._returns_surplus() and not self._single_receives)
+            return min(idle, self._source.batch_max if fills else 1)
         room = capacity - (self._held - self._held_in_delay)
         if self._is_ordered:
             # All of a receive may be from one lane, and so for one handler.
             room = min(room, per_handler)
         return min(max(room, idle), self._source.batch_max)
 
-    def add(self, batch: Batch) -> None:
+    def _may_prefetch(self) -> bool:
+        return self._source.hints["mayPrefetch"] if self._prefetch is None else self._prefetch > 0
+
+    def _returns_surplus(self) -> bool:
+        return not self._may_prefetch() and bool(self._source.hints.get("mayRelease"))
+
+    def add(self, batches: list[Batch]) -> None:
+        """Takes the batches of one receive."""
+        self._single_receives = max(0, self._single_receives - 1)
+        if self._returns_surplus() and any(len(batch.messages) > 1 for batch in batches):
+            self._single_receives = _SINGLE_RECEIVES
+            # All go back unstarted: a handler that crashed the worker would cost those that wait an attempt.
+            for batch in batches:
+                batch.lost.set()
+        for batch in batches:
+            self._add(batch)
+
+    def _add(self, batch: Batch) -> None:
         self._held += len(batch.messages)
         self._is_ordered = self._is_ordered or batch.lane is not None
         if batch.lane is not None:
@@ -218,8 +240,11 @@ class Dispatcher:
         """`None` if the queue's own backoff applies."""
         if not self._source.hints["needsBackoff"]:
             return None
-        doubled = self._retry_delay * 2.0 ** min(message.attempt - 1, 32)
-        return max(self._retry_delay, min(doubled, _RETRY_SECONDS_MAX)) * random.uniform(0.5, 1)
+        first = self._retry_delay
+        if first is None:
+            first = 0 if self._source.is_retried_at_once() else _RETRY_SECONDS_DEFAULT
+        doubled = first * 2.0 ** min(message.attempt - 1, 32)
+        return max(first, min(doubled, _RETRY_SECONDS_MAX)) * random.uniform(0.5, 1)
 
     def _fail(self, batch: Batch, failure: Settlement) -> None:
         broker_delays = failure.verb == "nack" and self._source.delays_retries

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import math
 from collections.abc import Awaitable, Callable
@@ -11,19 +12,24 @@ from typing import TYPE_CHECKING
 
 from . import _durations
 from ._errors import LanewayError
+from ._pickles import with_default_fields
 
 if TYPE_CHECKING:
     from . import _wire as wire
 
 _log = logging.getLogger("laneway")
 _NO_BURSTS = ("unknown field `burst`", "burst needs feature level")
+# For a period this long, a rate is often meant as a quota, which even pacing is not.
+_LONG_PERIOD_SECONDS = 3600
 
 
+@with_default_fields
 @dataclass(frozen=True, slots=True, init=False)
 class Rate:
     """At most `count` deliveries in any `per` seconds, evenly paced.
 
     With a `burst` of 1 to `count`, that many can come at once after a lull, on top of the rate.
+    Setting a rate of an hour or more without a `burst`, which may be 0, logs a warning.
     """
 
     count: int
@@ -86,6 +92,22 @@ async def set_limits(queue: str, limits: Limits | None, write: Callable[[bool], 
             _log.warning(
                 "the rate of %r allows a burst of its count until it is set again at feature level 4", queue
             )
+        return
+    for rate in rates:
+        # The broker has accepted `per`, which it also takes as text.
+        if rate.burst is None and isinstance(rate.per, (int, float)) and rate.per >= _LONG_PERIOD_SECONDS:
+            _warn_of_pacing_once(queue, rate)
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_of_pacing_once(queue: str, rate: Rate) -> None:
+    _log.warning(
+        "the rate of %r delivers one message every %g s; pass burst=%s to allow them at once, or burst=0 "
+        "to keep this pace",
+        queue,
+        rate.per / rate.count,
+        rate.count,
+    )
 
 
 def due(delay: float | timedelta | None, deliver_at: datetime | None) -> wire.RescheduleRequest:

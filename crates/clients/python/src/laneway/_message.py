@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _durations, _json
 from ._failures import Failure
+from ._pickles import with_default_fields
 
 if TYPE_CHECKING:
     from . import _wire as wire
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 UNPARSED: Any = object()
 
 
+@with_default_fields
 @dataclass(frozen=True, slots=True)
 class Sent:
     """A durable message. With `duplicate`, it had been stored before, and `id` is that of the first."""
@@ -101,6 +103,7 @@ class Message:
 _NEVER = threading.Event()
 
 
+@with_default_fields
 @dataclass(frozen=True, slots=True)
 class FailedMessage:
     """A dead letter."""

@@ -97,6 +97,11 @@ def check_names(given: Mapping[str, object], known: type) -> None:
             raise TypeError(f"unexpected keyword argument {name!r}")
 
 
+def lane_text(lane: object) -> object:
+    """Transactions and timers also take an integer, which the broker would read as its digits."""
+    return str(int(lane)) if isinstance(lane, int) and not isinstance(lane, bool) else lane
+
+
 def _text(name: str, value: str | None) -> str | None:
     # The broker takes 42 and "42" for one lane, whose order the producer would then not keep.
     if value is not None and not isinstance(value, str):

@@ -70,6 +70,9 @@ class Source(Protocol):
     def identify(self, concurrency: int) -> None:
         """Makes receives and renewals name the worker, so that the console and `ctl` can list it."""
 
+    def is_retried_at_once(self) -> bool:
+        """Whether the program has set the queue's retry delay to 0, which the hints do not show."""
+
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
     ) -> tuple[Rejections, list[Message]]:
@@ -104,6 +107,9 @@ class LaneSource:
     def identify(self, concurrency: int) -> None:
         # A renewal names only a lease.
         self._headers = _WANT_HINTS | _identity(concurrency, queue=self.queue, group=self._group)
+
+    def is_retried_at_once(self) -> bool:
+        return self.queue in self._transport.settings.retried_at_once
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
@@ -216,6 +222,9 @@ class MessageSource:
 
     def identify(self, concurrency: int) -> None:
         self._headers = _WANT_HINTS | _identity(concurrency)
+
+    def is_retried_at_once(self) -> bool:
+        return False
 
     async def exchange(
         self, settlements: Sequence[Settlement], count: int, lease: int, wait: int

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from . import _tracing
+from . import _django, _tracing
 from ._dispatcher import check_handler, check_result
 from ._greenlets import own_running_loop
 from ._message import Message
@@ -156,7 +156,7 @@ class HandlerPool:
 
     def _handle(self, message: Message) -> BaseException | None:
         try:
-            with _tracing.processing(message):
+            with _tracing.processing(message), _django.fresh_connections():
                 result = self._handler(message)
                 check_result(result)
             # Acknowledging it would lose a message whose work never ran.

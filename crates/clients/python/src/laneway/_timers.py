@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from . import _durations, _json
+from ._send import lane_text
 from ._transport import PAGE_MAX, Transport, escape, new_id
 
 if TYPE_CHECKING:
@@ -67,7 +68,8 @@ class AsyncTimers:
 def schedule(
     queue: str, key: str, data: object, delay: float | timedelta, lane: str | None
 ) -> dict[str, object]:
-    message = {"txn": new_id(), "partition": lane or None, "payload": b64encode(_json.encode(data)).decode()}
+    payload = b64encode(_json.encode(data)).decode()
+    message = {"txn": new_id(), "partition": lane_text(lane) or None, "payload": payload}
     delay_ms = float(_durations.seconds(delay)) * 1000
     return {"op": "schedule", "queue": queue, "timerKey": key, "delayMs": delay_ms, **message}
 

@@ -18,6 +18,7 @@ from ._send import (
     BaseMessageQueue,
     LaneSendOptions,
     MessageSendOptions,
+    lane_text,
     message_item,
     push_item,
 )
@@ -84,7 +85,8 @@ class Operations:
         elif isinstance(name := queue.name if isinstance(queue, BaseLaneQueue) else queue, str):
             if extra := sorted(options.keys() & _ONLY_FOR_MESSAGE_QUEUES):
                 raise TypeError(f"{extra[0]!r} needs a message queue: pass client.message_queue({name!r})")
-            item = push_item(name, data, cast(LaneSendOptions, options))
+            lane = lane_text(options.get("lane"))
+            item = push_item(name, data, cast(LaneSendOptions, {**options, "lane": lane}))
             self._add_to(self._operations, {"type": "push", **item})
         else:
             raise TypeError("a transaction can send only to a lane queue, a message queue or a name")

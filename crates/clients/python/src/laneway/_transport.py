@@ -31,6 +31,12 @@ PAGE_MAX = 1000
 _AVOID_AFTER_TIMEOUT = 30.0
 _AVOID_AFTER_ERROR = 2.0
 
+# Each needs a connection. Sends, transactions, workers and the renewals of locks never wait for these.
+_CALLS_MAX = 128
+_LONG_POLLS_MAX = 64
+# For the waits beyond `_LONG_POLLS_MAX`, which take turns to read their status.
+_SHORT_POLLS_MAX = 8
+
 _BACKOFF_MIN = 0.05
 _BACKOFF_MAX = 2.0
 
@@ -87,6 +93,10 @@ class Settings:
         if token:
             self.headers["Authorization"] = f"Bearer {token}"
 
+        # The lane queues that this client has given a `retry_delay` of 0. The broker stores that as no delay
+        # set, for which it tells workers to back off.
+        self.retried_at_once: set[str] = set()
+
 
 def _base_url(text: str, has_ca: bool) -> str:
     # The errors do not quote the text, which may hold a password.
@@ -118,6 +128,9 @@ class Transport:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
+        self._calls = asyncio.Semaphore(_CALLS_MAX)
+        self.long_polls = asyncio.Semaphore(_LONG_POLLS_MAX)
+        self.short_polls = asyncio.Semaphore(_SHORT_POLLS_MAX)
 
     def check_usable(self) -> None:
         if self._is_closed:
@@ -209,12 +222,18 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         seconds: float | None = None,
         is_text: bool = False,
+        takes_turn: bool = True,
     ) -> Any:
-        """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied."""
+        """Retries until the delivery timeout. Unless `is_idempotent`, only while nothing was applied.
+
+        With `takes_turn`, each attempt waits until fewer than `_CALLS_MAX` such are under way.
+        """
         content = None if body is None else _json.encode(body)
         deadline = monotonic() + self.settings.delivery_timeout
         failures, seconds = 0, seconds or self.settings.attempt_timeout
         while True:
+            if takes_turn:
+                await self._take_turn(deadline)
             try:
                 return await self.request(
                     method, path, content, headers=headers, seconds=seconds, is_text=is_text
@@ -224,12 +243,27 @@ class Transport:
                     raise _errors.outcome_unknown("the request may have been applied", error) from None
                 if not _errors.is_worth_retrying(error) or monotonic() >= deadline:
                     raise
+            finally:
+                if takes_turn:
+                    self._calls.release()
             failures += 1
             await asyncio.sleep(backoff(failures))
 
-    async def operate(self, path: str, operation: object, *, is_idempotent: bool = True) -> Any:
+    async def _take_turn(self, deadline: float) -> None:
+        self.check_usable()
+        must_wait = self._calls.locked()
+        await self._calls.acquire()
+        if must_wait and monotonic() >= deadline:
+            self._calls.release()
+            text = f"the client's other {_CALLS_MAX} calls left no connection within the delivery timeout"
+            raise UnavailableError(text, "timeout", None, True)
+
+    async def operate(
+        self, path: str, operation: object, *, is_idempotent: bool = True, takes_turn: bool = True
+    ) -> Any:
         """Calls a KV, lock or timer route with one operation, and returns its result."""
-        response = await self.call("POST", path, {"operations": [operation]}, is_idempotent=is_idempotent)
+        body = {"operations": [operation]}
+        response = await self.call("POST", path, body, is_idempotent=is_idempotent, takes_turn=takes_turn)
         return response["results"][0]
 
     async def list_all(self, path: str, field: str) -> list[dict[str, Any]]:
@@ -245,7 +279,7 @@ class Transport:
         self.check_usable()
         if not self._session:
             self._session = aiohttp.ClientSession(
-                # Without a limit, long polls cannot hold up acks. Producers and workers bound their requests.
+                # One limit for all would let long polls hold up acks. Calls, waits and sends have their own.
                 connector=aiohttp.TCPConnector(limit=0, ssl=self.settings.tls or True),
                 headers=self.settings.headers,
                 cookie_jar=aiohttp.DummyCookieJar(),

@@ -12,7 +12,7 @@ from datetime import timedelta
 from time import monotonic
 from typing import TypedDict
 
-from . import _durations, _tracing
+from . import _django, _durations, _tracing
 from ._dispatcher import Dispatcher, StartHandler, check_handler, check_result
 from ._errors import RETRY_DELAY_MAX, LanewayError
 from ._leases import Lease
@@ -62,6 +62,7 @@ def start_as_task(handler: AsyncHandler) -> StartHandler:
     async def handle(message: Message) -> None:
         pid = os.getpid()
         try:
+            await _django.close_broken_connections()
             with _tracing.processing(message):
                 result = handler(message)
                 check_result(await result if inspect.isawaitable(result) else result)
@@ -87,12 +88,12 @@ class AsyncWorker:
         concurrency: int = 1,
         prefetch: int | None = None,
         lease_seconds: int | timedelta = 30,
-        retry_delay: float | timedelta = 1.0,
+        retry_delay: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
         shutdown_timeout: float | timedelta = 25.0,
     ) -> None:
         lease_seconds = _durations.whole_seconds(lease_seconds)
-        retry_delay = _durations.seconds(retry_delay)
+        retry_delay = None if retry_delay is None else _durations.seconds(retry_delay)
         timeout = None if timeout is None else _durations.seconds(timeout)
         shutdown_timeout = _durations.seconds(shutdown_timeout)
         if not isinstance(concurrency, int) or concurrency < 1:
@@ -101,7 +102,7 @@ class AsyncWorker:
             raise ValueError(f"prefetch must be an integer from 0 to {_PREFETCH_MAX}")
         if not isinstance(lease_seconds, int) or not 1 <= lease_seconds <= LEASE_SECONDS_MAX:
             raise ValueError(f"lease_seconds must be an integer from 1 to {LEASE_SECONDS_MAX}")
-        if not 0 <= retry_delay <= RETRY_DELAY_MAX:
+        if retry_delay is not None and not 0 <= retry_delay <= RETRY_DELAY_MAX:
             raise ValueError(f"retry_delay must be 0 to {RETRY_DELAY_MAX} seconds")
         if timeout is not None and not timeout > 0:
             raise ValueError("timeout must be positive")
@@ -260,8 +261,7 @@ class AsyncWorker:
             self._source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report
         )
         self._leases.update(dict.fromkeys(messages, lease))
-        for batch in dict.fromkeys(lease.batches.values()):
-            self._dispatcher.add(batch)
+        self._dispatcher.add(list(dict.fromkeys(lease.batches.values())))
 
     def _confirm(
         self, settlements: list[Settlement], rejections: Sequence[LanewayError | None]

@@ -1,0 +1,182 @@
+"""Programs for earlier releases, and brokers of later ones."""
+
+import json
+import pickle
+import threading
+
+import pytest
+from conftest import WAIT, Queue, each_kind, wait_until
+
+import laneway
+from laneway import FailedMessage, KeyLimits, Limits, Rate, Sent
+
+# Written by release 0.3.
+PICKLE = (
+    b"(lp0\nccopy_reg\n_reconstructor\np1\n(claneway._message\nSent\np2\nc__builtin__\nobject\np3\nNtp4\n"
+    b"Rp5\n(lp6\nVa\np7\naI01\nabag1\n(claneway._jobs\nLimits\np8\ng3\nNtp9\nRp10\n(lp11\ng1\n"
+    b"(claneway._jobs\nRate\np12\ng3\nNtp13\nRp14\n(lp15\nI5\naI60\nabaI2\nag1\n(claneway._jobs\n"
+    b"KeyLimits\np16\ng3\nNtp17\nRp18\n(lp19\ng1\n(g12\ng3\nNtp20\nRp21\n(lp22\nI1\naI1\nabaNababag1\n"
+    b"(claneway._message\nFailedMessage\np23\ng3\nNtp24\nRp25\n(lp26\nVi\np27\naVl\np28\naVo\np29\naVe\n"
+    b"p30\naI2\naVt\np31\naV1\np32\naI00\naba."
+)
+
+
+def test_values_that_an_earlier_release_pickled_are_whole():
+    limits = Limits(Rate(5, 60), 2, KeyLimits(Rate(1)))
+    assert pickle.loads(PICKLE) == [
+        Sent("a", True),
+        limits,
+        FailedMessage("i", "l", "o", "e", 2, "t", "1", False),
+    ]
+    current = [Sent("a", False, "job"), Rate(5, burst=2)]
+    assert pickle.loads(pickle.dumps(current)) == current
+
+
+def test_a_transaction_takes_an_integer_as_its_lane(client, name):
+    queue = Queue(client, "lane", name)
+    with client.transaction() as transaction:
+        transaction.send(name, "a", lane=42)
+        transaction.send(queue.api, "b", lane=0)
+        transaction.schedule(name, "k", "c", delay=0, lane=0)
+        with pytest.raises(TypeError, match="lane must be"):
+            transaction.send(name, "d", lane=True)
+    assert {message.data: message.lane for message in queue.take(3)} == {"a": "42", "b": "0", "c": "0"}
+
+
+def test_a_lane_queue_with_no_retry_delay_retries_at_once(client, name):
+    queue, attempts = Queue(client, "lane", name, attempts=12), []
+    queue.api.create(retry_delay=0)
+    queue.fill([1])
+    # The worker's own backoff would take minutes.
+    with queue.working(lambda message: 1 / 0):
+        wait_until(queue.api.dead_letters)
+    queue.fill([2])
+    with queue.working(
+        lambda message: attempts.append(message.data) or 1 / (message.data - 2), retry_delay=600
+    ):
+        wait_until(lambda: attempts)
+        queue.fill([3], lane="b")
+        wait_until(lambda: 3 in attempts)
+    assert attempts == [2, 3]
+
+
+def receives(proxy):
+    return [each.json["maxMessages"] for each in proxy.requests if each.path.endswith("/receive")]
+
+
+def test_one_receive_fills_the_idle_handlers_from_fifo_groups(proxy, proxied, name):
+    queue, before = Queue(proxied, "fifo", name), []
+    for group in "abcdefgh":
+        queue.fill([1], group)
+    all_running = threading.Barrier(8, lambda: before.extend(receives(proxy)))
+    with queue.working(lambda message: all_running.wait(WAIT), concurrency=8):
+        wait_until(lambda: before)
+    # The first tells the worker what kind of queue it has.
+    assert before == [1, 7]
+
+
+@pytest.mark.parametrize("limits", [None, Limits(Rate(8, per=86_400, burst=8))])
+def test_a_fifo_groups_next_messages_are_not_held_and_spend_nothing(proxy, proxied, name, limits):
+    queue, seen, gate = Queue(proxied, "fifo", name, attempts=1), [], threading.Event()
+    queue.api.create(limits=limits)
+    for group in "ab":
+        queue.fill(range(4), group)
+
+    def handle(message):
+        seen.append((message.lane, message.data, message.attempt))
+        gate.wait(WAIT)
+
+    with queue.working(handle, concurrency=8):
+        try:
+            wait_until(lambda: len(seen) == 2 and queue.api.info()["approximate"]["inFlight"] == 2)
+        finally:
+            gate.set()
+        wait_until(lambda: len(seen) == 8)
+    assert sorted(seen, key=lambda each: each[0]) == [(group, n, 1) for group in "ab" for n in range(4)]
+    assert [count for count in receives(proxy) if count > 1] == ([] if limits else [7])
+
+
+def test_a_long_period_without_a_burst_warns_once(client, name, caplog):
+    jobs, lanes = client.message_queue(name), client.lane_queue(f"{name}-lanes")
+    lanes.create()
+    for rate in [Rate(1000, per=3599), Rate(1000, per=86_400, burst=0), Rate(1000, per=86_400, burst=5)]:
+        jobs.create(limits=Limits(rate))
+    assert caplog.messages == []
+    for _ in range(2):
+        jobs.create(limits=Limits(Rate(1000, per=86_400)))
+        lanes.set_rate("g", Rate(10, per=3600))
+    assert jobs.info()["limits"]["rate"] == {"count": 1000, "per": 86_400, "burst": 0}
+    first, second = caplog.messages
+    assert "every 86.4 s; pass burst=1000" in first and "every 360 s" in second
+
+
+def with_new_fields(value):
+    if isinstance(value, list):
+        return [with_new_fields(each) for each in value]
+    if not isinstance(value, dict):
+        return value
+    # The keys of attributes are the user's.
+    known = {key: each if key == "attributes" else with_new_fields(each) for key, each in value.items()}
+    return {**known, "addedLater": {"a": [1]}}
+
+
+@pytest.fixture
+def newer(proxy, proxied):
+    """A client whose broker adds a field to every object."""
+
+    def respond(request):
+        status, body = request.forward()
+        return status, body and json.dumps(with_new_fields(json.loads(body))).encode()
+
+    proxy.respond = respond
+    return proxied
+
+
+@each_kind
+def test_new_fields_in_the_responses_of_queues_are_ignored(newer, name, kind):
+    queue = Queue(newer, kind, name, attempts=1)
+    sent = queue.submit(7).result(WAIT)
+    assert queue.api.find_message(sent.id)["addedLater"]
+    with queue.working(lambda message: 1 / 0, retry_delay=0):
+        [letter] = wait_until(queue.api.dead_letters)
+    assert (letter.data, letter.failures[0].error_class) == (7, "ZeroDivisionError")
+    assert queue.api.replay() == 1
+    assert [message.data for message in queue.take(1)] == [7]
+    if kind == "lane":
+        queue.api.set_rate("g", Rate(5, burst=2))
+        assert queue.api.rate("g") == Rate(5, burst=2)
+
+
+def test_new_fields_in_other_responses_are_ignored(newer, name):
+    queue, kv, topic = newer.message_queue(name), newer.kv(name), newer.topic(name)
+    double = queue.job(name="double")(lambda job, n: job.progress(1) or n * 2)
+    flow = newer.workflow()
+    flow.step("all", [double.call(2)])
+    job, started, worker = double.send(1), flow.start(), queue.job_worker()
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        assert (job.result(WAIT), started.wait(WAIT)["state"]) == (2, "succeeded")
+    finally:
+        worker.stop()
+        thread.join()
+    assert list(started.results("all")) == [4]
+
+    with newer.lock(name) as permit, newer.transaction() as transaction:
+        transaction.guard(permit)
+        transaction.kv_put(name, "a", 1, forever=True)
+        transaction.schedule(f"{name}-lanes", "k", 5, delay=3600)
+    assert (kv.incr("a", forever=True).value, kv.get("a").value, len(kv.list())) == (2, 2, 1)
+    timers = newer.timers(f"{name}-lanes")
+    assert (timers.peek("k").data, len(timers.list()), timers.cancel("k")) == (5, 1, True)
+
+    topic.create()
+    assert topic.subscribe(queue=name) == topic.subscriptions()[0]["id"]
+    assert not topic.publish(1).duplicate
+    schedule = newer.schedule(name)
+    schedule.put(1, queue=name, cron="@yearly")
+    assert not schedule.run().duplicate
+    schedule.delete()
+    with pytest.raises(laneway.NotFoundError) as caught:
+        schedule.info()
+    assert caught.value.code == "schedule_not_found"
