@@ -85,7 +85,7 @@ class BasePermit:
 
     async def _extend(self, transport: Transport) -> bool:
         renew = self._operation("renew") | {"owner": self.owner, "ttlSeconds": self._ttl}
-        result = await transport.operate("/api/v1/locks", renew)
+        result = await transport.operate("/api/v1/locks", renew, takes_turn=False)
         self.token = max(self.token, result.get("token", 0))
         return bool(result["renewed"])
 

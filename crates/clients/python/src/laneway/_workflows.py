@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,6 +28,8 @@ When = Literal["succeeded", "failed", "ended"]
 _KEEP_DEFAULT = 24 * 3600
 # Below the minute after which many proxies close a quiet connection.
 _WAIT_SECONDS_MAX = 20
+# The least time between two polls of one wait, and between two short polls of one connection.
+_POLL_PAUSE = 0.05
 _PAGE_JOBS_MAX = 1000
 # The broker takes 16 MiB, and one message can have 4.
 _PAGE_BYTES_MAX = 8 << 20
@@ -127,6 +130,10 @@ def _path(collection: str, id: str) -> str:
     return f"/v1/{collection}/{escape(id)}"
 
 
+async def _within(seconds: float, request: Awaitable[T]) -> T:
+    return await asyncio.wait_for(request, None if seconds == math.inf else seconds)
+
+
 class _Record:
     _collection: str
     _unfinished: tuple[str, ...]
@@ -159,21 +166,40 @@ class _Record:
         # A timeout that is shorter than a request must still find what has already ended.
         if seconds < 1 and (status := await self.status())["state"] not in self._unfinished:
             return status
+        is_watched = True
         while (left := deadline - monotonic()) > 0:
-            poll = self._poll(math.ceil(min(left, _WAIT_SECONDS_MAX)))
+            is_watched = not self._transport.long_polls.locked()
             try:
-                status = await asyncio.wait_for(poll, None if left == math.inf else left)
+                status = await (self._long_poll(left) if is_watched else _within(left, self._short_poll()))
             except asyncio.TimeoutError:
                 break
             if status["state"] not in self._unfinished:
                 return status
             # A node that is shutting down responds at once.
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(_POLL_PAUSE)
+        if not is_watched:
+            # It may have ended since its last turn.
+            with contextlib.suppress(asyncio.TimeoutError):
+                status = await asyncio.wait_for(self.status(), self._transport.settings.timeout)
+                if status["state"] not in self._unfinished:
+                    return status
         raise TimeoutError(f"the {self._collection[:-1]} {self.id} has not ended after {seconds:g} s")
 
-    async def _poll(self, wait: int) -> dict[str, Any]:
-        seconds = wait + self._transport.settings.attempt_timeout
-        return dict(await self._transport.call("GET", f"{self._path}?waitTime={wait}", seconds=seconds))
+    async def _long_poll(self, left: float) -> dict[str, Any]:
+        wait = math.ceil(min(left, _WAIT_SECONDS_MAX))
+        path, seconds = f"{self._path}?waitTime={wait}", wait + self._transport.settings.attempt_timeout
+        async with self._transport.long_polls:
+            return dict(
+                await _within(left, self._transport.call("GET", path, seconds=seconds, takes_turn=False))
+            )
+
+    async def _short_poll(self) -> dict[str, Any]:
+        """Waiting for a long poll instead would leave a result unread for as long as other jobs run."""
+        async with self._transport.short_polls:
+            status = await self.status()
+            if status["state"] in self._unfinished:
+                await asyncio.sleep(_POLL_PAUSE)
+            return status
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(id={self.id!r})"

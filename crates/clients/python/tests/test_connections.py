@@ -1,0 +1,57 @@
+"""A client needs a bounded number of files, however many calls wait."""
+
+import subprocess
+import sys
+
+from conftest import WAIT
+
+PROGRAM = """
+import asyncio, os, resource, sys
+import laneway
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
+url, name = sys.argv[1:]
+
+async def main(client):
+    idle, busy = client.message_queue(name), client.message_queue(name + "-busy")
+    most_files = 0
+
+    async def count_files():
+        nonlocal most_files
+        while True:
+            most_files = max(most_files, len(os.listdir("/dev/fd")))
+            await asyncio.sleep(0.02)
+
+    @idle.job
+    async def slow(job):
+        return "slow"
+
+    @busy.job
+    async def quick(job):
+        # Its lease must be renewed.
+        await asyncio.sleep(3.5)
+        return job.attempt
+
+    counting = asyncio.create_task(count_files())
+    blocked = await slow.send()
+    waits = [asyncio.create_task(blocked.result()) for _ in range(1500)]
+    worker = busy.job_worker(lease_seconds=3)
+    workers = [asyncio.create_task(worker.run())]
+    await client.kv(name).put("k", 1, forever=True)
+    handle = await quick.send()
+    while (await handle.status())["state"] != "succeeded":
+        await asyncio.sleep(0.1)
+    # This wait gets no long poll, and its time is over before its turn.
+    assert await handle.result(timeout=1) == 1
+    workers.append(asyncio.create_task(idle.job_worker().run()))
+    assert await asyncio.gather(*waits) == ["slow"] * 1500
+    assert all(await asyncio.gather(*(client.kv(name).get("k") for _ in range(1100))))
+    assert not counting.done() and most_files < 256, most_files
+    await client.close()
+
+asyncio.run(main(laneway.AsyncClient(url)))
+"""
+
+
+def test_many_waits_leave_files_for_the_program_its_sends_and_its_workers(url, name):
+    subprocess.run([sys.executable, "-c", PROGRAM, url, name], check=True, timeout=2 * WAIT)
