@@ -1,18 +1,17 @@
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
-import tempfile
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 
 import psycopg
 import pytest
-from conftest import WAIT, Queue, wait_until
+from conftest import WAIT, Queue
 from opentelemetry import trace
+from postgres import postgres
 
 from laneway import outbox_insert
 
@@ -32,29 +31,13 @@ def running(command, stop, **options):
 @pytest.fixture(scope="module")
 def port(url):
     """The port of a new PostgreSQL with an outbox and its relay."""
-    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
-    if not initdb:
-        assert "REQUIRE_POSTGRES" not in os.environ, "PostgreSQL is not installed"
-        pytest.skip("PostgreSQL is not installed")
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
-    database = f"postgres://postgres@127.0.0.1:{port}/postgres"
-    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
-        options = {"cwd": folder, "env": {}}
-        # It refuses to run as root.
-        if os.geteuid() == 0:
-            os.chown(folder, 65534, 65534)
-            options.update(user=65534, group=65534)
-        subprocess.run([initdb, "-D.", "-Upostgres", "-Atrust", "-EUTF8", "-N"], check=True, **options)
-        server = [initdb.with_name("postgres"), "-D", ".", "-h", "127.0.0.1", "-k", "", "-F", "-p", str(port)]
-        with running(server, signal.SIGQUIT, **options):
-            wait_until(lambda: subprocess.call([initdb.with_name("pg_isready"), "-qd", database]) == 0)
-            with psycopg.connect(database) as connection:
-                connection.execute(subprocess.check_output([LANEWAY, "outbox", "schema"]))
-                connection.execute("CREATE TABLE orders (id int, state text)")
-            variables = {"LANEWAY_URL": url, "LANEWAY_OUTBOX_DATABASE": database, "PATH": os.environ["PATH"]}
-            with running([LANEWAY, "outbox", "relay"], signal.SIGTERM, env=variables):
-                yield port
+    with postgres() as server:
+        with psycopg.connect(server.url) as connection:
+            connection.execute(subprocess.check_output([LANEWAY, "outbox", "schema"]))
+            connection.execute("CREATE TABLE orders (id int, state text)")
+        variables = {"LANEWAY_URL": url, "LANEWAY_OUTBOX_DATABASE": server.url, "PATH": os.environ["PATH"]}
+        with running([LANEWAY, "outbox", "relay"], signal.SIGTERM, env=variables):
+            yield server.port
 
 
 def test_the_manuals_django_example_sends_its_message(port, client):

@@ -11,7 +11,7 @@ from conftest import WAIT, wait_until
 import laneway
 
 BLOCKING = """
-import os, pathlib, re, time
+import os, pathlib, re, subprocess, threading, time
 import laneway
 
 queue = laneway.Client().message_queue(os.environ["QUEUE"])
@@ -45,6 +45,17 @@ def slow(job):
 @queue.job(max_attempts=1)
 def die(job):
     os._exit(3)
+
+@queue.job
+def program(job):
+    job.progress(subprocess.Popen(["sleep", "300"]).pid)
+    re.match("(a+)+$", "a" * 100 + "b")
+
+@queue.job
+def timer(job):
+    failing = threading.Timer(0, lambda: {}["lost in a timer"])
+    failing.start()
+    failing.join()
 """
 
 ASYNC = """
@@ -177,12 +188,30 @@ def test_children_import_a_module_that_changes_the_folder(shop):
         assert shop.send("pid").result(WAIT)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a child needs the GIL to end")
-def test_children_end_when_the_parent_is_killed(shop):
-    with shop.working("blocking", "--processes", "1", status=-signal.SIGKILL) as process:
-        child = pid_of(shop.send("spin"))
+def test_children_and_their_programs_end_when_the_parent_is_killed(shop):
+    with shop.working("blocking", "--processes", "2", status=-signal.SIGKILL) as process:
+        pids = [pid_of(shop.send("spin")), pid_of(shop.send("program"))]
         process.kill()
-    wait_until(lambda: has_ended(child))
+    try:
+        wait_until(lambda: all(map(has_ended, pids)))
+    finally:
+        for pid in pids:
+            if not has_ended(pid):
+                os.kill(pid, signal.SIGKILL)
+
+
+def test_a_child_that_hangs_while_importing_fails_its_job(shop):
+    hang = "if os.path.exists('imported'): time.sleep(600)\npathlib.Path('imported').touch()"
+    (shop.folder / "hanging.py").write_text(f"from blocking import *\n{hang}")
+    with shop.working("hanging", "--processes", "1", "--start-timeout", "0.5"):
+        assert "did not import its modules within 0.5 s" in error_of(shop.send("die"))
+
+
+@each_mode
+def test_an_error_in_a_handlers_own_thread_is_in_the_log(shop, mode):
+    with shop.working("blocking", mode, "1"):
+        shop.send("timer").result(WAIT)
+    assert "KeyError: 'lost in a timer'" in shop.log.read_text()
 
 
 @pytest.mark.parametrize(

@@ -65,6 +65,12 @@ def _parse() -> argparse.Namespace:
             25,
             "how long jobs may run after a stop (25)",
         ),
+        (
+            "--start-timeout",
+            _number(float, 0.001, _SECONDS_MAX),
+            120,
+            "fail an attempt whose new child process takes longer to import the modules (120)",
+        ),
     ]:
         work.add_argument(flag, type=kind, default=default, metavar="SECONDS", help=text)
     args = parser.parse_args()
@@ -106,7 +112,7 @@ def _worker(
     runner: JobRunner
     try:
         if args.processes:
-            runner = ProcessRunner(client, queue, jobs, args.modules, args.timeout)
+            runner = ProcessRunner(client, queue, jobs, args.modules, args.timeout, args.start_timeout)
             cleanup.push_async_callback(runner.end_children)
         else:
             runner, options["timeout"] = JobRunner(client, queue, jobs), args.timeout

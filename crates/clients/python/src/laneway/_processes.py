@@ -15,13 +15,14 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import _tracing
+from . import _django, _guard, _tracing
 from ._discovery import find_jobs
 from ._dispatcher import Failed, settlement_of
 from ._errors import Postpone
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("laneway")
 
-_START_SECONDS_MAX = 120.0
 _EXIT_SECONDS_MAX = 5.0
 # How long a job is held back if no child can take it.
 _PAUSE_SECONDS = 1.0
@@ -81,6 +81,35 @@ class _Child:
         raise ChildProcessError(f"the job's process {how}")
 
 
+class _Guard:
+    """The process that ends the children, and all that they have started, if the worker is killed."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Does nothing if it is running."""
+        if not self._process or self._process.poll() is not None:
+            self.close()
+            # In its own session, it outlives a signal to the worker's process group.
+            command = [sys.executable, "-I", "-S", _guard.__file__]
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
+
+    def watch(self, children: Iterable[_Child]) -> None:
+        """Replaces the children that it knows."""
+        if self._process and (pipe := self._process.stdin):
+            # If it was killed, the next child starts another.
+            with contextlib.suppress(BrokenPipeError):
+                pipe.write(b" ".join(b"%d" % child.process.pid for child in children) + b"\n")
+                pipe.flush()
+
+    def close(self) -> None:
+        if self._process:
+            self._process.kill()
+            self._process.communicate()
+            self._process = None
+
+
 class ProcessRunner(JobRunner):
     """The worker's concurrency bounds the number of children. Each is started when it is needed."""
 
@@ -91,10 +120,12 @@ class ProcessRunner(JobRunner):
         jobs: Mapping[str, Declared[...]],
         modules: Sequence[str],
         timeout: float | None,
+        start_timeout: float,
     ) -> None:
         super().__init__(client, queue, jobs)
         self._setup = _line(path=sys.path, modules=modules, queue=queue)
-        self._timeout = timeout
+        self._timeout, self._start_timeout = timeout, start_timeout
+        self._guard = _Guard()
         self._children: set[_Child] = set()
         self._idle: list[_Child] = []
 
@@ -109,6 +140,7 @@ class ProcessRunner(JobRunner):
             for child in self._children:
                 child.kill()
             await asyncio.gather(*(child.ended for child in self._children))
+            self._guard.close()
 
     def _launch(self, job: Declared[...], message: Message) -> asyncio.Future[None]:
         return asyncio.create_task(self._run(message, job._timeout or self._timeout))
@@ -132,7 +164,7 @@ class ProcessRunner(JobRunner):
         message._result = outcome["result"].encode()
 
     async def _hand_over(self, message: Message) -> _Child:
-        """Returns once a child has begun the job. Until then, no fault costs the job an attempt."""
+        """Returns once a child has begun the job. Only a new child that hangs costs the job an attempt."""
         fields = {name: getattr(message, name) for name in ("body", "id", "queue", "attempt", "attributes")}
         line = _line(message=fields, receipt=message._receipt, job=message._job)
         while True:
@@ -142,7 +174,7 @@ class ProcessRunner(JobRunner):
                 child = child or await self._spawn()
                 child.writer.write(line)
                 # A thread of an earlier job may have sent progress since.
-                while "started" not in await asyncio.wait_for(child.read(), _START_SECONDS_MAX):
+                while "started" not in await asyncio.wait_for(child.read(), self._start_timeout):
                     pass
                 return child
             except BaseException as error:
@@ -150,6 +182,9 @@ class ProcessRunner(JobRunner):
                     child.kill()
                 if not isinstance(error, (OSError, asyncio.TimeoutError)):
                     raise
+                if not was_idle and isinstance(error, asyncio.TimeoutError):
+                    text = f"the job's process did not import its modules within {self._start_timeout:g} s"
+                    raise Failed("nack", f"TimeoutError: {text}") from None
                 if not was_idle:
                     _log.error("cannot start a process for the jobs of %r: %r", message.queue, error)
                     raise Postpone(_PAUSE_SECONDS) from None
@@ -161,10 +196,11 @@ class ProcessRunner(JobRunner):
         return line
 
     async def _spawn(self) -> _Child:
+        self._guard.start()
         ours, theirs = socket.socketpair()
         with theirs:
             reader, writer = await asyncio.open_connection(sock=ours, limit=_LINE_BYTES_MAX)
-            code = f"from {__name__} import serve; serve({theirs.fileno()}, {os.getpid()})"
+            code = f"from {__name__} import serve; serve({theirs.fileno()})"
             try:
                 # Its own session keeps Ctrl-C away from it, and lets one signal end all that it has started.
                 process = await asyncio.create_subprocess_exec(
@@ -179,14 +215,21 @@ class ProcessRunner(JobRunner):
                 raise
         child = _Child(process, reader, writer)
         self._children.add(child)
-        child.ended.add_done_callback(lambda _: self._children.discard(child))
+        child.ended.add_done_callback(lambda _: self._forget(child))
+        # The child runs none of the user's code before it gets the setup.
+        self._guard.watch(self._children)
         writer.write(self._setup)
         return child
 
+    def _forget(self, child: _Child) -> None:
+        self._children.discard(child)
+        # Its id may go to another process.
+        self._guard.watch(self._children)
 
-def serve(descriptor: int, parent: int) -> None:
+
+def serve(descriptor: int) -> None:
     """A child's main function."""
-    _follow(parent)
+    _follow_parent()
     os.set_inheritable(descriptor, False)
     channel, turn = socket.socket(fileno=descriptor), threading.Lock()
 
@@ -218,9 +261,12 @@ def _attempt(
     pid = os.getpid()
     try:
         with _tracing.processing(message):
-            running: Awaitable[None] | None = job._handle(message, report)
-            if running is not None:
-                loop.run_until_complete(running)
+            if isinstance(job, AsyncJobFunction):
+                loop.run_until_complete(_django.close_broken_connections())
+                loop.run_until_complete(job._handle(message, report))
+            else:
+                with _django.fresh_connections():
+                    job._handle(message, report)
         return {"result": message._result.decode()}
     except BaseException as error:
         if os.getpid() != pid:
@@ -235,7 +281,7 @@ def _attempt(
             sys.stdout.flush()
 
 
-def _follow(parent: int) -> None:
+def _follow_parent() -> None:
     """Makes this process end with its parent, and no sooner."""
     # A service manager may signal all processes at once, and the parent decides how long jobs may still run.
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -243,12 +289,5 @@ def _follow(parent: int) -> None:
     # A `Pool` that a job makes ends its processes with SIGTERM.
     os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     if sys.platform == "linux":
-        # Unlike the thread, this works while a job holds the GIL.
+        # In case the guard was killed too.
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-
-    def watch() -> None:
-        while os.getppid() == parent:
-            time.sleep(1)
-        os.killpg(0, signal.SIGKILL)
-
-    threading.Thread(target=watch, name="laneway-parent", daemon=True).start()
