@@ -124,6 +124,19 @@ def test_a_topic_copies_matching_messages_once(proxied, proxy, name):
         topic.publish(1)
 
 
+def test_a_filter_compares_an_attribute_that_is_a_number(client, name):
+    queue, topic = Queue(client, "standard", name), client.topic(name)
+    topic.create()
+    topic.subscribe(queue=name, raw=True, filter={"price": [{"numeric": [">", 100]}]})
+    for price in [100, "200", 100.5, 2**64 + 1]:
+        topic.publish(price, attributes={"price": price, "region": "eu"})
+    for price in [True, float("nan")]:
+        with pytest.raises((laneway.InvalidRequestError, ValueError)):
+            topic.publish(price, attributes={"price": price})
+    arrived = {message.data: message.attributes for message in queue.take(2)}
+    assert arrived == {price: {"price": str(price), "region": "eu"} for price in [100.5, 2**64 + 1]}
+
+
 def test_a_topic_feeds_both_kinds_of_queue_through_a_filter_that_changes(client, name):
     lanes, jobs, topic = (
         Queue(client, "lane", name),

@@ -44,7 +44,7 @@ class AsyncTopic:
         self,
         data: object,
         *,
-        attributes: Mapping[str, str] | None = None,
+        attributes: Mapping[str, str | float] | None = None,
         subject: str | None = None,
         group: str | None = None,
         dedup_id: str | None = None,
@@ -52,10 +52,15 @@ class AsyncTopic:
         """Publishes a JSON value, and returns when it is durable. Concurrent calls share requests.
 
         `group` is the lane in a lane queue. A `dedup_id` that the topic saw within 5 minutes stores nothing.
+        A filter can compare an attribute that is an `int` or a `float` as a number.
         """
+        given = _tracing.add_to(attributes)
+        numbers = {name: value for name, value in given.items() if _is_number(value)}
         item = _json.given(
             body=_json.dumps(data),
-            attributes=_tracing.add_to(attributes),
+            attributes={name: value for name, value in given.items() if name not in numbers},
+            # A broker before 0.5 rejects the field.
+            numberAttributes=numbers or None,
             subject=subject,
             groupId=group,
             dedupId=dedup_id,
@@ -111,3 +116,7 @@ class AsyncTopic:
 
     async def unsubscribe(self, id: str) -> None:
         await self._transport.call("DELETE", f"{self._path}/subscriptions/{escape(id)}", is_idempotent=False)
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, (int, float)) and not isinstance(value, bool)

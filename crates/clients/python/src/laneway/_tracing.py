@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
+from typing import TypeVar
 
 from ._message import Message
+
+T = TypeVar("T")
 
 # The broker's limit for a message in a queue.
 _ATTRIBUTES_MAX = 10
@@ -28,9 +31,9 @@ def traceparent() -> str | None:
     return carrier.get("traceparent")
 
 
-def add_to(attributes: Mapping[str, str] | None) -> dict[str, str]:
+def add_to(attributes: Mapping[str, T] | None) -> dict[str, T | str]:
     """A copy of a message's attributes, with `traceparent` if there is one and it fits."""
-    copy = dict(attributes or {})
+    copy: dict[str, T | str] = dict(attributes or {})
     if len(copy) < _ATTRIBUTES_MAX and (context := traceparent()):
         copy.setdefault("traceparent", context)
     return copy

@@ -941,6 +941,7 @@ class PublishMessage(TypedDict):
     body: str
     dedupId: NotRequired[str | None]
     groupId: NotRequired[str | None]
+    numberAttributes: NotRequired[dict[str, float]]
     subject: NotRequired[str | None]
 
 
