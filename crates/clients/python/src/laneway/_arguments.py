@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import logging
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from inspect import Parameter
@@ -12,12 +13,14 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from . import _json
+from . import _aliases, _changes, _json
 from ._errors import DeadLetter
 
+_log = logging.getLogger("laneway")
+
 # The broker's limits.
-RESULT_BYTES_MAX = 64 << 10
-PROGRESS_BYTES_MAX = 4 << 10
+_RESULT_BYTES_MAX = 64 << 10
+_PROGRESS_BYTES_MAX = 4 << 10
 
 
 def _plain(value: object) -> object:
@@ -44,7 +47,7 @@ def _custom(kind: Any, value: object) -> object:
     if kind is object:
         return value
     if hasattr(kind, "model_validate_json"):
-        return kind.model_validate_json(_dumps(value))
+        return kind.model_validate_json(_dumps(_aliases.readable(kind, value)))
     raise TypeError(f"{kind!r} cannot be read from JSON")
 
 
@@ -52,7 +55,20 @@ def _convert(value: object, kind: Any) -> Any:
     return value if kind is Any else msgspec.convert(value, kind, dec_hook=_custom, str_keys=True)
 
 
-def encode_value(what: str, value: object, bytes_max: int) -> bytes:
+def encode_progress(value: object) -> bytes:
+    text = _encode_value("progress", value, _PROGRESS_BYTES_MAX)
+    _compare_or_dead_letter("progress", value, json.loads(text))
+    return text
+
+
+def _compare_or_dead_letter(what: str, sent: object, arrived: object) -> str | None:
+    try:
+        return _changes.compare(f"the {what}", sent, arrived)
+    except ValueError as error:
+        raise DeadLetter(str(error)) from None
+
+
+def _encode_value(what: str, value: object, bytes_max: int) -> bytes:
     """Raises `DeadLetter` for a result or progress that the broker cannot store: a retry would not help."""
     try:
         text = _dumps(value).encode()
@@ -68,6 +84,8 @@ class Signature:
 
     def __init__(self, name: str, function: Callable[..., object]) -> None:
         self._name, self._function = name, function
+        # The parameters, and `return`, whose change was logged.
+        self._reported: set[str] = set()
         signature = inspect.signature(function)
         parameters = list(signature.parameters.values())
         if not parameters or parameters[0].kind > Parameter.POSITIONAL_OR_KEYWORD:
@@ -116,12 +134,14 @@ class Signature:
         return kind
 
     def encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
-        """The arguments as JSON values. Raises `TypeError` for those that a worker would reject."""
+        """The arguments as JSON values. Raises `TypeError` if a worker would reject or misread them."""
         try:
             given = dict(self._signature.bind(*args, **kwargs).arguments)
             given.update(given.pop(self._others, {}))
             values: dict[str, Any] = json.loads(_dumps(given).encode())
-            self._check(values)
+            for name, arrived in self._check(values).items():
+                parameter = name if name in self.types else self._others
+                self._report_once(parameter, _changes.compare(name, given[name], arrived))
         except (TypeError, ValueError) as error:
             lacks_job = self._first in kwargs or len(args) > len(self._parameters)
             hint = f" (its first parameter, {self._first!r}, gets the Job)" if lacks_job else ""
@@ -149,6 +169,22 @@ class Signature:
             except msgspec.ValidationError as error:
                 raise ValueError(f"{name!r}: {error}") from None
         return checked
+
+    def encode_result(self, value: object) -> bytes:
+        """Raises `DeadLetter` if the broker cannot store it, or `result` would misread it."""
+        text = _encode_value("result", value, _RESULT_BYTES_MAX)
+        try:
+            arrived = self.result(json.loads(text))
+        except Exception:
+            # `result` raises the same for its caller. Other readers can still use the JSON value.
+            arrived = json.loads(text)
+        self._report_once("return", _compare_or_dead_letter("result", value, arrived))
+        return text
+
+    def _report_once(self, parameter: str, change: str | None) -> None:
+        if change and parameter not in self._reported:
+            self._reported.add(parameter)
+            _log.warning("in the job %r, %s", self._name, change)
 
     def result(self, value: object) -> Any:
         try:

@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypedDict, TypeVar, cast
 
 from . import _durations, _workflows
-from ._arguments import PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, Signature, encode_value
+from ._arguments import Signature, encode_progress
 from ._dispatcher import check_handler, check_result
 from ._errors import JobCancelled
 from ._message import Message
@@ -92,7 +92,7 @@ class BaseJob(Generic[C]):
         """Saves up to 4 KiB of JSON in the background. Raises `JobCancelled` if the job is `cancelled`."""
         if self.cancelled:
             raise JobCancelled
-        text = encode_value("progress", value, PROGRESS_BYTES_MAX)
+        text = encode_progress(value)
         self.last_progress = json.loads(text)
         if self._report and self._message and self.id:
             self._report(self._message, text)
@@ -208,7 +208,7 @@ class Declared(Generic[P]):
             # Acknowledging it would lose a job whose work never ran.
             raise TypeError(f"the job {self.name!r} returned something that it should have awaited")
         if message._job and result is not None:
-            message._result = encode_value("result", result, RESULT_BYTES_MAX)
+            message._result = self._signature.encode_result(result)
 
 
 class AsyncJobFunction(Declared[P], Generic[P, R]):

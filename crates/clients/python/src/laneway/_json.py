@@ -1,14 +1,20 @@
 """Encoding and decoding of bodies."""
 
 import dataclasses
+import functools
 import json
+import logging
 import re
 from datetime import date, time
 from enum import Enum
 from typing import Any
 from uuid import UUID
 
+_log = logging.getLogger("laneway")
+
 _SECRET_MASK = "*" * 10
+# What `json` makes of a key that is not text.
+_CONVERTED_KEY = re.compile(r'"(?:-?\d[\d.e+-]*|true|false|null)":')
 
 
 def _has_secret(value: object) -> bool:
@@ -27,7 +33,7 @@ def plain(value: Any) -> object:
         return value.value
     if dataclasses.is_dataclass(type(value)):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    # A pydantic model, with the aliases that `model_validate` expects.
+    # A pydantic model, in the form that it declares for its readers.
     if hasattr(type(value), "model_dump"):
         dumped = value.model_dump(mode="json", by_alias=True)
         # pydantic writes asterisks for a secret, and the reader would take them for its value.
@@ -38,7 +44,37 @@ def plain(value: Any) -> object:
 
 
 # Rejects NaN and infinity, which JSON lacks.
-dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=plain).encode
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=plain).encode
+
+
+def dumps(value: object) -> str:
+    text = _encode(value)
+    # Visiting every key is slow, so it happens only if one may have been converted.
+    if _CONVERTED_KEY.search(text):
+        _check_keys(value)
+    return text
+
+
+def _check_keys(value: object) -> None:
+    unvisited = [value]
+    while unvisited:
+        part = unvisited.pop()
+        if isinstance(part, dict):
+            unvisited += part.values()
+            if converted := [key for key in part if not isinstance(key, str)]:
+                if len(json.loads(_encode(dict.fromkeys(part)))) < len(part):
+                    raise ValueError("a dict has two keys with the same text, of which only one would arrive")
+                _warn_of_key_once(type(converted[0]).__name__)
+        elif isinstance(part, (list, tuple)):
+            unvisited += part
+        elif not isinstance(part, (str, int, float, type(None))):
+            unvisited.append(plain(part))
+
+
+@functools.lru_cache
+def _warn_of_key_once(kind: str) -> None:
+    _log.warning("JSON has only text keys, so a dict's keys of type %s arrive as str", kind)
+
 
 _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*":?|[][{},]')
 # The response, its list of messages, and the message.

@@ -116,6 +116,9 @@ def write(op: str, namespace: str, key: str, options: Expiry, **fields: object) 
         if name == "ttl":
             name, value = "ttlSeconds", _durations.whole_seconds(options["ttl"])
         fields[name] = value
+    if isinstance(number := fields.get("value"), float) and 2**53 <= abs(number) < 1e21:
+        # The broker would store its shortest digits, padded with zeros, which are another integer.
+        fields["value"] = int(number)
     return {"op": op, "ns": namespace, "key": key, **fields}
 
 
