@@ -1930,6 +1930,7 @@ class WorkerFigures(TypedDict):
 
 class WorkerHints(TypedDict):
     mayPrefetch: bool
+    mayRelease: NotRequired[bool]
     needsBackoff: bool
 
 
