@@ -941,6 +941,7 @@ class PublishMessage(TypedDict):
     body: str
     dedupId: NotRequired[str | None]
     groupId: NotRequired[str | None]
+    numberAttributes: NotRequired[dict[str, float]]
     subject: NotRequired[str | None]
 
 
@@ -1929,6 +1930,7 @@ class WorkerFigures(TypedDict):
 
 class WorkerHints(TypedDict):
     mayPrefetch: bool
+    mayRelease: NotRequired[bool]
     needsBackoff: bool
 
 
