@@ -1,8 +1,8 @@
-import { checkInteger, checkName, checkOptions, printable } from './errors.js';
+import { Codec } from './codec.js';
+import { checkInteger, checkName, checkOptions, invalid, printable } from './errors.js';
 import type { ScheduleInfo, TopicInfo } from './info.js';
 import { JobHandle, WorkflowHandle } from './job/handles.js';
 import { Workflow, type WorkflowOptions } from './job/workflow.js';
-import { toJson } from './json.js';
 import { Kv } from './kv.js';
 import { LaneQueue } from './lane-queue.js';
 import { Lock } from './lock.js';
@@ -32,7 +32,9 @@ export interface ClientOptions {
   bufferMessages?: number;
   /** The same limit in bytes. The default is 32 MiB. */
   bufferBytes?: number;
-  /** Gets the warnings of workers. The default is `console`. */
+  /** Reads every integer beyond 2^53 as a `bigint` instead of rounding it, and lets you send a `bigint`. */
+  bigints?: boolean;
+  /** Gets the library's warnings. The default is `console`. */
   logger?: { warn(text: string): void };
 }
 
@@ -62,10 +64,13 @@ export class Client {
       'deliveryTimeoutMs',
       'bufferMessages',
       'bufferBytes',
+      'bigints',
       'logger',
     ]);
     const { env } = process;
-    const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console } = options;
+    const { urls = env.LANEWAY_URL?.trim() || '127.0.0.1:6632', logger = console, bigints = false } = options;
+    if (typeof bigints !== 'boolean') throw invalid('bigints must be true or false');
+    const warn = (text: string): void => logger.warn(`laneway: ${printable(text)}`);
     const buffer = new SendBuffer(
       checkInteger('bufferMessages', options.bufferMessages ?? 10_000, 1, Number.MAX_SAFE_INTEGER),
       checkInteger('bufferBytes', options.bufferBytes ?? 32 << 20, 1, Number.MAX_SAFE_INTEGER),
@@ -76,13 +81,14 @@ export class Client {
       caFile: options.caFile ?? env.LANEWAY_CA_FILE,
       timeoutMs: checkInteger('timeoutMs', options.timeoutMs ?? 10_000, 1, 600_000),
       deliveryTimeoutMs: checkInteger('deliveryTimeoutMs', options.deliveryTimeoutMs ?? 60_000, 1, 60_000),
+      codec: new Codec(bigints, warn),
     });
-    this.#context = {
-      transport,
-      buffer,
-      workers: new Map(),
-      warn: (text) => logger.warn(`laneway: ${printable(text)}`),
-    };
+    this.#context = { transport, buffer, workers: new Map(), warn };
+  }
+
+  /** @internal */
+  get codec(): Codec {
+    return this.#context.transport.codec;
   }
 
   /** `T` is the type of the payloads. It is not checked at run time. */
@@ -167,7 +173,7 @@ export class Client {
     const request = {
       parameter: (route.match(/(?<={)\w+/g) ?? []).map((name) => checkName(`path.${name}`, path?.[name] ?? '')),
       query,
-      body: body === undefined ? undefined : toJson(body),
+      body: body === undefined ? undefined : this.codec.encode(body),
       headers,
       timeoutMs: timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, 86_400_000),
       allowsText: true,

@@ -20,6 +20,7 @@ export {
   UnavailableError,
 } from './errors.js';
 export type { LaneQueueInfo, MessageQueueInfo, ScheduleInfo, SubscriptionInfo, TopicInfo } from './info.js';
+export type { AsJson } from './job/as-json.js';
 export type { JobCall, JobCallOptions } from './job/call.js';
 export type { Job, KeyedCalls } from './job/context.js';
 export type { JobDefinition, JobOptions, StandardSchema } from './job/definition.js';

@@ -1,10 +1,15 @@
 /** Converts payloads to JSON text, and finds their exact text in a response. */
 
+import { randomUUID } from 'node:crypto';
+import { types } from 'node:util';
+
 import { invalid, textOf, typeOf } from './errors.js';
 
 const DATA_KEY = '"data":';
 /** The response, its list of messages, and the message. */
 const MESSAGE_DEPTH = 3;
+/** A deeper value takes the slow path, which also finds cycles. */
+const PLAIN_DEPTH_MAX = 64;
 
 /** A whole payload that is JSON text already, such as a message's `body`. It is sent unchanged. */
 export class RawJson {
@@ -32,27 +37,103 @@ export class RawJson {
   }
 }
 
-/** @internal */
-export function toJson(payload: unknown): string {
+/**
+ * A value that JSON carries in another form.
+ * @internal
+ */
+export interface Change {
+  /** Its property or index, which is empty for a whole payload. */
+  readonly key: string;
+  readonly type: string;
+  /** Such as "arrives as a string". */
+  readonly becomes: string;
+}
+
+interface Encoding {
+  readonly bigints?: boolean;
+  readonly changed?: (change: Change) => void;
+}
+
+/**
+ * Rejects a value that JSON would lose, and reports one that it changes.
+ * @internal
+ */
+export function toJson(payload: unknown, encoding: Encoding = {}): string {
   if (payload instanceof RawJson) return payload.text;
   try {
-    const text = JSON.stringify(payload) as string | undefined;
-    if (text === undefined) throw new TypeError(`JSON has no ${typeOf(payload)}`);
-    // A replacer is slow, so it runs only if a value may have been lost.
-    if (/null|{}/.test(text)) JSON.stringify(payload, rejectLoss);
-    return text;
+    return isPlain(payload, 0) ? JSON.stringify(payload) : stringifyChecked(payload, encoding);
   } catch (error) {
     throw invalid(`a payload must be a JSON value: ${textOf(error)}`);
   }
 }
 
+/** Whether JSON has the value as it is. This costs much less than a replacer. */
+function isPlain(value: unknown, depth: number): boolean {
+  if (typeof value !== 'object')
+    return typeof value === 'string' || typeof value === 'boolean' || Number.isFinite(value);
+  if (value === null) return true;
+  if (depth === PLAIN_DEPTH_MAX || 'toJSON' in value) return false;
+  if (Array.isArray(value)) {
+    // Unlike `every`, this visits holes.
+    for (const item of value) if (!isPlain(item, depth + 1)) return false;
+    return true;
+  }
+  return !hasClass(value) && Object.values(value).every((item) => item === undefined || isPlain(item, depth + 1));
+}
+
+function stringifyChecked(payload: unknown, { bigints, changed }: Encoding): string {
+  // Node.js 20 cannot write a bigint, so it is written as a string with a random mark, which is then unquoted.
+  let mark: string | undefined;
+  const changes = new Map<string, Change>();
+  const text = JSON.stringify(payload, function (this: Record<string, unknown>, key: string, value: unknown) {
+    if (typeof value === 'bigint') {
+      if (!bigints) throw new TypeError('a bigint needs a client with { bigints: true }');
+      return `${(mark ??= randomUUID())}${value}`;
+    }
+    rejectLoss(value);
+    const original = this[key];
+    const becomes = changeOf(original, value, Array.isArray(this));
+    if (becomes) changes.set(nameOf(original), { key, type: nameOf(original), becomes });
+    return value;
+  }) as string | undefined;
+  if (text === undefined) throw new TypeError(`JSON has no ${typeOf(payload)}`);
+  for (const change of changes.values()) changed?.(change);
+  return mark ? text.replace(new RegExp(`"${mark}(-?\\d+)"`, 'g'), '$1') : text;
+}
+
 /** `JSON.stringify` writes `null` for NaN, and `{}` for a Promise, Map, Set or Error. */
-function rejectLoss(_key: string, value: unknown): unknown {
+function rejectLoss(value: unknown): void {
+  if (types.isBoxedPrimitive(value) && !types.isSymbolObject(value)) return rejectLoss(value.valueOf());
   if (typeof value === 'number' && !Number.isFinite(value)) throw new TypeError(`JSON has no ${value}`);
-  if (typeof value !== 'object' || value === null || Array.isArray(value)) return value;
+  if (typeof value !== 'object' || value === null || Array.isArray(value)) return;
   if (typeOf(value) !== 'Object' && Object.keys(value).length === 0)
     throw new TypeError(`JSON has no ${typeOf(value)}`);
-  return value;
+}
+
+/** `value` is the result of the original's `toJSON`, if it has one. An absent property still reads as undefined. */
+function changeOf(original: unknown, value: unknown, isItem: boolean): string | undefined {
+  if (value === undefined || typeof value === 'function' || typeof value === 'symbol') {
+    if (isItem) return 'arrives as null';
+    return original === undefined ? undefined : 'is left out';
+  }
+  const isConverted = typeof (original as { toJSON?: unknown } | null | undefined)?.toJSON === 'function';
+  const isInstance = typeof value === 'object' && value !== null && !Array.isArray(value) && hasClass(value);
+  if (!isConverted && !isInstance) return undefined;
+  const sent: unknown = types.isBoxedPrimitive(value) ? value.valueOf() : value;
+  if (sent === null) return 'arrives as null';
+  return typeof sent === 'object' ? 'arrives as plain data' : `arrives as a ${typeof sent}`;
+}
+
+/** It does not compare with `Object.prototype`, of which each context has its own, as under Jest. */
+function hasClass(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype !== null && Object.getPrototypeOf(prototype) !== null;
+}
+
+function nameOf(value: unknown): string {
+  if (typeof value !== 'object' || value === null) return typeof value;
+  if (types.isDate(value) && Number.isNaN(value.getTime())) return 'invalid Date';
+  return (hasClass(value) && value.constructor?.name) || 'object with methods';
 }
 
 /**

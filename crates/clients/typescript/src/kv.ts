@@ -1,7 +1,8 @@
 /** Keys with versions and expiry. */
 
+import type { Codec } from './codec.js';
 import { checkInteger, checkOptions, invalid } from './errors.js';
-import { type RawJson, toJson } from './json.js';
+import type { RawJson } from './json.js';
 import { toSeconds } from './queue.js';
 import type { Transport } from './transport.js';
 import type { KvOperation, KvRow } from './wire.js';
@@ -89,20 +90,20 @@ export class Kv<T = unknown> {
   }
 
   async put(key: string, value: T | RawJson, options: Expiry & Expect): Promise<Written<T>> {
-    return this.#write(writeJson('put', this.namespace, key, value, options));
+    return this.#write(writeJson(this.#transport.codec, 'put', this.namespace, key, value, options));
   }
 
   async putIfAbsent(key: string, value: T | RawJson, options: Expiry): Promise<Written<T>> {
-    return this.#write(writeJson('putIfAbsent', this.namespace, key, value, options));
+    return this.#write(writeJson(this.#transport.codec, 'putIfAbsent', this.namespace, key, value, options));
   }
 
   async delete(key: string, options: Expect = {}): Promise<Written<T>> {
-    return this.#write(writeJson('delete', this.namespace, key, undefined, options));
+    return this.#write(writeJson(this.#transport.codec, 'delete', this.namespace, key, undefined, options));
   }
 
   /** Adds to a number. A missing key counts as 0, and only then does the expiry apply. */
   async incr(key: string, delta: number, options: Expiry & Bounds): Promise<Written<T>> {
-    return this.#write(writeJson('incr', this.namespace, key, delta, options));
+    return this.#write(writeJson(this.#transport.codec, 'incr', this.namespace, key, delta, options));
   }
 
   /** A second attempt could count twice, overwrite a later value, or lose its condition to the first. */
@@ -118,6 +119,7 @@ export class Kv<T = unknown> {
  * @internal
  */
 export function writeJson(
+  codec: Codec,
   op: keyof typeof WRITE_OPTIONS,
   ns: string,
   key: string,
@@ -129,8 +131,17 @@ export function writeJson(
   const { ttlMs, ...rest } = options;
   // The broker would take null for no condition at all.
   if (rest.expect !== undefined) checkInteger('expect', rest.expect, 0, Number.MAX_SAFE_INTEGER);
-  const json = toJson({ op, ns, key, required, ttlSeconds: toSeconds('ttlMs', ttlMs), ...rest } satisfies KvOperation);
-  return op === 'delete' ? json : `${json.slice(0, -1)},"${op === 'incr' ? 'delta' : 'value'}":${toJson(operand)}}`;
+  const json = codec.encode({
+    op,
+    ns,
+    key,
+    required,
+    ttlSeconds: toSeconds('ttlMs', ttlMs),
+    ...rest,
+  } satisfies KvOperation);
+  return op === 'delete'
+    ? json
+    : `${json.slice(0, -1)},"${op === 'incr' ? 'delta' : 'value'}":${codec.encode(operand)}}`;
 }
 
 /** @internal */

@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { LaneQueueInfo } from './info.js';
 import { type Rate, encodeRate, setLimits } from './jobs.js';
-import { type RawJson, toJson } from './json.js';
+import type { RawJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
@@ -60,7 +60,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, options);
     return this.#producer.send({
-      json: withPayload(item, data),
+      json: withPayload(item, this.transport.codec.encode(data)),
       lane: item.partition,
       repeatable: Boolean(options.dedupId),
       traceparent: activeTraceparent(),
@@ -144,11 +144,11 @@ export function pushItem(
 }
 
 /**
- * Returns the JSON text of a push.
+ * Returns the JSON text of a push. `payload` is JSON text too.
  * @internal
  */
-export function withPayload(item: Omit<PushItem, 'payload'> & { type?: 'push' }, payload: unknown): string {
-  return `${JSON.stringify(item).slice(0, -1)},"payload":${toJson(payload)}}`;
+export function withPayload(item: Omit<PushItem, 'payload'> & { type?: 'push' }, payload: string): string {
+  return `${JSON.stringify(item).slice(0, -1)},"payload":${payload}}`;
 }
 
 /** The request id covers queues whose deduplication is off. The transaction ids cover a request that a hung node applies much later. */

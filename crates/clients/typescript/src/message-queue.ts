@@ -1,7 +1,9 @@
 /** A queue of independent messages, which are deleted when they are acknowledged. */
 
+import type { Codec } from './codec.js';
 import { LanewayError, NotFoundError, checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { MessageQueueInfo } from './info.js';
+import type { JobName, JobResult } from './job/as-json.js';
 import type { Job } from './job/context.js';
 import { JobDefinition, type JobOptions, type StandardSchema } from './job/definition.js';
 import { JobQueue, command } from './job/queue.js';
@@ -61,7 +63,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /** Resolves when the message is durable. The queue must exist. */
   async send(data: T | RawJson, options: MessageSendOptions = {}): Promise<Sent> {
-    const message = sendMessage(data, options);
+    const message = sendMessage(this.transport.codec, data, options);
     // Sends with one unique key stay in order, so that the last one replaces the others.
     const lane = message.uniqueKey ?? message.groupId ?? undefined;
     return this.#producer.send({ json: toJson(message), lane, repeatable: options.dedupId !== undefined });
@@ -69,18 +71,19 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 
   /**
    * Declares a job, and makes no request. If the queue is missing at the first send or when a worker starts, it is created
-   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`.
+   * with backoff, 10 attempts and the dead-letter queue `<name>-dead`. Without a `schema`, the handler's arguments must be
+   * of a type that JSON has.
    */
   job<Input, Output, R>(
     name: string,
     handler: (args: Output, job: Job) => R,
     options: JobOptions & { schema: StandardSchema<Input, Output> },
-  ): JobDefinition<Input, Awaited<R>>;
+  ): JobDefinition<Input, JobResult<R>>;
   job<Args = void, R = unknown>(
-    name: string,
+    name: JobName<Args>,
     handler: (args: Args, job: Job) => R,
     options?: JobOptions & { schema?: undefined },
-  ): JobDefinition<Args, Awaited<R>>;
+  ): JobDefinition<Args, JobResult<R>>;
   job(name: string, handler: (args: unknown, job: Job) => unknown, options: JobOptions = {}): JobDefinition {
     const send = (json: RawJson, sendOptions: MessageSendOptions): Promise<Sent> => this.send(json, sendOptions);
     return new JobDefinition(this.#jobs, send, name, handler, options);
@@ -200,7 +203,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
 }
 
 /** @internal */
-export function sendMessage(data: unknown, options: MessageSendOptions): SendMessage {
+export function sendMessage(codec: Codec, data: unknown, options: MessageSendOptions): SendMessage {
   checkOptions("a message queue's send", options, [
     'group',
     'dedupId',
@@ -215,7 +218,7 @@ export function sendMessage(data: unknown, options: MessageSendOptions): SendMes
   ]);
   const { dedupId, priority, onDuplicate } = options;
   const [groupId, uniqueKey] = [options.group?.toString(), options.uniqueKey?.toString()];
-  const body = toJson(data);
+  const body = codec.encode(data);
   const { delay, deliverAt } = encodeDue(options);
   return {
     body,

@@ -8,7 +8,7 @@ export interface Message<T = unknown> {
   readonly queue: string;
   /** The lane or FIFO group. A message of a standard queue has none. */
   readonly lane: string | undefined;
-  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers above 2^53 are rounded. */
+  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers beyond 2^53 need the client's option `bigints`. */
   readonly data: T;
   /** The payload's exact text. To send it on unchanged, wrap it in a `RawJson`. */
   readonly body: string;

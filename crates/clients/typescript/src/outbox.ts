@@ -1,5 +1,6 @@
 /** The SQL that writes a message to an outbox table. */
 
+import { defaultCodec } from './codec.js';
 import { checkName, invalid } from './errors.js';
 import { JobCall } from './job/call.js';
 import { toJson } from './json.js';
@@ -31,8 +32,11 @@ export function outboxInsert(queue: string, data: unknown, options: OutboxOption
   const text = `INSERT INTO "${quoted}" (kind, queue, key, body, options) VALUES ($1, $2, $3, $4, $5)`;
   if ('lane' in send) {
     const fields = { transactionId: send.dedupId, traceparent: activeTraceparent() };
-    return { text, values: ['lane', queue, pushItem(queue, send).partition, toJson(data), toJson(fields)] };
+    return {
+      text,
+      values: ['lane', queue, pushItem(queue, send).partition, defaultCodec.encode(data), toJson(fields)],
+    };
   }
-  const { body, groupId, ...fields } = sendMessage(data, send);
+  const { body, groupId, ...fields } = sendMessage(defaultCodec, data, send);
   return { text, values: ['message', queue, groupId ?? null, body, toJson(fields)] };
 }

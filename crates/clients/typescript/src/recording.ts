@@ -1,6 +1,7 @@
 /** Lets a test call a handler, also one that uses a transaction, without a broker. */
 
 import type { Client } from './client.js';
+import { type Codec, defaultCodec } from './codec.js';
 import { checkOptions } from './errors.js';
 import { toJson } from './json.js';
 import type { LaneQueue } from './lane-queue.js';
@@ -29,7 +30,7 @@ export function testMessage<T>(data: T, fields: Partial<Omit<Message, 'data'>> =
     queue: '',
     lane: undefined,
     data,
-    body: toJson(data),
+    body: toJson(data, { bigints: true }),
     attempt: 1,
     attributes: {},
     signal,
@@ -45,7 +46,7 @@ export function recordTransactions(client: Client, options: { error?: Error } = 
   checkOptions('recordTransactions', options, ['error']);
   const commits: Commit[] = [];
   client.transaction = () =>
-    new RecordedTransaction((commit) => {
+    new RecordedTransaction(client.codec ?? defaultCodec, (commit) => {
       if (options.error) throw options.error;
       commits.push(commit);
     });
@@ -56,13 +57,14 @@ class RecordedTransaction extends Transaction {
   readonly #acked: Message[];
   readonly #sendOptions: MessageSendOptions[];
 
-  constructor(record: (commit: Commit) => void) {
+  constructor(codec: Codec, record: (commit: Commit) => void) {
     const acked: Message[] = [];
     const sendOptions: MessageSendOptions[] = [];
     const transport = {
+      codec,
       retry: (_: unknown, attempt: () => unknown) => attempt(),
       attempt(_: unknown, { body }: { body: string }): { success: true } {
-        record(toCommit(acked, sendOptions, JSON.parse(body) as TransactionRequest));
+        record(toCommit(codec, acked, sendOptions, codec.decode(body) as TransactionRequest));
         return { success: true };
       },
     };
@@ -89,6 +91,7 @@ class RecordedTransaction extends Transaction {
 }
 
 function toCommit(
+  codec: Codec,
   acked: Message[],
   sendOptions: MessageSendOptions[],
   { operations, kv = [], timers = [] }: TransactionRequest,
@@ -99,12 +102,12 @@ function toCommit(
     sent: sends.map(({ queue, partition, payload, message }, index) => ({
       queue: queue ?? '',
       ...(message
-        ? { lane: message.groupId ?? '', data: JSON.parse(message.body) as unknown, options: sendOptions[index] }
+        ? { lane: message.groupId ?? '', data: codec.decode(message.body), options: sendOptions[index] }
         : { lane: partition ?? '', data: payload }),
     })),
     writes: kv,
     timers: timers.map(({ payload, ...timer }) =>
-      payload ? { ...timer, payload: JSON.parse(Buffer.from(payload, 'base64').toString()) as unknown } : timer,
+      payload ? { ...timer, payload: codec.decode(Buffer.from(payload, 'base64').toString()) } : timer,
     ),
   };
 }

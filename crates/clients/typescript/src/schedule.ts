@@ -49,7 +49,7 @@ export class Schedule<T = unknown> {
     checkOptions("a schedule's put", settings, known);
     const { attributes, group, priority, ttlMs, uniqueKey, everyMs, ...rest } = settings;
     const ttl = toSeconds('ttlMs', ttlMs);
-    const message = { body: toJson(data), attributes, groupId: group, priority, ttl, uniqueKey };
+    const message = { body: this.#transport.codec.encode(data), attributes, groupId: group, priority, ttl, uniqueKey };
     const every = toSeconds('everyMs', everyMs);
     const put = (paused?: boolean): Promise<ScheduleInfo> =>
       this.#transport.call('PUT /v1/schedules/{name}', {

@@ -2,8 +2,9 @@
 
 import { randomUUID } from 'node:crypto';
 
+import type { Codec } from './codec.js';
 import { checkInteger, checkName, checkOptions } from './errors.js';
-import { type RawJson, toJson } from './json.js';
+import type { RawJson } from './json.js';
 import { type ListOptions, listRows } from './kv.js';
 import type { Transport } from './transport.js';
 import type { TimerOperation, TimerRow } from './wire.js';
@@ -36,7 +37,7 @@ export class Timers<T = unknown> {
   /** Replaces the key's timer, and returns the id that the message will have. */
   async schedule(key: string, data: T | RawJson, options: ScheduleOptions): Promise<string> {
     // Like a cancel, it is not repeatable, because the timer may fire between two attempts.
-    const body = { operations: [scheduleOperation(this.queue, key, data, options)] };
+    const body = { operations: [scheduleOperation(this.#transport.codec, this.queue, key, data, options)] };
     return (await this.#transport.call('POST /api/v1/timers', { body }, false)).results[0]?.messageId as string;
   }
 
@@ -50,7 +51,7 @@ export class Timers<T = unknown> {
     const parameter = [this.queue, checkName("a timer's key", key)];
     const row = await this.#transport.call('GET /api/v1/timers/{queue}/{name}', { parameter });
     if (!row.payload) return undefined;
-    return { ...toTimer(row), data: JSON.parse(Buffer.from(row.payload, 'base64').toString()) as T };
+    return { ...toTimer(row), data: this.#transport.codec.decode(Buffer.from(row.payload, 'base64').toString()) as T };
   }
 
   /** The first timers in key order. */
@@ -63,7 +64,13 @@ export class Timers<T = unknown> {
 }
 
 /** @internal */
-export function scheduleOperation(queue: string, key: string, data: unknown, options: ScheduleOptions): TimerOperation {
+export function scheduleOperation(
+  codec: Codec,
+  queue: string,
+  key: string,
+  data: unknown,
+  options: ScheduleOptions,
+): TimerOperation {
   checkOptions('schedule', options, ['delayMs', 'lane']);
   return {
     op: 'schedule',
@@ -72,7 +79,7 @@ export function scheduleOperation(queue: string, key: string, data: unknown, opt
     partition: String(options.lane ?? '') || undefined,
     delayMs: checkInteger('delayMs', Math.ceil(Math.max(options.delayMs, 0)), 0, Number.MAX_SAFE_INTEGER),
     txn: randomUUID(),
-    payload: Buffer.from(toJson(data)).toString('base64'),
+    payload: Buffer.from(codec.encode(data)).toString('base64'),
   };
 }
 

@@ -75,7 +75,7 @@ export class Topic<T = unknown> {
     checkOptions('publish', options, ['attributes', 'subject', 'group', 'dedupId']);
     const { subject, dedupId } = options;
     const [attributes, groupId] = [withTraceparent(options.attributes), options.group?.toString()];
-    const message: PublishMessage = { body: toJson(data), attributes, subject, groupId, dedupId };
+    const message: PublishMessage = { body: this.#transport.codec.encode(data), attributes, subject, groupId, dedupId };
     return this.#producer.send({ json: toJson(message), lane: groupId, repeatable: dedupId !== undefined });
   }
 
@@ -84,7 +84,10 @@ export class Topic<T = unknown> {
     checkOptions('subscribe', options, ['queue', 'url', 'raw', 'filter', 'filterScope', 'deadLetterQueue']);
     const { queue, ...settings } = options;
     const name = typeof queue === 'object' ? queue?.name : queue;
-    const body = toJson({ ...settings, [queue instanceof LaneQueue ? 'laneQueue' : 'queue']: name });
+    const body = this.#transport.codec.encode({
+      ...settings,
+      [queue instanceof LaneQueue ? 'laneQueue' : 'queue']: name,
+    });
     return (await this.#transport.call('POST /v1/topics/{topic}/subscriptions', { parameter: this.name, body })).id;
   }
 
@@ -97,7 +100,7 @@ export class Topic<T = unknown> {
     checkOptions('setFilter', options, ['filterScope']);
     if (filter === undefined) throw invalid('setFilter needs a filter, or null to remove it');
     const parameter = [this.name, checkName("a subscription's id", id)];
-    const body = toJson({ filter, ...options });
+    const body = this.#transport.codec.encode({ filter, ...options });
     await this.#transport.call('PATCH /v1/topics/{topic}/subscriptions/{subscription}', { parameter, body });
   }
 

@@ -63,7 +63,7 @@ export class Transaction {
     options: LaneSendOptions & MessageSendOptions = {},
   ): this {
     if (queue instanceof MessageQueue) {
-      const message = sendMessage(data, options);
+      const message = sendMessage(this.#transport.codec, data, options);
       if (message.uniqueKey === undefined) message.dedupId ??= randomUUID();
       this.#add(
         this.#operations,
@@ -75,7 +75,10 @@ export class Transaction {
       if (typeof name !== 'string')
         throw invalid('a transaction can send only to a lane queue, a message queue or a name');
       checkOptions("a transaction's send without a message queue object", options, ['lane', 'dedupId']);
-      this.#add(this.#operations, withPayload({ type: 'push', ...pushItem(name, options) }, data));
+      this.#add(
+        this.#operations,
+        withPayload({ type: 'push', ...pushItem(name, options) }, this.#transport.codec.encode(data)),
+      );
     }
     this.#hasOwnIds ||= Boolean(options.dedupId);
     return this;
@@ -83,23 +86,26 @@ export class Transaction {
 
   /** If the condition of this or another write fails, the commit throws `ConditionError`. */
   kvPut(namespace: string, key: string, value: unknown, options: Expiry & Expect): this {
-    return this.#add(this.#writes, writeJson('put', namespace, key, value, options, true));
+    return this.#add(this.#writes, writeJson(this.#transport.codec, 'put', namespace, key, value, options, true));
   }
 
   kvPutIfAbsent(namespace: string, key: string, value: unknown, options: Expiry): this {
-    return this.#add(this.#writes, writeJson('putIfAbsent', namespace, key, value, options, true));
+    return this.#add(
+      this.#writes,
+      writeJson(this.#transport.codec, 'putIfAbsent', namespace, key, value, options, true),
+    );
   }
 
   /** Without `expect`, the key may be missing. */
   kvDelete(namespace: string, key: string, options: Expect = {}): this {
     return this.#add(
       this.#writes,
-      writeJson('delete', namespace, key, undefined, options, options.expect !== undefined),
+      writeJson(this.#transport.codec, 'delete', namespace, key, undefined, options, options.expect !== undefined),
     );
   }
 
   kvIncr(namespace: string, key: string, delta: number, options: Expiry & Bounds): this {
-    return this.#add(this.#writes, writeJson('incr', namespace, key, delta, options, true));
+    return this.#add(this.#writes, writeJson(this.#transport.codec, 'incr', namespace, key, delta, options, true));
   }
 
   /** The commit throws `LockLostError` unless the permit is still held then. */
@@ -109,7 +115,7 @@ export class Transaction {
   }
 
   schedule(queue: string, key: string, data: unknown, options: ScheduleOptions): this {
-    return this.#add(this.#timers, scheduleOperation(queue, key, data, options));
+    return this.#add(this.#timers, scheduleOperation(this.#transport.codec, queue, key, data, options));
   }
 
   cancelTimer(queue: string, key: string): this {

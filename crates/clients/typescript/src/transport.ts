@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Pool } from 'undici';
 
+import type { Codec } from './codec.js';
 import {
   LanewayError,
   NotFoundError,
@@ -34,6 +35,8 @@ export interface TransportOptions {
   caFile: string | undefined;
   timeoutMs: number;
   deliveryTimeoutMs: number;
+  /** @internal */
+  codec: Codec;
 }
 
 type Part<R extends keyof Routes, K extends string> = Routes[R] extends Record<K, infer T> ? T : never;
@@ -77,6 +80,8 @@ interface Node {
 
 export class Transport {
   readonly deliveryTimeoutMs: number;
+  /** @internal */
+  readonly codec: Codec;
   readonly #timeoutMs: number;
   readonly #attemptMs: number;
   readonly #nodes: Node[];
@@ -85,7 +90,8 @@ export class Transport {
   #current: number;
   #closed = false;
 
-  constructor({ urls, token, caFile, timeoutMs, deliveryTimeoutMs }: TransportOptions) {
+  /** @internal */
+  constructor({ urls, token, caFile, timeoutMs, deliveryTimeoutMs, codec }: TransportOptions) {
     if (urls.length === 0) throw invalid('urls is empty');
     if (token) {
       if (!/^[!-~]+$/.test(token)) throw invalid('the token must consist of visible ASCII characters');
@@ -107,6 +113,7 @@ export class Transport {
     this.#current = Math.floor(Math.random() * urls.length);
     this.#timeoutMs = timeoutMs;
     this.deliveryTimeoutMs = deliveryTimeoutMs;
+    this.codec = codec;
   }
 
   get nodeCount(): number {
@@ -156,7 +163,7 @@ export class Transport {
     const limitMs = (request.timeoutMs ?? defaultTimeoutMs) + (request.waitMs ?? 0);
     try {
       const { status, text, isText } = await this.#fetch(node, route, request, limitMs);
-      const body = request.allowsText && isText && status === 200 ? text : parseResponse(status, text);
+      const body = request.allowsText && isText && status === 200 ? text : parseResponse(status, text, this.codec);
       return { body: body as Routes[R]['response'], text };
     } catch (error) {
       if (error instanceof UnavailableError && !request.signal?.aborted) {
@@ -278,11 +285,11 @@ function queryString(query: object): string {
   return `?${given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}`;
 }
 
-function parseResponse(status: number, text: string): unknown {
+function parseResponse(status: number, text: string, codec: Codec): unknown {
   if (status === 204) return undefined;
   let body: unknown;
   try {
-    body = JSON.parse(text);
+    body = codec.decode(text);
   } catch {
     // A proxy can respond with a page of its own.
   }

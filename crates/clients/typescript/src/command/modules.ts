@@ -24,6 +24,8 @@ export async function loadQueues(modules: readonly string[]): Promise<Map<string
     const queue = queues.get(name) ?? new JobQueue(context, name);
     if (!queue.context.transport.equals(context.transport))
       throw invalid(`the queue ${JSON.stringify(name)} has jobs in clients with different URLs or tokens`);
+    if (queue.context.transport.codec.bigints !== context.transport.codec.bigints)
+      throw invalid(`the queue ${JSON.stringify(name)} has jobs in clients with and without bigints`);
     for (const [jobName, job] of jobs) queue.declare(jobName, job);
     queues.set(name, queue);
   }

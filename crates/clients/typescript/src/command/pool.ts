@@ -77,6 +77,8 @@ class Child {
     this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), ...modules], {
       cwd: START_FOLDER,
       detached: HAS_GROUPS,
+      // JSON could not carry a bigint.
+      serialization: 'advanced',
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
     this.ready = new Promise((resolve, reject) => (this.#waiter = { resolve, reject }));

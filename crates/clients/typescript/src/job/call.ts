@@ -31,7 +31,7 @@ export class JobCall {
   }
 
   get args(): unknown {
-    return JSON.parse(this.wire.body) as unknown;
+    return this.queue.context.transport.codec.decode(this.wire.body);
   }
 
   /**

@@ -1,5 +1,6 @@
 /** What a job's handler receives beside its arguments. */
 
+import type { Codec } from '../codec.js';
 import { DeadLetter, invalid, textOf } from '../errors.js';
 import { toJson } from '../json.js';
 import type { Delivery } from '../message.js';
@@ -67,7 +68,7 @@ export class RunningJob implements Job {
   }
 
   progress(value: unknown): void {
-    const text = encodeValue('progress', value);
+    const text = encodeValue(this.#transport.codec, 'progress', value);
     if (text === undefined) return;
     this.lastProgress = value;
     if (this.id !== undefined) this.#save(text);
@@ -118,11 +119,11 @@ export function* keyedCalls(calls: KeyedCalls): Generator<[string, JobCall]> {
  * A retry would produce the same value, so one that the broker cannot take dead-letters the job.
  * @internal
  */
-export function encodeValue(what: keyof typeof BYTES_MAX, value: unknown): string | undefined {
+export function encodeValue(codec: Codec, what: keyof typeof BYTES_MAX, value: unknown): string | undefined {
   if (value === undefined || value === null) return undefined;
   let text: string;
   try {
-    text = toJson(value);
+    text = codec.encode(value);
   } catch (error) {
     throw new DeadLetter(`the ${what} is not JSON: ${textOf(error)}`);
   }

@@ -1,5 +1,6 @@
 /** A named job: how to send it, and how to run it. */
 
+import type { Codec } from '../codec.js';
 import { DeadLetter, LanewayError, checkInteger, checkName, checkOptions, invalid } from '../errors.js';
 import { RawJson, toJson } from '../json.js';
 import type { Sent } from '../producer.js';
@@ -50,6 +51,7 @@ type Send = (json: RawJson, options: MessageSendOptions) => Promise<Sent>;
 export class JobDefinition<Args = unknown, R = unknown> {
   readonly name: string;
   readonly #queue: JobQueue;
+  readonly #codec: Codec;
   readonly #send: Send;
   readonly #handler: (args: unknown, job: Job) => unknown;
   readonly #schema: StandardSchema | undefined;
@@ -73,6 +75,7 @@ export class JobDefinition<Args = unknown, R = unknown> {
     if (cron !== undefined && everyMs !== undefined) throw invalid('a job takes cron or everyMs, not both');
     if (timeZone !== undefined && cron === undefined) throw invalid('timeZone needs cron');
     this.#queue = queue;
+    this.#codec = queue.context.transport.codec;
     this.#send = send;
     this.#handler = handler;
     this.#schema = schema;
@@ -83,7 +86,7 @@ export class JobDefinition<Args = unknown, R = unknown> {
   /** Resolves when the job is durable. `keepMs` is a day by default. */
   async send(args: Args, options: MessageSendOptions = {}): Promise<JobHandle<R>> {
     if (typeof options !== 'object') throw invalid("a job's send takes its arguments as one value, and then options");
-    const json = new RawJson(encodeArgs(args));
+    const json = new RawJson(this.#encodeArgs(args));
     // Without an await, jobs of one group keep the order of the calls.
     const validating = this.#validate(json.text);
     if (validating) await validating;
@@ -98,7 +101,7 @@ export class JobDefinition<Args = unknown, R = unknown> {
     checkOptions("a job's call", options, ['delayMs', 'priority', 'attributes']);
     const wire = {
       queue: this.#queue.name,
-      body: encodeArgs(args),
+      body: this.#encodeArgs(args),
       attributes: this.#named(options.attributes),
       priority: options.priority,
       delay: toSeconds('delayMs', options.delayMs),
@@ -108,7 +111,8 @@ export class JobDefinition<Args = unknown, R = unknown> {
 
   /** Runs the handler here, without a broker. Its arguments and result pass through JSON and the checks of a worker. */
   async run(args: Args, job: Job = testJob()): Promise<R> {
-    return JSON.parse((await this.#execute(JSON.parse(encodeArgs(args)), job)) ?? 'null') as R;
+    const body = this.#codec.decode(this.#encodeArgs(args));
+    return this.#codec.decode((await this.#execute(body, job)) ?? 'null') as R;
   }
 
   async #execute(body: unknown, job: Job): Promise<string | undefined> {
@@ -116,7 +120,14 @@ export class JobDefinition<Args = unknown, R = unknown> {
     const checked = this.#schema ? await this.#schema['~standard'].validate(body) : { value: body };
     if (checked.issues) throw new DeadLetter(describe(checked.issues));
     const handler = this.#handler;
-    return encodeValue('result', await handler(checked.value, job));
+    return encodeValue(this.#codec, 'result', await handler(checked.value, job));
+  }
+
+  #encodeArgs(args: unknown): string {
+    // The other libraries expect an object of named arguments.
+    if (args === undefined) return '{}';
+    // A schema restores or rejects what JSON has changed, so there is nothing to warn of.
+    return this.#schema ? toJson(args, { bigints: this.#codec.bigints }) : this.#codec.encode(args);
   }
 
   /** Checks what the worker will see. It returns a promise only if the schema does. */
@@ -124,7 +135,7 @@ export class JobDefinition<Args = unknown, R = unknown> {
     const check = ({ issues }: Validated<unknown>): void => {
       if (issues) throw invalid(`job ${JSON.stringify(this.name)}: ${describe(issues)}`);
     };
-    const checked = this.#schema?.['~standard'].validate(JSON.parse(json));
+    const checked = this.#schema?.['~standard'].validate(this.#codec.decode(json));
     return checked && ('then' in checked ? checked.then(check) : check(checked));
   }
 
@@ -132,11 +143,6 @@ export class JobDefinition<Args = unknown, R = unknown> {
     if (attributes && 'job' in attributes) throw invalid("the attribute 'job' holds the job's name, and cannot be set");
     return { ...attributes, job: this.name };
   }
-}
-
-/** The other libraries expect an object of named arguments. */
-function encodeArgs(args: unknown): string {
-  return args === undefined ? '{}' : toJson(args);
 }
 
 function describe(issues: readonly Issue[]): string {

@@ -118,7 +118,7 @@ export class MessageSource implements Source<string> {
   }
 
   async renew(batches: readonly Batch<string>[], node: number): Promise<Verdict[]> {
-    const items = new Items<VisibilityChange>();
+    const items = new Items<string>();
     const places: { batch: Batch<string>; index: number; progress: string | undefined }[] = [];
     for (const [owner, batch] of batches.entries()) {
       for (const [index, delivery] of batch.deliveries.entries()) {
@@ -127,7 +127,7 @@ export class MessageSource implements Source<string> {
         places.push({ batch, index, progress: delivery.progress });
       }
     }
-    const body = { receipts: items.receipts };
+    const body = receiptsBody(items.receipts);
     const { results } = await this.#transport.request('POST /v1/queues/{id}/visibility', {
       parameter: this.queue,
       body,
@@ -148,8 +148,10 @@ export class MessageSource implements Source<string> {
     );
   }
 
-  #renewal({ receipt, progress }: Delivery<string>): VisibilityChange {
-    return { receipt, visibilityTimeout: this.leaseMs / 1000, progress: progress && parseJson(progress) };
+  /** Returns JSON text, because parsing the progress would round its large integers. */
+  #renewal({ receipt, progress }: Delivery<string>): string {
+    const json = JSON.stringify({ receipt, visibilityTimeout: this.leaseMs / 1000 } satisfies VisibilityChange);
+    return progress === undefined ? json : `${json.slice(0, -1)},"progress":${progress}}`;
   }
 
   /** Stores the last progress while its receipt is live, so that the next attempt can resume from it. */
@@ -161,7 +163,7 @@ export class MessageSource implements Source<string> {
     if (receipts.length === 0) return;
     // If this fails, a job resumes from earlier progress, which is better than holding up the settlements.
     await this.#transport
-      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: { receipts } })
+      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: receiptsBody(receipts) })
       .catch(() => undefined);
   }
 
@@ -172,7 +174,7 @@ export class MessageSource implements Source<string> {
         id: messageId,
         queue: this.queue,
         lane,
-        data: parseJson(body),
+        data: this.#decode(body),
         body,
         attempt: receiveCount,
         attributes,
@@ -180,6 +182,14 @@ export class MessageSource implements Source<string> {
       },
       receipt,
     );
+  }
+
+  #decode(body: string): unknown {
+    try {
+      return this.#transport.codec.decode(body);
+    } catch {
+      return undefined;
+    }
   }
 }
 
@@ -217,13 +227,9 @@ function ackBody(deliveries: readonly Delivery<string>[]): string {
   const items = deliveries.map(({ receipt, result }) =>
     result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`,
   );
-  return `{"receipts":[${items.join()}]}`;
+  return receiptsBody(items);
 }
 
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
+function receiptsBody(items: readonly string[]): string {
+  return `{"receipts":[${items.join()}]}`;
 }

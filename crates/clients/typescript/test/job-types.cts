@@ -1,0 +1,79 @@
+// Compiled by `npm run lint`: a job's types must be true of what arrives through JSON.
+import type { AsJson, Client, Job, JobDefinition, JobHandle, MessageQueue, StandardSchema } from 'laneway';
+
+interface User {
+  name: string;
+  tags?: readonly string[];
+  friends: User[];
+  position: [number, number];
+}
+type Json = null | string | number | Json[] | { [key: string]: Json };
+type Times = Date | Times[];
+class Point {
+  x = 0;
+}
+class Money {
+  cents = 0;
+  format(): string {
+    return `${this.cents}`;
+  }
+}
+
+export function refused(queue: MessageQueue): void {
+  // @ts-expect-error The handler would get a string.
+  queue.job('date', ({ at }: { at: Date }) => at.getTime());
+  // @ts-expect-error The same holds if the second parameter's type is inferred.
+  queue.job('inferred', ({ at }: { at: Date }, job) => job.progress(at.getTime()));
+  // @ts-expect-error The same holds at any depth.
+  queue.job('nested', (args: { visits?: { at: Date | null }[] }) => args, { maxAttempts: 1 });
+  // @ts-expect-error The same holds for a recursive type.
+  queue.job<Times>('times', () => undefined);
+  // @ts-expect-error The same holds in a tuple.
+  queue.job('tuple', (args: [string, Date]) => args);
+  // @ts-expect-error The handler would get an object without the method.
+  queue.job('class', ({ price }: { price: Money }) => price.format());
+  // @ts-expect-error JSON has no Map.
+  queue.job('map', (args: { map: Map<string, number> }) => args);
+  // @ts-expect-error JSON has no Set.
+  queue.job('set', (args: { set: Set<string> }) => args);
+  // @ts-expect-error JSON has no bytes.
+  queue.job('bytes', (args: { bytes: Buffer }) => args);
+}
+
+export async function accepted(queue: MessageQueue, schema: StandardSchema<{ at: Date }>): Promise<void> {
+  queue.job('user', (user: User) => user) satisfies JobDefinition<User, User>;
+  queue.job('json', (json: Json) => json) satisfies JobDefinition<Json, Json>;
+  queue.job('fields', (args: { point: Point; id: string & { brand: 'id' }; rest: Record<string, unknown> }) => args);
+  queue.job('unknown', (args: unknown) => args);
+  queue.job('object', (args: object) => args);
+  queue.job('throws', () => Promise.reject(new Error('never')));
+  (await queue.job('any', (args: any) => args).run(1)).anything();
+  queue.job('converted', ({ at }: AsJson<{ at: Date }>) => at.length);
+  await queue.job('either', ({ at }: { at: Date | string }) => new Date(at).getTime()).send({ at: new Date() });
+  await queue.job('schema', ({ at }) => at.getTime(), { schema }).send({ at: new Date() });
+}
+
+export async function results(client: Client, queue: MessageQueue): Promise<void> {
+  const stamp = queue.job('stamp', async () => ({ at: new Date(), price: new Money() }));
+  const handle: JobHandle<{ at: string; price: { cents: number } }> = await stamp.send();
+  client.workflow().step(handle.id, [stamp.call()]);
+  // @ts-expect-error The result has a string.
+  (await (await stamp.send()).result()).at.getTime();
+  // @ts-expect-error The result has no methods.
+  (await stamp.run()).price.format();
+}
+
+// An application's own wrappers are generic.
+export function declare<A, R>(queue: MessageQueue, handler: (args: A, job: Job) => R): JobDefinition<A, Awaited<R>> {
+  return queue.job('generic', handler);
+}
+
+export async function call<A extends { id: string }, R>(
+  queue: MessageQueue,
+  handler: (args: A) => Promise<R>,
+  args: A,
+): Promise<R> {
+  const job = queue.job(args.id, async (given: { args: A }) => handler(given.args));
+  const result = await (await job.send({ args })).result();
+  return result;
+}
