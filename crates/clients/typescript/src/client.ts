@@ -177,6 +177,8 @@ export class Client {
       headers,
       timeoutMs: timeoutMs === undefined ? undefined : checkInteger('timeoutMs', timeoutMs, 1, 86_400_000),
       allowsText: true,
+      // It may be a long poll, which would hold up the other calls.
+      isUnlimited: true,
     };
     return this.#context.transport.call(route, request as Request<R>, route.startsWith('GET '));
   }

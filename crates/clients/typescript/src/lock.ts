@@ -193,5 +193,7 @@ export class Permit {
 }
 
 async function operate(transport: Transport, operation: LockOperation): Promise<LockResult> {
-  return (await transport.call('POST /api/v1/locks', { body: { operations: [operation] } })).results[0] as LockResult;
+  // A renewal that waited behind other calls could lose the lock.
+  const request = { body: { operations: [operation] }, isUnlimited: operation.op === 'renew' };
+  return (await transport.call('POST /api/v1/locks', request)).results[0] as LockResult;
 }

@@ -17,6 +17,7 @@ import {
   textOf,
 } from './errors.js';
 import { Exchange, type Response } from './exchange.js';
+import { Semaphore } from './semaphore.js';
 import type { Routes } from './wire.js';
 
 const AVOID_FAILED_MS = 5_000;
@@ -25,6 +26,8 @@ const AVOID_HUNG_MS = 30_000;
 const BACKOFF_FIRST_MS = 25;
 const BACKOFF_MAX_MS = 2_000;
 const RESPONSE_BYTES_MAX = 256 << 20;
+/** Each needs a connection. Sends, transactions and workers do not use `call`, so they never wait for these. */
+const CALLS_MAX = 128;
 /** These failures precede the request, so it was not applied. */
 const CONNECT_FAILURE = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
 const TLS_FAILURE = /CERT|^UNABLE_TO_|^ERR_SSL_WRONG_VERSION/;
@@ -57,6 +60,8 @@ export interface Request<R extends keyof Routes> {
   signal?: AbortSignal;
   /** Whether the response may be plain text. */
   allowsText?: boolean;
+  /** Whether `call` starts it at once, however many calls are in flight. */
+  isUnlimited?: boolean;
 }
 
 export interface Retry {
@@ -87,6 +92,7 @@ export class Transport {
   readonly #nodes: Node[];
   /** With the second, the broker creates no lane queue that has the name of a message queue. */
   readonly #headers: Record<string, string> = { 'content-type': 'application/json', 'laneway-check-kind': '1' };
+  readonly #calls = new Semaphore(CALLS_MAX);
   #current: number;
   #closed = false;
 
@@ -203,10 +209,32 @@ export class Transport {
     }
   }
 
+  /** An `attempt` that first waits for one of the `connections`, up to the deadline. */
+  async attemptWith<R extends keyof Routes>(
+    connections: Semaphore,
+    deadline: number,
+    route: R,
+    request: Request<R>,
+  ): Promise<Routes[R]['response']> {
+    if (!(await connections.acquire(deadline - performance.now())))
+      throw new UnavailableError("the delivery timeout passed behind the client's other calls", {
+        code: 'delivery_timeout',
+      });
+    try {
+      return await this.attempt(route, request);
+    } finally {
+      connections.release();
+    }
+  }
+
   /** Retries a request. If it is not `repeatable`, it does so only while nothing can have been applied. */
   call<R extends keyof Routes>(route: R, request: Request<R>, repeatable = true): Promise<Routes[R]['response']> {
-    const retry = { repeatable, atMostOnce: !repeatable, isRead: route.startsWith('GET ') };
-    return this.retry(retry, (node) => this.attempt(route, { ...request, node }));
+    const deadline = performance.now() + this.deliveryTimeoutMs;
+    const retry = { deadline, repeatable, atMostOnce: !repeatable, isRead: route.startsWith('GET ') };
+    // The node is picked after the wait for a connection, during which one may fail.
+    return this.retry(retry, () =>
+      request.isUnlimited ? this.attempt(route, request) : this.attemptWith(this.#calls, deadline, route, request),
+    );
   }
 
   ensureOpen(): void {

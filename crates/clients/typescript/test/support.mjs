@@ -81,7 +81,7 @@ export async function contents(queue) {
 
 /**
  * Forwards to the broker. `fault(request)` may return `{status, body, headers}` to respond itself, 'hang' to never respond,
- * or 'lose' to forward the request and lose the response.
+ * 'lose' to forward the request and lose the response, or `{revive}` to pass the response's JSON through that reviver.
  */
 export async function startProxy(t, fault = () => undefined, tls = undefined) {
   const requests = [];
@@ -96,6 +96,12 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
       { method: incoming.method, headers: incoming.headers, agent: false },
       (response) => {
         if (action === 'lose') outgoing.destroy();
+        else if (action?.revive)
+          text(response).then(
+            (json) =>
+              outgoing.writeHead(response.statusCode).end(json && JSON.stringify(JSON.parse(json, action.revive))),
+            () => outgoing.destroy(),
+          );
         else
           response.pipe(
             outgoing.writeHead(response.statusCode, { 'content-type': response.headers['content-type'] ?? '' }),
@@ -107,10 +113,15 @@ export async function startProxy(t, fault = () => undefined, tls = undefined) {
   };
   const listener = (incoming, outgoing) => serve(incoming, outgoing).catch(() => outgoing.destroy());
   const server = tls ? https.createServer(tls, listener) : http.createServer(listener);
+  const connections = { open: 0, peak: 0 };
+  server.on('connection', (socket) => {
+    connections.peak = Math.max(connections.peak, ++connections.open);
+    socket.on('close', () => connections.open--);
+  });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   const close = () => server.close().closeAllConnections();
   t.after(close);
-  return { url: `${tls ? 'https' : 'http'}://127.0.0.1:${server.address().port}`, requests, close };
+  return { url: `${tls ? 'https' : 'http'}://127.0.0.1:${server.address().port}`, requests, connections, close };
 }
 
 export const NO_LEADER = { status: 503, body: { error: 'no leader', code: 'no_leader' } };

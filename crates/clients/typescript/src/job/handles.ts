@@ -1,14 +1,10 @@
 /** Reads, awaits and cancels jobs and workflows by their ids. */
 
-import { setTimeout as sleep } from 'node:timers/promises';
-
 import { JobError, LanewayError, checkInteger, checkName, checkOptions } from '../errors.js';
 import type { Transport } from '../transport.js';
 import type * as wire from '../wire.js';
+import { Statuses } from './statuses.js';
 
-const LONG_POLL_SECONDS = 20;
-/** The pause between polls that end at once: in the last second of a wait, and at a node that is shutting down. */
-const POLL_PAUSE_MS = 50;
 const PAGE_SIZE = 100;
 
 /** Its times are in RFC 3339. */
@@ -38,7 +34,7 @@ export class JobHandle<R = unknown> {
 
   /** It throws `NotFoundError` once the job's record has expired. */
   status(): Promise<JobStatus<R>> {
-    return this.#transport.call('GET /v1/jobs/{id}', { parameter: this.id }) as Promise<JobStatus<R>>;
+    return Statuses.of(this.#transport).read('GET /v1/jobs/{id}', this.id) as Promise<JobStatus<R>>;
   }
 
   /** Waits for the job's end, and throws `JobError` unless it succeeded. A handler that returned nothing gives null. */
@@ -71,7 +67,7 @@ export class WorkflowHandle {
   }
 
   status(): Promise<WorkflowStatus> {
-    return this.#transport.call('GET /v1/workflows/{id}', { parameter: this.id });
+    return Statuses.of(this.#transport).read('GET /v1/workflows/{id}', this.id);
   }
 
   /** Waits until it no longer runs. It also returns for one that has failed or is parked, so check the `state`. */
@@ -114,22 +110,7 @@ async function poll<R extends 'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(
   checkOptions('a wait', options, ['timeoutMs']);
   const { timeoutMs } = options;
   if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 0, Number.MAX_SAFE_INTEGER);
-  const end = performance.now() + (timeoutMs ?? Infinity);
-  for (;;) {
-    const deadline = Math.min(end, performance.now() + LONG_POLL_SECONDS * 1000 + transport.deliveryTimeoutMs);
-    const status = await transport.retry({ deadline, repeatable: true, isRead: true }, (node) => {
-      const waitTime = Math.max(0, Math.min(Math.floor((end - performance.now()) / 1000), LONG_POLL_SECONDS));
-      const request = { parameter: id, query: { waitTime }, waitMs: waitTime * 1000, node };
-      return transport.attempt<'GET /v1/jobs/{id}' | 'GET /v1/workflows/{id}'>(route, request);
-    });
-    if (!['waiting', 'ready', 'running'].includes(status.state)) return status as wire.Routes[R]['response'];
-    if (performance.now() >= end)
-      throw new LanewayError(`${id} is still ${status.state} after ${timeoutMs} ms`, {
-        code: 'wait_timeout',
-        retryable: true,
-      });
-    await sleep(Math.min(POLL_PAUSE_MS, Math.max(0, end - performance.now())));
-  }
+  return Statuses.of(transport).wait(route, id, timeoutMs);
 }
 
 async function unlessEnded(cancel: Promise<unknown>): Promise<boolean> {
