@@ -8,6 +8,9 @@ import type * as wire from './wire.js';
 
 const NO_BURSTS = /unknown field `burst`|burst needs feature level/;
 
+/** For a period this long, a rate is often meant as a quota, which even pacing is not. */
+const LONG_PERIOD_SECONDS = 3_600;
+
 /** It takes one of the two. */
 export interface Due {
   /** The time until the message is delivered, up to 366 days. */
@@ -20,7 +23,7 @@ export interface Due {
 export interface Rate {
   count: number;
   perSeconds: number;
-  /** Lets this many, up to `count`, come at once after a lull, on top of the rate. */
+  /** Lets this many, up to `count`, come at once after a lull, on top of the rate. A period of an hour or more warns without it. */
   burst?: number;
 }
 
@@ -64,7 +67,7 @@ export function encodeLimits(limits: Limits, withBurst: boolean): wire.QueueLimi
  */
 export async function setLimits(
   limits: Limits | null | undefined,
-  warn: (text: string) => void,
+  warnOnce: (kind: string, text: string) => void,
   write: (withBurst: boolean) => Promise<unknown>,
 ): Promise<void> {
   const rates = [limits?.rate ?? [], limits?.perKey?.rate ?? []].flat();
@@ -75,8 +78,16 @@ export async function setLimits(
     if (!hasNoBursts || rates.some(({ count, burst }) => (burst ?? count) !== count)) throw error;
     await write(false);
     if (rates.some(({ count, burst }) => burst !== count))
-      warn('the rate allows a burst of its count until it is set again at feature level 4');
+      warnOnce('no bursts', 'the rate allows a burst of its count until it is set again at feature level 4');
+    return;
   }
+  const paced = rates.find(({ perSeconds, burst }) => perSeconds >= LONG_PERIOD_SECONDS && burst === undefined);
+  if (!paced) return;
+  const seconds = Number((paced.perSeconds / paced.count).toPrecision(3));
+  warnOnce(
+    'pacing',
+    `the rate delivers one message every ${seconds} s; set burst: ${paced.count} to allow them at once, or burst: 0 to keep this pace`,
+  );
 }
 
 function encodeLimit({ rate, maxInFlight }: KeyLimits, withBurst: boolean): wire.KeyLimits {

@@ -34,7 +34,10 @@ export interface LaneWorkOptions extends WorkOptions {
 export interface LaneQueueSettings {
   /** How many failures are retried before a message becomes a dead letter. The default is 3. */
   retryLimit?: number;
-  /** The delay after a first failure, which doubles with each further one. The default is none. */
+  /**
+   * The delay after a first failure, which doubles with each further one. Without it, workers use their own `retryDelayMs`.
+   * With 0, this client's workers retry at once unless they set one.
+   */
   retryDelayMs?: number;
   /** How often a message's lease may expire, as when it kills its worker. The default of 0 allows any number. */
   leaseExpiryLimit?: number;
@@ -48,6 +51,8 @@ export interface LaneQueueSettings {
 
 export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]> {
   readonly #producer: Producer;
+  /** Whether `create` has set the retry delay to 0. The broker stores that like no setting, so its hints cannot tell. */
+  #retriesAtOnce = false;
 
   /** @internal */
   constructor(context: Context, name: string) {
@@ -95,6 +100,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       parameter: this.name,
       body: { retryBackoffMs, leaseExpiryLimit, onExhausted },
     });
+    if (retryBackoffMs !== undefined) this.#retriesAtOnce = retryBackoffMs === 0;
   }
 
   info(): Promise<LaneQueueInfo> {
@@ -112,7 +118,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     const parameter = [checkName('a group', group), this.name];
     if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
     else
-      await setLimits({ rate }, this.warn, (withBurst) =>
+      await setLimits({ rate }, this.warnOnce, (withBurst) =>
         this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate, withBurst) }),
       );
   }
@@ -123,7 +129,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     const { group, start = 'oldest' } = options;
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
-    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start });
+    const retriesAtOnce = (): boolean => this.#retriesAtOnce && options.retryDelayMs === undefined;
+    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start, retriesAtOnce });
   }
 
   /** @internal */

@@ -162,7 +162,7 @@ export class MessageQueue<T = unknown> extends Queue<T, [options?: WorkOptions]>
     };
     // A dead letter keeps its age, so its queue gets the longest retention.
     if (deadLetterQueue) await this.#createOrMatch(deadLetterQueue, type, { retention: RETENTION_SECONDS_MAX });
-    await setLimits(limits, this.warn, async (withBurst) => {
+    await setLimits(limits, this.warnOnce, async (withBurst) => {
       if (limits && !withBurst) body.limits = encodeLimits(limits, withBurst);
       if (await this.#createOrMatch(this.name, type, body)) return;
       if (Object.values(body).some((value) => value !== undefined))
@@ -242,7 +242,7 @@ function checkType({ name, type }: MessageQueueInfo, wanted: MessageQueueInfo['t
 }
 
 /** @internal */
-export function withTraceparent(attributes: Record<string, string> | undefined): Record<string, string> | undefined {
+export function withTraceparent<V>(attributes: Record<string, V> | undefined): Record<string, V | string> | undefined {
   const traceparent = activeTraceparent();
   return traceparent && Object.keys(attributes ?? {}).length < ATTRIBUTES_MAX
     ? { traceparent, ...attributes }

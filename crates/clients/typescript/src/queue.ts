@@ -90,6 +90,7 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   readonly name: string;
   readonly #context: Context;
   readonly #kind: QueueKind;
+  readonly #warned = new Set<string>();
 
   /** @internal */
   constructor(context: Context, kind: QueueKind, name: string) {
@@ -99,7 +100,10 @@ export abstract class Queue<T, Options extends [WorkOptions?]> {
   }
 
   /** @internal */
-  protected readonly warn = (text: string): void => this.#context.warn(`queue ${JSON.stringify(this.name)}: ${text}`);
+  protected readonly warnOnce = (kind: string, text: string): void => {
+    if (!this.#warned.has(kind)) this.#context.warn(`queue ${JSON.stringify(this.name)}: ${text}`);
+    this.#warned.add(kind);
+  };
 
   /** Runs `handler` for each message until SIGTERM, SIGINT or `client.close()`. A second signal has its usual effect. */
   async work(handler: Handler<T>, ...options: Options): Promise<void> {

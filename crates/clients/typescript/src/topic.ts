@@ -4,15 +4,17 @@ import { LanewayError, checkName, checkOptions, invalid } from './errors.js';
 import type { SubscriptionInfo, TopicInfo } from './info.js';
 import { type RawJson, toJson } from './json.js';
 import { LaneQueue } from './lane-queue.js';
-import { type MessageQueue, sendSink, withTraceparent } from './message-queue.js';
+import { sendSink, withTraceparent } from './message-queue.js';
 import { Producer, type Sent } from './producer.js';
 import { type Context, listAll } from './queue.js';
 import type { Transport } from './transport.js';
 import type { PublishMessage } from './wire.js';
 
-export interface PublishOptions {
-  /** What the subscriptions' filters see. */
-  attributes?: Record<string, string>;
+type AttributeValue = string | number | bigint;
+
+export interface PublishOptions<Value extends AttributeValue = string> {
+  /** What the subscriptions' filters see. Only a number matches a numeric filter, and it needs a broker of release 0.5. */
+  attributes?: Record<string, Value>;
   /** It appears in the envelope. */
   subject?: string;
   /** The lane in a lane queue. A FIFO topic requires it, and keeps the order of the calls to `publish`. */
@@ -24,7 +26,9 @@ export interface PublishOptions {
 /** It needs `queue` or `url`. */
 export interface SubscribeOptions {
   /** A queue of either kind, or the name of a message queue. The queue must exist. */
-  queue?: string | Pick<LaneQueue | MessageQueue, 'name'>;
+  // Programs for 0.3 read this as a string, and programs for 0.4 store queues in it. No other type allows both.
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any
+  queue?: any;
   url?: string;
   /** Delivers the message itself instead of a JSON envelope. */
   raw?: boolean;
@@ -71,18 +75,27 @@ export class Topic<T = unknown> {
   }
 
   /** Resolves when the message is durable. */
-  async publish(data: T | RawJson, options: PublishOptions = {}): Promise<Sent> {
+  publish(data: T | RawJson, options?: PublishOptions<AttributeValue>): Promise<Sent>;
+  // `Parameters` reads the last signature, whose attributes programs take for strings.
+  publish(data: T | RawJson, options?: PublishOptions): Promise<Sent>;
+  async publish(data: T | RawJson, options: PublishOptions<AttributeValue> = {}): Promise<Sent> {
     checkOptions('publish', options, ['attributes', 'subject', 'group', 'dedupId']);
     const { subject, dedupId } = options;
-    const [attributes, groupId] = [withTraceparent(options.attributes), options.group?.toString()];
-    const message: PublishMessage = { body: this.#transport.codec.encode(data), attributes, subject, groupId, dedupId };
-    return this.#producer.send({ json: toJson(message), lane: groupId, repeatable: dedupId !== undefined });
+    const { codec } = this.#transport;
+    const groupId = options.group?.toString();
+    const attributes = splitAttributes(withTraceparent(options.attributes));
+    const message: PublishMessage = { body: codec.encode(data), ...attributes, subject, groupId, dedupId };
+    return this.#producer.send({
+      json: toJson(message, { bigints: codec.bigints }),
+      lane: groupId,
+      repeatable: dedupId !== undefined,
+    });
   }
 
   /** Returns the subscription's id. */
   async subscribe(options: SubscribeOptions): Promise<string> {
     checkOptions('subscribe', options, ['queue', 'url', 'raw', 'filter', 'filterScope', 'deadLetterQueue']);
-    const { queue, ...settings } = options;
+    const { queue, ...settings } = options as Omit<SubscribeOptions, 'queue'> & { queue?: string | { name: string } };
     const name = typeof queue === 'object' ? queue?.name : queue;
     const body = this.#transport.codec.encode({
       ...settings,
@@ -114,4 +127,17 @@ export class Topic<T = unknown> {
     const parameter = [this.name, checkName("a subscription's id", id)];
     await this.#transport.call('DELETE /v1/topics/{topic}/subscriptions/{subscription}', { parameter }, false);
   }
+}
+
+/** Without numbers the message has no `numberAttributes`, which a broker before 0.5 rejects. */
+function splitAttributes(
+  attributes: Record<string, AttributeValue> | undefined,
+): Pick<PublishMessage, 'attributes' | 'numberAttributes'> {
+  const entries = Object.entries(attributes ?? {});
+  const isNumber = ([, value]: [string, AttributeValue]): boolean => ['number', 'bigint'].includes(typeof value);
+  if (!entries.some(isNumber)) return { attributes: attributes as PublishMessage['attributes'] };
+  return {
+    attributes: Object.fromEntries(entries.filter((entry) => !isNumber(entry))) as Record<string, string>,
+    numberAttributes: Object.fromEntries(entries.filter(isNumber)) as Record<string, number>,
+  };
 }

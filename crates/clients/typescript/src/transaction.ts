@@ -55,11 +55,10 @@ export class Transaction {
    * Sends to a queue, with the options of its own `send`, and does not wait for earlier calls of that. If only a message
    * queue has the name, the message goes there, with `lane` as its group.
    */
-  send<T>(queue: LaneQueue<T> | string, data: T | RawJson, options?: LaneSendOptions): this;
-  send<T>(queue: MessageQueue<T>, data: T | RawJson, options?: MessageSendOptions): this;
-  send(
-    queue: LaneQueue | MessageQueue | string,
-    data: unknown,
+  send<T>(
+    queue: LaneQueue<T> | MessageQueue<T> | string,
+    data: T | RawJson,
+    // It has no overload for each kind of queue, because `Parameters` would read only the last.
     options: LaneSendOptions & MessageSendOptions = {},
   ): this {
     if (queue instanceof MessageQueue) {

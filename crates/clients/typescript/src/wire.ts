@@ -1294,6 +1294,9 @@ export interface components {
       body: string;
       dedupId?: string | null;
       groupId?: string | null;
+      numberAttributes?: {
+        [key: string]: number;
+      };
       subject?: string | null;
     };
     PublishRequest: {

@@ -43,18 +43,20 @@ export class LaneSource implements Source<LaneReceipt> {
   readonly #transport: Transport;
   readonly #query: Routes['GET /api/v1/pop/queue/{queue}']['query'];
   readonly #identity: Record<string, string>;
+  readonly #retriesAtOnce: () => boolean;
 
   constructor(
     transport: Transport,
     queue: string,
     leaseSeconds: number,
     concurrency: number,
-    { group, start }: { group: string; start: 'oldest' | 'new' },
+    { group, start, retriesAtOnce }: { group: string; start: 'oldest' | 'new'; retriesAtOnce: () => boolean },
   ) {
     this.queue = queue;
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.#identity = identify(concurrency, { queue, group });
+    this.#retriesAtOnce = retriesAtOnce;
     this.#query = {
       consumerGroup: group,
       subscriptionMode: start === 'new' ? 'new' : 'all',
@@ -126,6 +128,7 @@ export class LaneSource implements Source<LaneReceipt> {
     const deliveries = messages.map((message, index) =>
       this.#delivery(message, () => (bodies ??= payloadTexts(response))[index] as string),
     );
+    if (hints && this.#retriesAtOnce()) hints.needsBackoff = false;
     return { deliveries, bytes: response.length, verdicts, hints };
   }
 
