@@ -20,6 +20,7 @@ Runs the jobs that the modules declare, until SIGTERM or Ctrl-C. A module is a f
   --concurrency N             jobs that run at once in each queue (default 8)
   --processes N               instead, run them in up to N child processes for each queue
   --timeout SECONDS           fail an attempt after this time (default: no limit)
+  --start-timeout SECONDS     fail an attempt whose new child process takes longer to load the modules (default 120)
   --lease SECONDS             how long the jobs of a dead worker stay with it (default 30)
   --shutdown-timeout SECONDS  how long a stop waits for running jobs (default 25)
 `;
@@ -29,6 +30,7 @@ const FLAGS = {
   concurrency: { type: 'string' },
   processes: { type: 'string' },
   timeout: { type: 'string' },
+  'start-timeout': { type: 'string' },
   lease: { type: 'string' },
   'shutdown-timeout': { type: 'string' },
   help: { type: 'boolean', short: 'h' },
@@ -39,6 +41,7 @@ interface Plan {
   readonly queues: JobQueue[];
   readonly options: WorkOptions;
   readonly forks: boolean;
+  readonly startTimeoutMs: number;
 }
 
 /** Returns nothing if the user asked for help. */
@@ -65,6 +68,7 @@ async function plan(): Promise<Plan | undefined> {
     leaseSeconds: number('lease', 1, 3_600),
     shutdownTimeoutMs: number('shutdown-timeout', 0, 86_400, 1000),
   };
+  const startTimeoutMs = number('start-timeout', 0.001, 86_400, 1000) ?? 120_000;
   const declared = await loadQueues(modules);
   if (declared.size === 0)
     throw invalid(
@@ -77,12 +81,14 @@ async function plan(): Promise<Plan | undefined> {
       `the modules have no jobs for the queue ${inspect(name)}, only for ${[...declared.keys()].join(', ')}`,
     );
   });
-  return { modules, queues, options, forks: values.processes !== undefined };
+  return { modules, queues, options, forks: values.processes !== undefined, startTimeoutMs };
 }
 
 /** An error that ends one worker stops the others too. */
-async function serve({ modules, queues, options, forks }: Plan): Promise<void> {
-  const pool = forks ? new Pool(modules, (error) => log('WARNING', 'postponing', { error })) : undefined;
+async function serve({ modules, queues, options, forks, startTimeoutMs }: Plan): Promise<void> {
+  const pool = forks
+    ? new Pool(modules, startTimeoutMs, (error) => log('WARNING', 'postponing', { error }))
+    : undefined;
   const workers = queues.map((queue) =>
     createJobWorker(queue, options, { execute: pool?.execute, observe: logAttempt }),
   );

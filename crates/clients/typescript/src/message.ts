@@ -39,6 +39,8 @@ export class Delivery<R> implements Message {
   result: string | undefined;
   /** The JSON text of the job's latest progress, until the broker has it. */
   progress: string | undefined;
+  /** Hears the broker's final response to this message's ack in a message queue. */
+  onAck: ((isAccepted: boolean) => void) | undefined;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */

@@ -9,6 +9,7 @@ import type { Delivery, Handler } from './message.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { detailsOf } from './worker/details.js';
+import type { GroupFill } from './worker/group-fill.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -39,8 +40,15 @@ export interface Worker {
   stop(): void;
 }
 
-/** Hears how each call of the handler ended, instead of the worker's warnings about that. */
-export type Observer = (delivery: Delivery<unknown>, outcome: Ending | 'succeeded' | 'cancelled', ms: number) => void;
+/**
+ * Hears how each call of the handler ended, instead of the worker's warnings about that. A handler that returned has
+ * `succeeded` once the broker accepts its ack, and is `unconfirmed` if the worker gives up on getting a response.
+ */
+export type Observer = (
+  delivery: Delivery<unknown>,
+  outcome: Ending | 'succeeded' | 'cancelled' | 'unconfirmed',
+  ms: number,
+) => void;
 
 export interface WorkerSettings {
   readonly concurrency: number;
@@ -63,6 +71,8 @@ export class QueueWorker<R> implements Worker {
   readonly #running = new Set<Batch<R>>();
   /** A lane can come again while a handler that lost its lease is still running. */
   readonly #runningLanes = new Set<string>();
+  /** For the observer: the handlers that have returned and wait for their ack, with their times. */
+  readonly #unacked = new Map<Delivery<R>, number>();
   /** The messages of ready and running batches that are not finished. */
   #unfinished = 0;
   /** The sizes of the receives in flight. */
@@ -72,7 +82,8 @@ export class QueueWorker<R> implements Worker {
   /** Counts the calls of the handler that have ended. */
   #handled = 0;
   #stallTimer: NodeJS.Timeout | undefined;
-  #needsBackoff = false;
+  /** Those of the last receive that returned messages. */
+  #hints: Received<R>['hints'];
   #receiveFailures = 0;
   #receiveAt = 0;
   #turnAt = 0;
@@ -97,7 +108,10 @@ export class QueueWorker<R> implements Worker {
     this.#settler = new Settler(source, {
       lost,
       failed,
-      settled: (batch) => this.#leases.delete(batch),
+      settled: (batch) => {
+        this.#leases.delete(batch);
+        if (this.#unacked.size > 0) for (const delivery of batch.deliveries) this.#observeAck(delivery, 'unconfirmed');
+      },
       wake: () => this.#schedule(),
     });
   }
@@ -114,6 +128,7 @@ export class QueueWorker<R> implements Worker {
     clearInterval(timer);
     clearTimeout(this.#stallTimer);
     this.#settler.close();
+    for (const delivery of this.#unacked.keys()) this.#observeAck(delivery, 'unconfirmed');
     if (this.#fatal) throw this.#fatal;
   }
 
@@ -180,17 +195,24 @@ export class QueueWorker<R> implements Worker {
     const batches = this.#ready.size + this.#running.size;
     if (this.#stoppedAt !== undefined || this.#turnAt < this.#receiveAt) return 0;
     if (this.#requested.length >= parallelMax || this.#leases.size - batches >= UNSETTLED_MAX) return 0;
-    return this.#prefetch.next(this.#unfinished, batches, this.#requested);
+    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#groupFill()?.isPossible);
+  }
+
+  /** Returns nothing while a receive may bring several messages of one group. */
+  #groupFill(): GroupFill | undefined {
+    return this.#hints && this.#prefetch.takesOnePerLane ? this.#source.groupFill : undefined;
   }
 
   async #receive(limit: number): Promise<void> {
     const acks = this.#settler.takeAcks();
     const poll = this.#lastReceive === 'empty' && acks.length === 0 ? (this.#poll = new AbortController()) : undefined;
     const requestedAt = performance.now();
+    const groupFill = limit > 1 ? this.#groupFill() : undefined;
     this.#requested.push(limit);
     try {
+      const size = groupFill && !(await groupFill.confirm()) ? 1 : limit;
       const received = await this.#source.receive({
-        limit,
+        limit: size,
         acks,
         waitMs: poll ? LONG_POLL_MS : 0,
         signal: poll?.signal,
@@ -198,10 +220,10 @@ export class QueueWorker<R> implements Worker {
       const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
-      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
+      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < size ? 'short' : 'full';
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
-      if (deliveries.length > 0) this.#accept(received, requestedAt);
+      if (deliveries.length > 0) this.#accept(received, requestedAt, groupFill);
     } catch (error) {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
@@ -213,16 +235,19 @@ export class QueueWorker<R> implements Worker {
     this.#schedule();
   }
 
-  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
+  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number, groupFill: GroupFill | undefined): void {
     const batches = toBatches(deliveries);
-    this.#needsBackoff = hints?.needsBackoff ?? false;
+    // All go back unstarted, because a handler that crashed the worker would cost the waiting messages an attempt.
+    const isUnwanted = groupFill !== undefined && batches.length < deliveries.length;
+    if (isUnwanted) groupFill.pause();
+    this.#hints = hints;
     this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
     this.#leases.add(batches, requestedAt);
     this.#unfinished += deliveries.length;
     for (const batch of batches) {
       this.#ready.add(batch);
-      if (this.#stoppedAt !== undefined) this.#giveBack(batch);
+      if (this.#stoppedAt !== undefined || isUnwanted) this.#giveBack(batch);
     }
     this.#turnAt = performance.now();
     for (let batch = this.#claim(); batch; batch = this.#claim()) void this.#occupySlot(batch);
@@ -270,12 +295,7 @@ export class QueueWorker<R> implements Worker {
         const mustStop =
           batch.cancelled || this.#stoppedAt !== undefined || now >= batch.expiresAt || this.#isOverdue(batch, now);
         const ending = mustStop ? RELEASE : await this.#handle(batch, delivery, now);
-        if (!mustStop)
-          this.#settings.observe?.(
-            delivery,
-            batch.cancelled ? 'cancelled' : (ending ?? 'succeeded'),
-            performance.now() - now,
-          );
+        if (!mustStop) this.#observe(batch, delivery, ending, performance.now() - now);
         if (ending) {
           this.#end(batch, ending);
         } else {
@@ -290,6 +310,22 @@ export class QueueWorker<R> implements Worker {
       this.#running.delete(batch);
       if (batch.lane !== undefined) this.#runningLanes.delete(batch.lane);
     }
+  }
+
+  #observe(batch: Batch<R>, delivery: Delivery<R>, ending: Ending | undefined, ms: number): void {
+    const { observe } = this.#settings;
+    if (!observe) return;
+    if (ending) return observe(delivery, batch.cancelled ? 'cancelled' : ending, ms);
+    // The job may have been cancelled, or lost its lease, since the last renewal.
+    this.#unacked.set(delivery, ms);
+    delivery.onAck = (isAccepted) => this.#observeAck(delivery, isAccepted ? 'succeeded' : 'cancelled');
+  }
+
+  #observeAck(delivery: Delivery<R>, outcome: 'succeeded' | 'cancelled' | 'unconfirmed'): void {
+    const ms = this.#unacked.get(delivery);
+    if (ms === undefined) return;
+    this.#unacked.delete(delivery);
+    this.#settings.observe?.(delivery, outcome, ms);
   }
 
   /** Returns nothing if the message is completed. */
@@ -325,7 +361,7 @@ export class QueueWorker<R> implements Worker {
   /** Returns nothing if the queue's own backoff applies. */
   #retryDelayMs({ attempt }: Delivery<R>): number | undefined {
     const first = this.#settings.retryDelayMs;
-    if (!this.#needsBackoff || first === 0) return undefined;
+    if (!this.#hints?.needsBackoff || first === 0) return undefined;
     return Math.max(first, Math.min(first * 2 ** (attempt - 1), RETRY_DELAY_MS_MAX)) * (0.5 + Math.random() / 2);
   }
 

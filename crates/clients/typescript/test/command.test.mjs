@@ -8,6 +8,8 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 
+import { RawJson } from 'laneway';
+
 import { connect, until, url } from './support.mjs';
 
 const BIN = fileURLToPath(new URL('../dist/bin.js', import.meta.url));
@@ -24,7 +26,7 @@ function start(t, ...args) {
   const declared = {};
   const send = (job, args, queue = name) =>
     (declared[job] ??= client.messageQueue(queue).job(job, () => {})).send(args);
-  const worker = { child, name, file, broken, send, log: '', exit: once(child, 'close') };
+  const worker = { client, child, name, file, broken, send, log: '', exit: once(child, 'close') };
   child.stderr.setEncoding('utf8').on('data', (text) => (worker.log += text));
   return worker;
 }
@@ -99,6 +101,48 @@ test('the parent renews the lease of a child that blocks, and its death ends the
   const pid = await pidOf(await send('block'));
   child.kill('SIGKILL');
   await until(() => hasEnded(pid));
+});
+
+test("a job's program ends when the worker is killed", async (t) => {
+  const { send, child } = start(t, 'jobs.mjs', '--processes', '1');
+  const pid = await pidOf(await send('program'));
+  t.after(() => hasEnded(pid) || process.kill(pid, 'SIGKILL'));
+  child.kill('SIGKILL');
+  await until(() => hasEnded(pid));
+});
+
+test("the error of a handler's timer is kept", async (t) => {
+  const { send, client, name } = start(t, 'jobs.mjs', '--processes', '1');
+  await assert.rejects((await send('timer')).result(), { error: /uncaught error: Cannot read properties of null/ });
+  const [{ errorClass, stack }] = (await client.messageQueue(name).deadLetters())[0].failures;
+  assert.equal(errorClass, 'TypeError');
+  assert.match(stack, /jobs\.mjs:\d+/);
+});
+
+test('a child that hangs while it loads the modules fails the job', async (t) => {
+  const worker = start(t, 'jobs.mjs', '--processes', '1', '--start-timeout', '2');
+  await until(() => worker.log.includes('serving'));
+  writeFileSync(`${worker.broken}-hangs`, '');
+  const handle = await worker.send('throw');
+  await assert.rejects(handle.result({ timeoutMs: 60_000 }), { error: /did not load the modules within 2000 ms/ });
+});
+
+test('a child gets and returns a bigint', async (t) => {
+  const { send, client } = start(t, 'bigints.mjs', '--processes', '1');
+  const { id } = await send('next', new RawJson('{"id":9007199254740993}'));
+  await client.job(id).result();
+  assert.equal(await connect(t, { bigints: true }).job(id).result(), 9_007_199_254_740_994n);
+});
+
+test('a job that is cancelled just before it returns is logged as cancelled', async (t) => {
+  const worker = start(t, 'jobs.mjs');
+  const handle = await worker.send('wait', { file: worker.file });
+  await pidOf(handle);
+  await handle.cancel();
+  writeFileSync(worker.file, '');
+  await until(() => worker.log.includes(handle.id));
+  assert.match(worker.log, /INFO cancelled /);
+  assert.doesNotMatch(worker.log, /succeeded/);
 });
 
 test('a stop kills a child after the shutdown timeout, and returns its job', async (t) => {

@@ -2,16 +2,20 @@
 
 import { Worker } from 'node:worker_threads';
 
+import { textOf } from '../errors.js';
 import { RunningJob } from '../job/context.js';
 import type { JobQueue } from '../job/queue.js';
 import { findJob } from '../job/worker.js';
 import { Delivery } from '../message.js';
 import { callTraced } from '../tracing.js';
+import { detailsOf } from '../worker/details.js';
 import { flushSends, loadQueues } from './modules.js';
 import { type Assignment, type Report, encodeThrown } from './protocol.js';
 
 /** Keeps a tight loop from filling the channel. */
 const PROGRESS_INTERVAL_MS = 50;
+/** A process that is about to exit can write only as much as the channel takes at once. */
+const ERROR_CHARS_MAX = 1_024;
 /** It has its own thread, because a handler may block the main one for ever. Windows keeps the id of a dead parent. */
 const WATCHDOG = `
   const parent = require('node:worker_threads').workerData;
@@ -60,8 +64,17 @@ async function main([parent, ...modules]: string[]): Promise<void> {
   new Worker(WATCHDOG, { eval: true, workerData: Number(parent), execArgv: [], env: {} }).unref();
   // A service manager signals every process, and the parent decides when its children stop.
   for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => undefined);
+  // An error outside the handler's promise, as in a timer, ends the process unless the application catches it.
+  process.on('uncaughtExceptionMonitor', (error) =>
+    report({ laneway: 'uncaught', text: textOf(error).slice(0, ERROR_CHARS_MAX), details: detailsOf(error) }),
+  );
+  // This listener also keeps the process alive if a module awaits something that never happens.
+  process.on('disconnect', () => {
+    // The parent may be dead, and this process may exit before the watchdog has ended the programs that it started.
+    if (process.platform !== 'win32') process.on('exit', () => process.kill(-process.pid, 'SIGKILL'));
+    void flushSends().finally(() => process.exit());
+  });
   const queues = await loadQueues(modules);
-  process.on('disconnect', () => void flushSends().finally(() => process.exit()));
   process.on('message', (assignment: Assignment) => {
     const queue = queues.get(assignment.queue);
     if (!queue) throw new Error(`the modules no longer have jobs for the queue ${JSON.stringify(assignment.queue)}`);

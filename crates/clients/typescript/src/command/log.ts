@@ -19,15 +19,19 @@ export function log(
 
 export const logAttempt: Observer = ({ queue, attributes, job, id, attempt }, outcome, ms) => {
   const failure = typeof outcome === 'object' && outcome.action !== 'release' ? outcome : undefined;
-  log(failure ? 'WARNING' : 'INFO', typeof outcome === 'object' ? OUTCOMES[outcome.action] : outcome, {
-    queue,
-    job: attributes.job ?? '',
-    id: job?.id ?? id,
-    attempt,
-    seconds: (ms / 1000).toFixed(3),
-    error: failure?.error,
-    at: placeOf(failure?.details?.stack ?? ''),
-  });
+  log(
+    failure || outcome === 'unconfirmed' ? 'WARNING' : 'INFO',
+    typeof outcome === 'object' ? OUTCOMES[outcome.action] : outcome,
+    {
+      queue,
+      job: attributes.job ?? '',
+      id: job?.id ?? id,
+      attempt,
+      seconds: (ms / 1000).toFixed(3),
+      error: failure?.error,
+      at: placeOf(failure?.details?.stack ?? ''),
+    },
+  );
 };
 
 /** The file and line of the first frame that is neither in Node.js nor in this package. */

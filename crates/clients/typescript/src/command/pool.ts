@@ -7,6 +7,7 @@ import { LanewayError, Postpone } from '../errors.js';
 import type { Executor } from '../job/worker.js';
 import type { Delivery } from '../message.js';
 import { withTimeout } from '../worker.js';
+import { type ErrorDetails, withDetails } from '../worker/details.js';
 import { START_FOLDER } from './modules.js';
 import { type Assignment, type Report, decodeThrown } from './protocol.js';
 
@@ -18,12 +19,14 @@ const EXIT_TIMEOUT_MS = 5_000;
 /** It starts children on demand, so the worker's concurrency bounds their number. */
 export class Pool {
   readonly #modules: readonly string[];
+  readonly #startTimeoutMs: number;
   readonly #warn: (text: string) => void;
   readonly #children = new Set<Child>();
   readonly #idle: Child[] = [];
 
-  constructor(modules: readonly string[], warn: (text: string) => void) {
+  constructor(modules: readonly string[], startTimeoutMs: number, warn: (text: string) => void) {
     this.#modules = modules;
+    this.#startTimeoutMs = startTimeoutMs;
     this.#warn = warn;
   }
 
@@ -32,12 +35,12 @@ export class Pool {
     const kill = (): void => child.kill();
     delivery.signal.addEventListener('abort', kill);
     try {
-      // Loading the modules does not count towards the timeout.
+      // Loading the modules has a timeout of its own.
       await child.ready;
       const result = child.run(delivery);
       return await (timeoutMs === undefined ? result : (withTimeout(result, delivery, timeoutMs) as typeof result));
     } catch (error) {
-      if (child.hasStarted || delivery.signal.aborted) throw error;
+      if (child.hasStarted || child.isHung || delivery.signal.aborted) throw error;
       // The job has not run, so it keeps its attempt.
       this.#warn(`a child process ${await child.ended} before it could run a job`);
       throw new Postpone(RESTART_DELAY_MS);
@@ -53,7 +56,7 @@ export class Pool {
 
   #take(): Child {
     for (let child = this.#idle.pop(); child; child = this.#idle.pop()) if (child.isAlive) return child;
-    const child = new Child(this.#modules);
+    const child = new Child(this.#modules, this.#startTimeoutMs);
     this.#children.add(child);
     void child.ended.then(() => this.#children.delete(child));
     return child;
@@ -61,18 +64,22 @@ export class Pool {
 }
 
 class Child {
-  /** Resolves when it has loaded the modules, and rejects if it ends first. */
+  /** Resolves when it has loaded the modules, and rejects if it ends first or takes too long. */
   readonly ready: Promise<unknown>;
   /** Says how it ended. */
   readonly ended: Promise<string>;
   isAlive = true;
   /** Whether it has begun the latest job. */
   hasStarted = false;
+  /** Whether it was killed because it did not load the modules in time. */
+  isHung = false;
   readonly #process: ChildProcess;
   #delivery: Delivery<string> | undefined;
+  /** The latest job's last uncaught error, which explains the end of the process. */
+  #uncaught: { text: string; details: ErrorDetails } | undefined;
   #waiter: { resolve(result: string | undefined): void; reject(error: Error): void } | undefined;
 
-  constructor(modules: readonly string[]) {
+  constructor(modules: readonly string[], startTimeoutMs: number) {
     // In a group of its own it misses a terminal's Ctrl-C, and the programs that it starts can be killed with it.
     this.#process = fork(join(__dirname, 'child.js'), [String(process.pid), ...modules], {
       cwd: START_FOLDER,
@@ -81,12 +88,21 @@ class Child {
       serialization: 'advanced',
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
-    this.ready = new Promise((resolve, reject) => (this.#waiter = { resolve, reject }));
+    const timer = setTimeout(() => {
+      this.isHung = true;
+      this.kill();
+      const text = `the job's process did not load the modules within ${startTimeoutMs} ms; see --start-timeout`;
+      this.#waiter?.reject(new LanewayError(text, { code: 'start_timeout' }));
+    }, startTimeoutMs);
+    const loaded = new Promise((resolve, reject) => (this.#waiter = { resolve, reject }));
+    this.ready = loaded.finally(() => clearTimeout(timer));
     this.#process.on('message', (report: Report | null) => report && this.#hear(report));
     this.ended = new Promise((resolve) => {
       const end = (how: string): void => {
         this.kill();
-        this.#waiter?.reject(new LanewayError(`the job's process ${how}`, { code: 'process_died' }));
+        const cause = this.#uncaught ? ` after an uncaught error: ${this.#uncaught.text}` : '';
+        const error = new LanewayError(`the job's process ${how}${cause}`, { code: 'process_died' });
+        this.#waiter?.reject(this.#uncaught ? withDetails(error, this.#uncaught.details) : error);
         resolve(how);
       };
       this.#process.on('error', (error) => end(`failed (${error.message})`));
@@ -98,6 +114,7 @@ class Child {
     const { id, queue, lane, data, attempt, attributes, job, receipt } = delivery;
     this.#delivery = delivery;
     this.hasStarted = false;
+    this.#uncaught = undefined;
     return new Promise((resolve, reject) => {
       this.#waiter = { resolve, reject };
       this.#process.send({ id, queue, lane, data, attempt, attributes, job, receipt } satisfies Assignment);
@@ -126,6 +143,7 @@ class Child {
     if (report.laneway === 'ready') this.#waiter?.resolve(undefined);
     else if (report.laneway === 'started') this.hasStarted = true;
     else if (report.laneway === 'progress' && this.#delivery) this.#delivery.progress = report.progress;
+    else if (report.laneway === 'uncaught') this.#uncaught = report;
     else if (report.laneway === 'returned') this.#waiter?.resolve(report.result);
     else if (report.laneway === 'threw') this.#waiter?.reject(decodeThrown(report.thrown));
   }

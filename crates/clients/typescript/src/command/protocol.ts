@@ -21,6 +21,7 @@ export type Report =
   | { readonly laneway: 'ready' | 'started' }
   | { readonly laneway: 'progress'; readonly progress: string }
   | { readonly laneway: 'returned'; readonly result: string | undefined }
+  | { readonly laneway: 'uncaught'; readonly text: string; readonly details: ErrorDetails }
   | { readonly laneway: 'threw'; readonly thrown: Thrown };
 
 export function encodeThrown(error: unknown): Thrown {

@@ -4,6 +4,7 @@ import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
+import { GroupFill } from './group-fill.js';
 import { identify } from './identity.js';
 import {
   type Batch,
@@ -24,6 +25,11 @@ const RESULT_CHARS_PER_WEIGHT = 10_000;
 class Items<T> {
   readonly receipts: T[] = [];
   readonly #owners: number[] = [];
+  readonly #onVerdict: ((item: T, verdict: Verdict) => void) | undefined;
+
+  constructor(onVerdict?: (item: T, verdict: Verdict) => void) {
+    this.#onVerdict = onVerdict;
+  }
 
   add(owner: number, item: T): void {
     this.receipts.push(item);
@@ -35,11 +41,16 @@ class Items<T> {
     results: readonly (Omit<SettleResult, 'receipt'> | undefined)[] | null | undefined,
   ): Verdict[] {
     return mergeVerdicts(verdicts, this.#owners, (index) => {
-      const result = results?.[index];
-      if (result?.ok) return 'ok';
-      return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
+      const verdict = verdictOf(results?.[index]);
+      this.#onVerdict?.(this.receipts[index] as T, verdict);
+      return verdict;
     });
   }
+}
+
+function verdictOf(result: Omit<SettleResult, 'receipt'> | undefined): Verdict {
+  if (result?.ok) return 'ok';
+  return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
 }
 
 export class MessageSource implements Source<string> {
@@ -47,6 +58,7 @@ export class MessageSource implements Source<string> {
   readonly leaseMs: number;
   readonly receiveMax = 100;
   readonly delaysRetries = true;
+  readonly groupFill: GroupFill;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
 
@@ -55,6 +67,7 @@ export class MessageSource implements Source<string> {
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.#identity = identify(concurrency);
+    this.groupFill = new GroupFill(transport, queue);
   }
 
   weight(batch: Batch<string>): number {
@@ -200,7 +213,9 @@ function encode(settlements: readonly Settlement<string>[]): {
   deadLetter: Items<Nack>;
 } {
   const items = {
-    ack: new Items<Delivery<string>>(),
+    ack: new Items<Delivery<string>>((delivery, verdict) => {
+      if (verdict !== 'retry') delivery.onAck?.(verdict === 'ok');
+    }),
     release: new Items<string>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),

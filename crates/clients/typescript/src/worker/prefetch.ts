@@ -35,6 +35,11 @@ export class Prefetch {
     return STALL_MS + 2 * this.#handlerMs;
   }
 
+  /** Whether a second message of a lane or FIFO group would be a prefetch that is not allowed. */
+  get takesOnePerLane(): boolean {
+    return this.#ordered && (this.#fixed === undefined ? !this.#mayPrefetch : this.#fixed === 0);
+  }
+
   noteHandled(ms: number): void {
     this.#handlerMs += (ms - this.#handlerMs) * (this.#samples++ === 0 ? 1 : SMOOTHING);
   }
@@ -57,15 +62,17 @@ export class Prefetch {
 
   /**
    * The size of the next receive, or 0 for none. The worker holds `messages` that are not finished, in `batches` that each
-   * need a handler. `requested` has the sizes of the receives in flight.
+   * need a handler. `requested` has the sizes of the receives in flight. With `fillsGroups`, one receive can bring a FIFO group
+   * for each idle handler.
    */
-  next(messages: number, batches: number, requested: readonly number[]): number {
+  next(messages: number, batches: number, requested: readonly number[], fillsGroups = false): number {
     const perHandler = this.#perHandler();
     const capacity = Math.min(
       this.#fixed === undefined ? Math.min(this.#concurrency * perHandler, HELD_MAX) : this.#concurrency + this.#fixed,
       Math.floor(HELD_BYTES_MAX / this.#messageBytes),
     );
     const expected = requested.reduce((sum, size) => sum + size, 0);
+    if (fillsGroups) return Math.max(0, Math.min(this.#receiveMax, this.#concurrency - batches - expected));
     const room = capacity - messages - expected;
     const most = Math.min(this.#receiveMax, this.#ordered ? perHandler : Infinity);
     const idle = this.#concurrency - batches - (this.#ordered ? requested.length : expected);

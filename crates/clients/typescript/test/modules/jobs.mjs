@@ -1,10 +1,13 @@
 // Loaded by the worker command's tests, which name the queue.
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, DeadLetter, RetryAfter } from 'laneway';
 
 if (existsSync(process.env.BROKEN_IF ?? '')) throw new Error('a bad deployment');
+if (existsSync(`${process.env.BROKEN_IF}-hangs`)) await new Promise(() => {});
 
 const queue = new Client().messageQueue(process.env.QUEUE);
 
@@ -22,6 +25,12 @@ queue.job('wait', async ({ file }, job) => {
   while (!existsSync(file)) await sleep(10);
   return job.attempt;
 });
+queue.job('program', (_, job) => {
+  const program = spawn('sleep', ['120'], { stdio: 'ignore' });
+  job.progress(program.pid);
+  return once(program, 'exit');
+});
+queue.job('timer', () => new Promise(() => setTimeout(() => null.field)), { maxAttempts: 1 });
 
 /** Blocks its thread without using the processor. */
 function block({ ms }, job) {
