@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 import { checkName, checkOptions, errorOf, invalid } from './errors.js';
 import type { LaneQueueInfo } from './info.js';
 import { type Rate, encodeRate, setLimits } from './jobs.js';
-import { type RawJson, toJson } from './json.js';
+import type { RawJson } from './json.js';
 import { Producer, type Sent, type Sink } from './producer.js';
 import { type Context, Queue, WORK_OPTIONS, type WorkOptions, toSeconds } from './queue.js';
 import { Router } from './routing.js';
@@ -34,7 +34,10 @@ export interface LaneWorkOptions extends WorkOptions {
 export interface LaneQueueSettings {
   /** How many failures are retried before a message becomes a dead letter. The default is 3. */
   retryLimit?: number;
-  /** The delay after a first failure, which doubles with each further one. The default is none. */
+  /**
+   * The delay after a first failure, which doubles with each further one. Without it, workers use their own `retryDelayMs`.
+   * With 0, this client's workers retry at once unless they set one.
+   */
   retryDelayMs?: number;
   /** How often a message's lease may expire, as when it kills its worker. The default of 0 allows any number. */
   leaseExpiryLimit?: number;
@@ -48,6 +51,8 @@ export interface LaneQueueSettings {
 
 export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]> {
   readonly #producer: Producer;
+  /** Whether `create` has set the retry delay to 0. The broker stores that like no setting, so its hints cannot tell. */
+  #retriesAtOnce = false;
 
   /** @internal */
   constructor(context: Context, name: string) {
@@ -60,7 +65,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
   async send(data: T | RawJson, options: LaneSendOptions = {}): Promise<Sent> {
     const item = pushItem(this.name, options);
     return this.#producer.send({
-      json: withPayload(item, data),
+      json: withPayload(item, this.transport.codec.encode(data)),
       lane: item.partition,
       repeatable: Boolean(options.dedupId),
       traceparent: activeTraceparent(),
@@ -95,6 +100,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
       parameter: this.name,
       body: { retryBackoffMs, leaseExpiryLimit, onExhausted },
     });
+    if (retryBackoffMs !== undefined) this.#retriesAtOnce = retryBackoffMs === 0;
   }
 
   info(): Promise<LaneQueueInfo> {
@@ -112,7 +118,7 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     const parameter = [checkName('a group', group), this.name];
     if (rate === null) await this.transport.call(`DELETE ${RATE}`, { parameter });
     else
-      await setLimits({ rate }, this.warn, (withBurst) =>
+      await setLimits({ rate }, this.warnOnce, (withBurst) =>
         this.transport.call(`PUT ${RATE}`, { parameter, body: encodeRate(rate, withBurst) }),
       );
   }
@@ -123,7 +129,8 @@ export class LaneQueue<T = unknown> extends Queue<T, [options: LaneWorkOptions]>
     const { group, start = 'oldest' } = options;
     if (!group) throw invalid('a worker of a lane queue needs a group');
     if (!['oldest', 'new'].includes(start)) throw invalid("start must be 'oldest' or 'new'");
-    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start });
+    const retriesAtOnce = (): boolean => this.#retriesAtOnce && options.retryDelayMs === undefined;
+    return new LaneSource(this.transport, this.name, leaseSeconds, concurrency, { group, start, retriesAtOnce });
   }
 
   /** @internal */
@@ -144,11 +151,11 @@ export function pushItem(
 }
 
 /**
- * Returns the JSON text of a push.
+ * Returns the JSON text of a push. `payload` is JSON text too.
  * @internal
  */
-export function withPayload(item: Omit<PushItem, 'payload'> & { type?: 'push' }, payload: unknown): string {
-  return `${JSON.stringify(item).slice(0, -1)},"payload":${toJson(payload)}}`;
+export function withPayload(item: Omit<PushItem, 'payload'> & { type?: 'push' }, payload: string): string {
+  return `${JSON.stringify(item).slice(0, -1)},"payload":${payload}}`;
 }
 
 /** The request id covers queues whose deduplication is off. The transaction ids cover a request that a hung node applies much later. */

@@ -8,7 +8,7 @@ export interface Message<T = unknown> {
   readonly queue: string;
   /** The lane or FIFO group. A message of a standard queue has none. */
   readonly lane: string | undefined;
-  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers above 2^53 are rounded. */
+  /** The payload. It is `undefined` if the body is not JSON, which another client of a message queue can send. Integers beyond 2^53 need the client's option `bigints`. */
   readonly data: T;
   /** The payload's exact text. To send it on unchanged, wrap it in a `RawJson`. */
   readonly body: string;
@@ -39,6 +39,8 @@ export class Delivery<R> implements Message {
   result: string | undefined;
   /** The JSON text of the job's latest progress, until the broker has it. */
   progress: string | undefined;
+  /** Hears the broker's final response to this message's ack in a message queue. */
+  onAck: ((isAccepted: boolean) => void) | undefined;
   /** The state of a transaction that acknowledges this message. */
   transaction: 'committing' | 'committed' | undefined;
   /** The commit of that transaction, which is missing until the handler starts it. */

@@ -4,6 +4,7 @@ import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
+import { GroupFill } from './group-fill.js';
 import { identify } from './identity.js';
 import {
   type Batch,
@@ -24,6 +25,11 @@ const RESULT_CHARS_PER_WEIGHT = 10_000;
 class Items<T> {
   readonly receipts: T[] = [];
   readonly #owners: number[] = [];
+  readonly #onVerdict: ((item: T, verdict: Verdict) => void) | undefined;
+
+  constructor(onVerdict?: (item: T, verdict: Verdict) => void) {
+    this.#onVerdict = onVerdict;
+  }
 
   add(owner: number, item: T): void {
     this.receipts.push(item);
@@ -35,11 +41,16 @@ class Items<T> {
     results: readonly (Omit<SettleResult, 'receipt'> | undefined)[] | null | undefined,
   ): Verdict[] {
     return mergeVerdicts(verdicts, this.#owners, (index) => {
-      const result = results?.[index];
-      if (result?.ok) return 'ok';
-      return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
+      const verdict = verdictOf(results?.[index]);
+      this.#onVerdict?.(this.receipts[index] as T, verdict);
+      return verdict;
     });
   }
+}
+
+function verdictOf(result: Omit<SettleResult, 'receipt'> | undefined): Verdict {
+  if (result?.ok) return 'ok';
+  return result?.error && !result.error.retryable && result.error.code !== 'internal' ? 'lost' : 'retry';
 }
 
 export class MessageSource implements Source<string> {
@@ -47,6 +58,7 @@ export class MessageSource implements Source<string> {
   readonly leaseMs: number;
   readonly receiveMax = 100;
   readonly delaysRetries = true;
+  readonly groupFill: GroupFill;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
 
@@ -55,6 +67,7 @@ export class MessageSource implements Source<string> {
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.#identity = identify(concurrency);
+    this.groupFill = new GroupFill(transport, queue);
   }
 
   weight(batch: Batch<string>): number {
@@ -118,7 +131,7 @@ export class MessageSource implements Source<string> {
   }
 
   async renew(batches: readonly Batch<string>[], node: number): Promise<Verdict[]> {
-    const items = new Items<VisibilityChange>();
+    const items = new Items<string>();
     const places: { batch: Batch<string>; index: number; progress: string | undefined }[] = [];
     for (const [owner, batch] of batches.entries()) {
       for (const [index, delivery] of batch.deliveries.entries()) {
@@ -127,7 +140,7 @@ export class MessageSource implements Source<string> {
         places.push({ batch, index, progress: delivery.progress });
       }
     }
-    const body = { receipts: items.receipts };
+    const body = receiptsBody(items.receipts);
     const { results } = await this.#transport.request('POST /v1/queues/{id}/visibility', {
       parameter: this.queue,
       body,
@@ -148,8 +161,10 @@ export class MessageSource implements Source<string> {
     );
   }
 
-  #renewal({ receipt, progress }: Delivery<string>): VisibilityChange {
-    return { receipt, visibilityTimeout: this.leaseMs / 1000, progress: progress && parseJson(progress) };
+  /** Returns JSON text, because parsing the progress would round its large integers. */
+  #renewal({ receipt, progress }: Delivery<string>): string {
+    const json = JSON.stringify({ receipt, visibilityTimeout: this.leaseMs / 1000 } satisfies VisibilityChange);
+    return progress === undefined ? json : `${json.slice(0, -1)},"progress":${progress}}`;
   }
 
   /** Stores the last progress while its receipt is live, so that the next attempt can resume from it. */
@@ -161,7 +176,7 @@ export class MessageSource implements Source<string> {
     if (receipts.length === 0) return;
     // If this fails, a job resumes from earlier progress, which is better than holding up the settlements.
     await this.#transport
-      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: { receipts } })
+      .request('POST /v1/queues/{id}/visibility', { parameter: this.queue, body: receiptsBody(receipts) })
       .catch(() => undefined);
   }
 
@@ -172,7 +187,7 @@ export class MessageSource implements Source<string> {
         id: messageId,
         queue: this.queue,
         lane,
-        data: parseJson(body),
+        data: this.#decode(body),
         body,
         attempt: receiveCount,
         attributes,
@@ -180,6 +195,14 @@ export class MessageSource implements Source<string> {
       },
       receipt,
     );
+  }
+
+  #decode(body: string): unknown {
+    try {
+      return this.#transport.codec.decode(body);
+    } catch {
+      return undefined;
+    }
   }
 }
 
@@ -190,7 +213,9 @@ function encode(settlements: readonly Settlement<string>[]): {
   deadLetter: Items<Nack>;
 } {
   const items = {
-    ack: new Items<Delivery<string>>(),
+    ack: new Items<Delivery<string>>((delivery, verdict) => {
+      if (verdict !== 'retry') delivery.onAck?.(verdict === 'ok');
+    }),
     release: new Items<string>(),
     fail: new Items<Nack>(),
     deadLetter: new Items<Nack>(),
@@ -217,13 +242,9 @@ function ackBody(deliveries: readonly Delivery<string>[]): string {
   const items = deliveries.map(({ receipt, result }) =>
     result === undefined ? JSON.stringify(receipt) : `{"receipt":${JSON.stringify(receipt)},"result":${result}}`,
   );
-  return `{"receipts":[${items.join()}]}`;
+  return receiptsBody(items);
 }
 
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
+function receiptsBody(items: readonly string[]): string {
+  return `{"receipts":[${items.join()}]}`;
 }
