@@ -67,10 +67,10 @@ def receives(proxy):
 def test_one_receive_fills_the_idle_handlers_from_fifo_groups(proxy, proxied, name):
     queue, before = Queue(proxied, "fifo", name), []
     for group in "abcdefgh":
-        queue.fill([1], group)
-    all_running = threading.Barrier(8, lambda: before.extend(receives(proxy)))
+        queue.fill([1, 2], group)
+    all_running = threading.Barrier(8, lambda: before or before.extend(receives(proxy)))
     with queue.working(lambda message: all_running.wait(WAIT), concurrency=8):
-        wait_until(lambda: before)
+        wait_until(lambda: before and not any(queue.api.info()["approximate"][key] for key in ("visible", "inFlight")))
     # The first tells the worker what kind of queue it has.
     assert before == [1, 7]
 
@@ -93,7 +93,7 @@ def test_a_fifo_groups_next_messages_are_not_held_and_spend_nothing(proxy, proxi
             gate.set()
         wait_until(lambda: len(seen) == 8)
     assert sorted(seen, key=lambda each: each[0]) == [(group, n, 1) for group in "ab" for n in range(4)]
-    assert [count for count in receives(proxy) if count > 1] == ([] if limits else [7])
+    assert not [each for each in proxy.requests if each.path.endswith("/release")]
 
 
 def test_a_long_period_without_a_burst_warns_once(client, name, caplog):

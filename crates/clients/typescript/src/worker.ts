@@ -9,7 +9,6 @@ import type { Delivery, Handler } from './message.js';
 import { callTraced } from './tracing.js';
 import { type Transport, backoffMs } from './transport.js';
 import { detailsOf } from './worker/details.js';
-import type { GroupFill } from './worker/group-fill.js';
 import { Leases, TICK_MS } from './worker/leases.js';
 import { Prefetch } from './worker/prefetch.js';
 import { Settler } from './worker/settler.js';
@@ -195,24 +194,22 @@ export class QueueWorker<R> implements Worker {
     const batches = this.#ready.size + this.#running.size;
     if (this.#stoppedAt !== undefined || this.#turnAt < this.#receiveAt) return 0;
     if (this.#requested.length >= parallelMax || this.#leases.size - batches >= UNSETTLED_MAX) return 0;
-    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#groupFill()?.isPossible);
+    return this.#prefetch.next(this.#unfinished, batches, this.#requested, this.#wantsOnePerGroup());
   }
 
-  /** Returns nothing while a receive may bring several messages of one group. */
-  #groupFill(): GroupFill | undefined {
-    return this.#hints && this.#prefetch.takesOnePerLane ? this.#source.groupFill : undefined;
+  #wantsOnePerGroup(): boolean {
+    return this.#hints?.onePerGroup === true && this.#prefetch.takesOnePerLane;
   }
 
   async #receive(limit: number): Promise<void> {
     const acks = this.#settler.takeAcks();
     const poll = this.#lastReceive === 'empty' && acks.length === 0 ? (this.#poll = new AbortController()) : undefined;
     const requestedAt = performance.now();
-    const groupFill = limit > 1 ? this.#groupFill() : undefined;
     this.#requested.push(limit);
     try {
-      const size = groupFill && !(await groupFill.confirm()) ? 1 : limit;
       const received = await this.#source.receive({
-        limit: size,
+        limit,
+        onePerGroup: this.#wantsOnePerGroup(),
         acks,
         waitMs: poll ? LONG_POLL_MS : 0,
         signal: poll?.signal,
@@ -220,10 +217,10 @@ export class QueueWorker<R> implements Worker {
       const { deliveries, verdicts } = received;
       this.#settler.apply(acks, verdicts);
       this.#receiveFailures = 0;
-      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < size ? 'short' : 'full';
+      this.#lastReceive = deliveries.length === 0 ? 'empty' : deliveries.length < limit ? 'short' : 'full';
       // A node that is shutting down ends polls at once.
       if (poll && deliveries.length === 0) this.#receiveAt = requestedAt + TICK_MS;
-      if (deliveries.length > 0) this.#accept(received, requestedAt, groupFill);
+      if (deliveries.length > 0) this.#accept(received, requestedAt);
     } catch (error) {
       this.#settler.apply(acks, []);
       this.#lastReceive = 'short';
@@ -235,11 +232,8 @@ export class QueueWorker<R> implements Worker {
     this.#schedule();
   }
 
-  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number, groupFill: GroupFill | undefined): void {
+  #accept({ deliveries, bytes, hints }: Received<R>, requestedAt: number): void {
     const batches = toBatches(deliveries);
-    // All go back unstarted, because a handler that crashed the worker would cost the waiting messages an attempt.
-    const isUnwanted = groupFill !== undefined && batches.length < deliveries.length;
-    if (isUnwanted) groupFill.pause();
     this.#hints = hints;
     this.#prefetch.noteReceived(deliveries.length, bytes, batches[0]?.lane !== undefined, hints?.mayPrefetch ?? false);
     this.#prefetch.noteReceiveTime(performance.now() - requestedAt);
@@ -247,7 +241,7 @@ export class QueueWorker<R> implements Worker {
     this.#unfinished += deliveries.length;
     for (const batch of batches) {
       this.#ready.add(batch);
-      if (this.#stoppedAt !== undefined || isUnwanted) this.#giveBack(batch);
+      if (this.#stoppedAt !== undefined) this.#giveBack(batch);
     }
     this.#turnAt = performance.now();
     for (let batch = this.#claim(); batch; batch = this.#claim()) void this.#occupySlot(batch);

@@ -34,16 +34,7 @@ async function fillHandlers(queue) {
   return held;
 }
 
-test('one receive fills the idle handlers from FIFO groups', async (t) => {
-  const proxy = await startProxy(t);
-  const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), 'fifo');
-  await Promise.all(range(8).map((n) => send(n, `g${n}`)));
-  await fillHandlers(queue);
-  // The first receive shows the kind of queue.
-  assert.deepEqual(receiveSizes(proxy).slice(0, 2), [1, 7]);
-});
-
-test('several messages of one FIFO group go back without using an attempt', async (t) => {
+test('one receive fills the idle handlers from FIFO groups that have a backlog', async (t) => {
   const proxy = await startProxy(t);
   const { queue, send } = await createQueue(connect(t, { urls: proxy.url }), 'fifo', 1);
   await Promise.all(range(24).map((n) => send(n, `g${n % 8}`)));
@@ -52,27 +43,10 @@ test('several messages of one FIFO group go back without using an attempt', asyn
     held.toSorted((a, b) => (a.data % 8) - (b.data % 8)).map(({ data, attempt }) => [data, attempt]),
     range(8).flatMap((group) => [0, 8, 16].map((n) => [group + n, 1])),
   );
-  assert.deepEqual(receiveSizes(proxy).slice(0, 3), [1, 7, 1]);
+  // The first receive shows the kind of queue.
+  assert.deepEqual(receiveSizes(proxy).slice(0, 2), [1, 7]);
+  assert(!proxy.requests.some(({ path }) => path.endsWith('/release')));
 });
-
-for (const obstacle of ['a rate', 'no permission to read its settings']) {
-  test(`a FIFO queue with ${obstacle} is received one message at a time`, async (t) => {
-    const { queue, send } = await createQueue(connect(t), 'fifo');
-    if (obstacle === 'a rate') await queue.create({ limits: { rate: { count: 8, perSeconds: 600, burst: 8 } } });
-    const proxy = await startProxy(t, ({ path }) =>
-      obstacle !== 'a rate' && path.endsWith(queue.name) ? { status: 403, body: {} } : undefined,
-    );
-    await Promise.all(range(8).map((n) => send(n, `g${n % 4}`)));
-    let handled = 0;
-    const worker = connect(t, { urls: proxy.url })
-      .messageQueue(queue.name)
-      .worker(() => handled++, { concurrency: 8 });
-    await Promise.race([worker.run(), until(() => handled === 8)]);
-    worker.stop();
-    await worker.run();
-    assert.deepEqual(new Set(receiveSizes(proxy)), new Set([1]));
-  });
-}
 
 for (const kind of ['lane', 'standard']) {
   test(`${kind}: a rate of an hour or more without a burst stays paced, and warns once`, async (t) => {

@@ -76,7 +76,14 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
     };
     let (key, shutdown) = (call.idempotency_key()?, call.gateway.closing());
     let mut response = wire::Deliveries::default();
-    let received = if body.ack.is_empty() {
+    if body.one_per_group && (key.is_some() || !call.messages().resolve(&queue).await?.is_fifo()) {
+        return Err(ApiError::bad_request(
+            "onePerGroup needs a FIFO queue, and a request without an Idempotency-Key; nothing was done",
+        ));
+    }
+    let received = if body.ack.is_empty() && body.one_per_group {
+        Box::pin(call.messages().receive_one_per_group(&queue, request, shutdown)).await?
+    } else if body.ack.is_empty() {
         call.messages()
             .receive_jobs(&queue, request, key, shutdown)
             .await?
@@ -89,7 +96,7 @@ pub(crate) async fn receive(gateway: Gateway, request: Request) -> Result<Respon
         }
         let echoes = settle::echoes(body.ack.iter());
         let acks = body.ack.into_iter().map(|receipt| (receipt, None)).collect();
-        let both = call.messages().ack_and_receive(&queue, acks, request, key);
+        let both = call.messages().ack_and_receive(&queue, acks, request, key, body.one_per_group);
         let (outcomes, received) = Box::pin(both).await?;
         response.acks = settle::results(&call, echoes, outcomes);
         received

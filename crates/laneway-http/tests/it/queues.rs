@@ -8,6 +8,7 @@ mod inspect;
 mod jobs;
 mod kinds;
 mod lookup;
+mod one_per_group;
 mod order;
 mod redrive;
 mod workers;

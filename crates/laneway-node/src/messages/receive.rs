@@ -1,5 +1,7 @@
 //! The gateway's side of a receive: choosing partitions, and long polls.
 
+mod groups;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use laneway_replica::ready::{Consumer, ReadyKey};
 use laneway_replica::spans::Stage;
 use tokio::time::{Instant, sleep_until};
 
+use self::groups::split_off_other_groups;
 use super::header::Header;
 use super::idempotency::{hash64, hash128, idempotency};
 use super::jobs::dispatch;
@@ -71,7 +74,20 @@ impl Messages {
         key: Option<&str>,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Vec<Delivered>, Error> {
-        self.receive_with(queue, request, Retry::Key(key), Box::pin(stop))
+        self.receive_with(queue, request, Retry::Key(key), 0, Box::pin(stop))
+            .await
+    }
+
+    /// Like [`Self::receive_jobs`], with at most one message of each group of a FIFO queue.
+    #[doc(hidden)]
+    pub async fn receive_one_per_group(
+        &self,
+        queue: &QueueRef,
+        mut request: ReceiveRequest,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Vec<Delivered>, Error> {
+        let other_groups = split_off_other_groups(&mut request)?;
+        self.receive_with(queue, request, Retry::Key(None), other_groups, Box::pin(stop))
             .await
     }
 
@@ -88,6 +104,7 @@ impl Messages {
             queue,
             request,
             attempt.map_or(Retry::Key(None), Retry::Attempt),
+            0,
             Box::pin(stop),
         )
         .await
@@ -96,6 +113,7 @@ impl Messages {
 
     /// Acks, each with its result if any, and receives without waiting. Both go to their partitions at once, acks first, so
     /// they share an entry where they meet. `key` applies to the receive; an ack is safe to repeat without one.
+    /// With `one_per_group` there must be no key.
     ///
     /// Errors: those of the acks. A failed receive is empty, so that it does not hide their results.
     #[doc(hidden)]
@@ -105,10 +123,12 @@ impl Messages {
         acks: Vec<(String, Option<Bytes>)>,
         mut request: ReceiveRequest,
         key: Option<&'a str>,
+        one_per_group: bool,
     ) -> BoxFuture<'a, Result<AckedAndReceived, Error>> {
         Box::pin(async move {
             request.wait_seconds = Some(0);
             validate::receive(&request)?;
+            let other_groups = if one_per_group { split_off_other_groups(&mut request)? } else { 0 };
             let (receipts, values): (Vec<_>, Vec<_>) = acks.into_iter().unzip();
             let first = receipts.first().and_then(|text| text.parse::<Receipt>().ok());
             let acked = first.map(|receipt| receipt.position.lane.slot());
@@ -132,6 +152,9 @@ impl Messages {
             if matches!(&receiver, Ok(receiver) if !receiver.has_result() && needs_acks(&receiver.queue)) {
                 receiver = receive().await;
             }
+            if let Ok(receiver) = &mut receiver {
+                receiver.add_other_groups(other_groups).await;
+            }
             Ok((results, receiver.map(Receiver::into_messages).unwrap_or_default()))
         })
     }
@@ -141,6 +164,7 @@ impl Messages {
         queue: &'a QueueRef,
         request: ReceiveRequest,
         retry: Retry<'a>,
+        other_groups: u32,
         stop: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Result<Vec<Delivered>, Error>> {
         Box::pin(async move {
@@ -166,6 +190,7 @@ impl Messages {
             if !receiver.has_result() && !receiver.is_throttled() {
                 Box::pin(receiver.confirm_empty()).await?;
             }
+            receiver.add_other_groups(other_groups).await;
             Ok(receiver.into_messages())
         })
     }

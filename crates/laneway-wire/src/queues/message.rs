@@ -123,6 +123,9 @@ pub struct ReceiveOptions {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "super::settle::optional_receipts")]
     pub ack: Vec<String>,
+    /// Returns at most one message of each group. It needs a FIFO queue, and a request without an idempotency key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub one_per_group: bool,
 }
 
 /// Response to a receive, with the results of its acks.

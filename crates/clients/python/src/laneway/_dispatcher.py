@@ -32,8 +32,6 @@ _PREFETCH_MAX = 1000
 _WAIT_SECONDS_MAX = 5.0
 # They all go back if no handler finishes in this time plus twice the usual time.
 _STALL_SECONDS = 0.025
-# The broker fills a receive from one FIFO group if it can. After it has, so many ask for one message each.
-_SINGLE_RECEIVES = 100
 # Receiving pauses while this many messages wait in lanes whose retry is delayed.
 _DELAYED_MAX = 10_000
 # The weight of the latest handler in their mean duration.
@@ -93,7 +91,6 @@ class Dispatcher:
         self._review: asyncio.TimerHandle | None = None
         # Unknown until the first message.
         self._is_ordered: bool | None = None
-        self._single_receives = 0
         self._is_stopping = False
 
     def wanted(self) -> int:
@@ -109,8 +106,8 @@ class Dispatcher:
             per_handler = min(self._handled + 1, int(horizon / max(self._mean_seconds, 1e-6)))
             capacity = min(per_handler * self._concurrency, _PREFETCH_MAX)
         else:
-            # A second message might be of the same lane, and would then wait, unless it can go back.
-            fills = self._is_ordered is False or (self._returns_surplus() and not self._single_receives)
+            # A second message might be of the same lane, and would then wait.
+            fills = self._is_ordered is False or self.wants_one_per_group()
             return min(idle, self._source.batch_max if fills else 1)
         room = capacity - (self._held - self._held_in_delay)
         if self._is_ordered:
@@ -121,21 +118,10 @@ class Dispatcher:
     def _may_prefetch(self) -> bool:
         return self._source.hints["mayPrefetch"] if self._prefetch is None else self._prefetch > 0
 
-    def _returns_surplus(self) -> bool:
-        return not self._may_prefetch() and bool(self._source.hints.get("mayRelease"))
+    def wants_one_per_group(self) -> bool:
+        return not self._may_prefetch() and bool(self._source.hints.get("onePerGroup"))
 
-    def add(self, batches: list[Batch]) -> None:
-        """Takes the batches of one receive."""
-        self._single_receives = max(0, self._single_receives - 1)
-        if self._returns_surplus() and any(len(batch.messages) > 1 for batch in batches):
-            self._single_receives = _SINGLE_RECEIVES
-            # All go back unstarted: a handler that crashed the worker would cost those that wait an attempt.
-            for batch in batches:
-                batch.lost.set()
-        for batch in batches:
-            self._add(batch)
-
-    def _add(self, batch: Batch) -> None:
+    def add(self, batch: Batch) -> None:
         self._held += len(batch.messages)
         self._is_ordered = self._is_ordered or batch.lane is not None
         if batch.lane is not None:

@@ -74,7 +74,7 @@ class Source(Protocol):
         """Whether the program has set the queue's retry delay to 0, which the hints do not show."""
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
     ) -> tuple[Rejections, list[Message]]:
         """Settles, then receives up to `count` messages. Only without settlements can it `wait`."""
 
@@ -112,7 +112,7 @@ class LaneSource:
         return self.queue in self._transport.settings.retried_at_once
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
     ) -> tuple[Rejections, list[Message]]:
         path = f"{self._pop}&batch={count}&partitions={min(count, _LANES_PER_POP_MAX)}&leaseSeconds={lease}"
         results: list[wire.AckResult] = []
@@ -227,11 +227,13 @@ class MessageSource:
         return False
 
     async def exchange(
-        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int
+        self, settlements: Sequence[Settlement], count: int, lease: int, wait: int, one_per_group: bool
     ) -> tuple[Rejections, list[Message]]:
         if settlements and (not count or settlements[0].verb != "ack"):
             return await self._settle(settlements[0].verb, [_entry(each) for each in settlements]), []
         body: wire.ReceiveRequest = {"maxMessages": count, "visibilityTimeout": lease}
+        if one_per_group:
+            body["onePerGroup"] = True
         if settlements:
             body["ack"] = [settlement.message._receipt for settlement in settlements]
         else:

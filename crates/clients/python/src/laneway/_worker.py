@@ -234,7 +234,9 @@ class AsyncWorker:
         try:
             # After a failure, a response is likelier to be lost, along with the messages that it has leased.
             count = 0 if settlements and self._failures else count
-            rejections, messages = await self._source.exchange(settlements, count, self._lease_seconds, wait)
+            rejections, messages = await self._source.exchange(
+                settlements, count, self._lease_seconds, wait, self._dispatcher.wants_one_per_group()
+            )
             error = self._confirm(settlements, rejections)
         except LanewayError as failure:
             if failure.status in (400, 413) and any(each.details for each in settlements):
@@ -261,7 +263,8 @@ class AsyncWorker:
             self._source, messages, self._lease_seconds, self._request_timeout, self._lose, self._report
         )
         self._leases.update(dict.fromkeys(messages, lease))
-        self._dispatcher.add(list(dict.fromkeys(lease.batches.values())))
+        for batch in dict.fromkeys(lease.batches.values()):
+            self._dispatcher.add(batch)
 
     def _confirm(
         self, settlements: list[Settlement], rejections: Sequence[LanewayError | None]

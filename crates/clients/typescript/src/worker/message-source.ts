@@ -4,7 +4,6 @@ import { Delivery } from '../message.js';
 import type { Transport } from '../transport.js';
 import type { Nack, ReceivedMessage, SettleResponse, SettleResult, VisibilityChange } from '../wire.js';
 import { sendWithDetails } from './details.js';
-import { GroupFill } from './group-fill.js';
 import { identify } from './identity.js';
 import {
   type Batch,
@@ -58,7 +57,6 @@ export class MessageSource implements Source<string> {
   readonly leaseMs: number;
   readonly receiveMax = 100;
   readonly delaysRetries = true;
-  readonly groupFill: GroupFill;
   readonly #transport: Transport;
   readonly #identity: Record<string, string>;
 
@@ -67,7 +65,6 @@ export class MessageSource implements Source<string> {
     this.leaseMs = leaseSeconds * 1000;
     this.#transport = transport;
     this.#identity = identify(concurrency);
-    this.groupFill = new GroupFill(transport, queue);
   }
 
   weight(batch: Batch<string>): number {
@@ -77,12 +74,13 @@ export class MessageSource implements Source<string> {
     return weight;
   }
 
-  async receive({ limit, acks, waitMs, signal }: Receive<string>): Promise<Received<string>> {
+  async receive({ limit, onePerGroup, acks, waitMs, signal }: Receive<string>): Promise<Received<string>> {
     const { ack } = encode(acks);
     const { body, text } = await this.#transport.exchange('POST /v1/queues/{id}/receive', {
       parameter: this.queue,
       body: {
         maxMessages: limit,
+        onePerGroup: onePerGroup || undefined,
         visibilityTimeout: this.leaseMs / 1000,
         waitTime: waitMs / 1000,
         ack: ack.receipts.length > 0 ? ack.receipts.map(({ receipt }) => receipt) : undefined,

@@ -3,7 +3,6 @@
 import type { Delivery } from '../message.js';
 import type { WorkerHints } from '../wire.js';
 import type { ErrorDetails } from './details.js';
-import type { GroupFill } from './group-fill.js';
 
 export const WANT_HINTS = { 'x-laneway-want-hints': '1' };
 
@@ -66,6 +65,8 @@ export type Verdict = 'ok' | 'lost' | 'retry';
 
 export interface Receive<R> {
   readonly limit: number;
+  /** Asks for at most one message of each FIFO group. */
+  readonly onePerGroup: boolean;
   /** Settlements without an ending. A receive that carries any cannot wait. */
   readonly acks: readonly Settlement<R>[];
   readonly waitMs: number;
@@ -87,8 +88,6 @@ export interface Source<R> {
   readonly receiveMax: number;
   /** Whether the broker can delay a failed message. If not, the worker holds it for the delay. */
   readonly delaysRetries: boolean;
-  /** Missing for a lane queue, where a message that goes back counts as an attempt of its batch. */
-  readonly groupFill?: GroupFill;
   /** The share of a request that settling `batch` takes, out of `REQUEST_WEIGHT_MAX`. */
   weight(batch: Batch<R>): number;
   receive(receive: Receive<R>): Promise<Received<R>>;
